@@ -63,6 +63,7 @@ class ReadOptions:
     input_format: PerInput[SourceFormat | None] = None
     csv: PerInput[CsvOptions] = CsvOptions()  # noqa: RUF009 - immutable
     folder_types: Mapping[str, Mapping[str, str]] | None = None
+    json_types: Mapping[str, Mapping[str, str]] | None = None
     bad_rows: PerInput[Name | None] = None
     staging: Name | None = None
 

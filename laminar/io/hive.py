@@ -50,7 +50,7 @@ _FOLDER = re.compile(r"([^=]+)=(.*)", re.DOTALL)
 _INTEGERS: Final = {
     Rules.RELEASE_0_1: re.compile(r"-?[0-9]{1,18}"),
     Rules.RELEASE_0_2: re.compile(r"0[0-9]?|-?[1-9][0-9]{0,17}"),
-    Rules.CURRENT: re.compile(r"0[0-9]?|-?[1-9][0-9]{0,18}"),
+    Rules.RELEASE_0_3: re.compile(r"0[0-9]?|-?[1-9][0-9]{0,18}"),
 }
 """Leading zeros are significant, except in two digits, as in ``month=01``."""
 
@@ -217,7 +217,7 @@ def _type_of(values: Sequence[str | None], rules: Rules) -> pa.DataType:
     known = {value for value in values if value is not None}
     if known and all(map(_is_day, known)):
         return pa.date32()
-    if not known or not all(map(_INTEGERS[rules].fullmatch, known)):
+    if not known or not all(map(_INTEGERS[min(rules, Rules.RELEASE_0_3)].fullmatch, known)):
         return pa.string()
     numbers = set(map(int, known))
     if not rules.legacy and len(numbers) < len(known):  # 01 and 1

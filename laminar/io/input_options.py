@@ -93,6 +93,8 @@ class InputOptions:
     csv: CsvOptions = CsvOptions()
     folder_types: Mapping[str, str] = field(default_factory=dict)
     """Types of the columns that partition folders define, by name, as in ``CsvOptions.types``."""
+    json_types: Mapping[str, str] = field(default_factory=dict)
+    """Types of some top-level JSON fields, by name, as in ``CsvOptions.types``."""
     bad_rows: str | None = None
     """Skip malformed CSV and JSON rows, and list them at this path or URI."""
 

@@ -106,9 +106,11 @@ def _notes(schemas: Sequence[Named], distinct: Sequence[Named], common: pa.Schem
 def _distinct(schemas: Sequence[Named]) -> list[Named]:
     """One file of each schema."""
     found: list[Named] = []
+    seen: set[int] = set()
     for name, schema in schemas:
-        if not any(schema.equals(other, check_metadata=False) for _, other in found):
+        if id(schema) not in seen and not any(schema.equals(other) for _, other in found):
             found.append((name, schema))
+        seen.add(id(schema))
     return found
 
 

@@ -12,9 +12,9 @@ from laminar.errors import QueryError
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
 from laminar.query.engine import Engine, engine_errors, reason_of
+from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.positions import check_supported, with_position
 from laminar.query.script import Script
-from laminar.query.tables import Table, register_shared
 
 _CORRECTABLE: Final = (
     "does not support logical expression",

@@ -106,7 +106,7 @@ class Engine:
         config = SessionConfig({f"datafusion.{name}": value for name, value in settings.items()})
         runtime = RuntimeEnvBuilder().with_fair_spill_pool(memory.engine_bytes)
         self.folder, self.memory = folder, memory
-        self._batch_rows = batch_rows
+        self.batch_rows = batch_rows
         self._idle_sorts: list[Any] = []
         self.parameters = session.parameters
         self.context: Any = SessionContext(config, runtime.with_temp_file_path(folder))
@@ -115,9 +115,9 @@ class Engine:
 
     def set_batch_rows(self, rows: int) -> None:
         """For the partitions that start from now on."""
-        if rows != self._batch_rows:
+        if rows != self.batch_rows:
             self.context.sql(f"set datafusion.execution.batch_size = {rows:d}")
-            self._batch_rows = rows
+            self.batch_rows = rows
 
     def prepare_spilling(self) -> None:
         """Lift DataFusion's limit of 100 GB, and keep tasks from starving each other.

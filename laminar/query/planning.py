@@ -4,23 +4,22 @@ from __future__ import annotations
 
 import functools
 import math
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial
-from itertools import starmap
+from itertools import chain, count, starmap
 from pathlib import Path
 from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.batch.planner.inputs import InputCache, input_files, partitioning, plan_input
+from laminar.batch.planner.inputs import InputCache, partitioning
 from laminar.batch.planner.replacing import replacement_notes
 from laminar.batch.planner.result_layout import result_layout
 from laminar.batch.sizing import PARTITIONS_MAX
-from laminar.batch.spec import JobSpec
 from laminar.batch.task_sizes import SCAN_TASK_BYTES
-from laminar.errors import ConfigError, QueryError
+from laminar.errors import ColumnTypeError, ConfigError, InputError, QueryError
 from laminar.io.naming import partition_of
 from laminar.io.read.plan import estimated_bytes
 from laminar.io.read.sources import SourceFile
@@ -30,15 +29,18 @@ from laminar.query.compiling import Compiled, compile_query
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
 from laminar.query.engine import Engine, engine_errors, reason_of
+from laminar.query.inputs.choosing import QueryInput, listed_inputs, used_inputs, uses_clock
+from laminar.query.inputs.pruning import Narrowing
+from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.cutting import cut, spread
+from laminar.query.plan.demands import Demand, with_demands
 from laminar.query.plan.in_place import marked, scanned_key
 from laminar.query.plan.operators import Exchange, Kind, NotDistributableError, Operator, Plan
 from laminar.query.plan.stages import StagePlanner
-from laminar.query.tables import Table, table_of
 from laminar.shuffle.arrow.codec import empty_batch
 
 PARTITIONS_MIN: Final = 16
@@ -78,28 +80,89 @@ def explain(job: SqlJob, cache: InputCache) -> str:
 
 @contextmanager
 def _planned(job: SqlJob, cache: InputCache, cautious: bool) -> Iterator[tuple[QueryPlan, Engine]]:
-    specs = job.spec.input_specs
-    files = input_files(job.spec, specs)
-    tables = _tables(job, specs, files, cache, cautious)
-    with temporary_folder() as folder:
-        plan, engine = _plan(job, tables, folder)
-        if converted := _not_scannable(plan, engine.memory):
-            tables = tuple(
-                replace(it, is_plain=False) if it.name in converted else it for it in tables
-            )
-            (folder / "again").mkdir()
-            plan, engine = _plan(job, tables, folder / "again")
+    listed = listed_inputs(job)
+    inputs = list(used_inputs(job, listed, cache, cautious=cautious))
+    with temporary_folder() as root:
+        folders = (root / str(number) for number in count())
+        try:
+            plan, engine = _plan_with_chosen_files(job, inputs, folders)
+        except (ConfigError, InputError, QueryError) as error:
+            if isinstance(error, ColumnTypeError) or all(it.is_whole for it in inputs):
+                raise
+            for one in inputs:  # the other files may have the missing column or type
+                one.choose_all()
+            try:
+                plan, engine = _plan_with_chosen_files(job, inputs, folders)
+            except (ConfigError, InputError, QueryError) as again:
+                raise again if isinstance(again, ColumnTypeError) else error from None
+        files = {name: found.files for name, found in listed.items()}
         if job.writes_files and job.spec.writing.replaces:
             names = (file.name for found in files.values() for file in found)
             plan = replace(plan, notes=(*plan.notes, *replacement_notes(job.spec, names)))
         yield plan if cautious else _with_stored_partitions(job, plan, files), engine
 
 
+def _plan_with_chosen_files(
+    job: SqlJob, inputs: Sequence[QueryInput], folders: Iterator[Path]
+) -> tuple[QueryPlan, Engine]:
+    """Files are chosen again if their types are not the samples', or if the clock has moved."""
+    while True:
+        before = [it.table() for it in inputs]
+        _choose_files(job, inputs, next(folders))
+        tables = tuple(it.table() for it in inputs)
+        if any(
+            (a.schema, a.from_folders) != (b.schema, b.from_folders)
+            for a, b in zip(before, tables, strict=True)
+        ):
+            continue
+        plan, engine = _plan(job, tables, next(folders))
+        if converted := _not_scannable(plan, engine.memory):
+            tables = tuple(
+                replace(it, is_plain=False) if it.name in converted else it for it in tables
+            )
+            plan, engine = _plan(job, tables, next(folders))
+        if not (uses_clock(job) and _choose_files(job, inputs, next(folders))):
+            return plan, engine
+
+
+def _choose_files(job: SqlJob, inputs: Sequence[QueryInput], folder: Path) -> bool:
+    """Returns whether any file was added. Unlike with plain tables, every condition is a filter."""
+    if all(it.is_whole for it in inputs):
+        return False
+    owners = {it.table().number: it for it in inputs}
+    tables = {number: replace(it.table(), is_plain=False) for number, it in owners.items()}
+    engine, compiled = _compiled(job, tuple(tables.values()), folder)
+    added, functions = [], [function.name for function in job.functions]
+
+    def choose(scan: Operator, demand: Demand) -> Operator:
+        if table := table_of(scan, tables):
+            added.append(owners[table.number].choose(engine, table, demand))
+        return scan
+
+    for physical in compiled.plans:
+        for part in _decodable(engine, physical):
+            with_demands(part, choose, functions)
+    shown = "".join(physical.display_indent() for physical in compiled.plans)
+    if len(re.findall(r"file_groups=\{\d+ groups?: \[\[tables/", shown)) != len(added):
+        for one in inputs:  # a scan was not understood
+            one.choose_all()
+        return True
+    return any(added)
+
+
+def _decodable(engine: Engine, physical: Any) -> Iterator[Operator]:
+    """The plan, or else its largest parts that can be serialized."""
+    try:
+        return iter([ops.decode(physical.to_bytes(engine.context))])
+    except Exception:  # noqa: BLE001 - the plan that is to run reports it
+        return chain.from_iterable(_decodable(engine, it) for it in physical.children())
+
+
 def _not_scannable(plan: QueryPlan, memory: Memory) -> set[str]:
     """The plain tables that Laminar must read after all."""
     if plan.root is None:
-        # Scans are redirected to a bucket in the serialized plan, which this query lacks.
-        return {table.name for table in plan.tables.values() if table.bucket}
+        # Scans are redirected to copies in the serialized plan, which this query lacks.
+        return {it.name for it in plan.tables.values() if it.is_plain and not it.is_in_place}
     return {
         table.name
         for table, columns in plan.scanned(plan.root)
@@ -108,8 +171,9 @@ def _not_scannable(plan: QueryPlan, memory: Memory) -> set[str]:
     }
 
 
-def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPlan, Engine]:
-    spec, memory = job.spec, Memory(job.spec.memory_limit_bytes, job.spec.threads)
+def _compiled(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine, Compiled]:
+    folder.mkdir()
+    memory = Memory(job.spec.memory_limit_bytes, job.spec.threads)
     batch_rows = memory.batch_rows(max((it.plan.layout.row_bytes for it in tables), default=1))
     # Any plan for several partitions will do: tasks are sized later, by their bytes.
     engine = Engine(folder, memory, 2, batch_rows, job.session)
@@ -120,7 +184,12 @@ def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPl
                 table.link(engine)
             table.register(engine, [()] * (engine.partitions if len(table.plan.splits) > 1 else 1))
     by_name = {name: table for table in tables for name in table.names}
-    compiled = compile_query(engine, [*job.views, *split(job.text)], by_name, functions)
+    return engine, compile_query(engine, [*job.views, *split(job.text)], by_name, functions)
+
+
+def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPlan, Engine]:
+    engine, compiled = _compiled(job, tables, folder)
+    spec, memory, functions = job.spec, engine.memory, [it.name for it in job.functions]
     notes = [f"input {table.name!r}: {note}" for table in tables for note in table.plan.notes]
     notes += compiled.notes
     schema, script = compiled.schemas[-1], compiled.script
@@ -128,7 +197,7 @@ def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPl
         {table.number: table for table in tables},
         None,
         schema,
-        batch_rows,
+        engine.batch_rows,
         1,
         (),
         script,
@@ -136,7 +205,7 @@ def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPl
         faults=compiled.faults,
     )
     try:
-        plan = _distributed(plan, engine, compiled)
+        plan = _distributed(plan, engine, compiled, functions)
     except NotDistributableError as error:
         notes.append(f"the query runs in one task, because it has {error}")
         if job.functions:  # they can be serialized only as part of a plan
@@ -145,31 +214,8 @@ def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPl
                 plan = replace(plan, logical=tuple(logical))
     if job.writes_files:
         result_layout(spec, empty_batch(physical_schema(plan.schema, ())))
-    count = job.partitions or _partition_count(plan, memory, spec.cores)
-    return replace(plan, partitions=count, notes=tuple(notes)), engine
-
-
-def _tables(
-    job: SqlJob,
-    specs: Mapping[str, JobSpec],
-    files: Mapping[str, Sequence[SourceFile]],
-    cache: InputCache,
-    cautious: bool,
-) -> tuple[Table, ...]:
-    """Inputs whose name does not occur in the query are listed, but not opened."""
-
-    def inspected(name: str) -> Table:
-        return Table.of(name, specs[name], plan_input(name, specs[name], cautious))
-
-    text = "\n".join([*job.views, job.text]).lower().replace('""', '"')
-    tables = (
-        cache.get(name, specs[name], files[name], cautious, partial(inspected, name))
-        for name in specs
-        if name.lower() in text
-    )
-    if "input_file_name" in text:  # DataFusion would give the path of a link
-        tables = (replace(table, is_plain=False, has_file_column=True) for table in tables)
-    return tuple(replace(table, time_zone=job.session.time_zone) for table in tables)
+    partitions = job.partitions or _partition_count(plan, memory, spec.cores)
+    return replace(plan, partitions=partitions, notes=tuple(notes)), engine
 
 
 def _register_functions(engine: Engine, functions: Sequence[Any]) -> frozenset[str]:
@@ -190,7 +236,9 @@ def _register_functions(engine: Engine, functions: Sequence[Any]) -> frozenset[s
     return frozenset(function.name for function in functions)
 
 
-def _distributed(plan: QueryPlan, engine: Engine, compiled: Compiled) -> QueryPlan:
+def _distributed(
+    plan: QueryPlan, engine: Engine, compiled: Compiled, functions: Sequence[str]
+) -> QueryPlan:
     def schema_of(stage: Plan) -> pa.Schema:
         try:
             with engine_errors("a stage that DataFusion refuses"):
@@ -198,9 +246,11 @@ def _distributed(plan: QueryPlan, engine: Engine, compiled: Compiled) -> QueryPl
         except QueryError as error:
             raise NotDistributableError(str(error)) from error
 
+    narrowing = Narrowing(engine, dict(plan.tables))
+    plan = replace(plan, tables=narrowing.tables)
     *shared, root = (
         cut(
-            _decoded(engine, it),
+            with_demands(_decoded(engine, it), narrowing.scan, functions),
             schema_of,
             plan.batch_rows,
             plan.table_rows,

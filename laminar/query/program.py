@@ -24,16 +24,19 @@ from laminar.batch.sizing import PARTITIONS_MAX
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.batch.user_code import UserCode
-from laminar.io.read.readers import check_unchanged
+from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.engine import Engine
+from laminar.query.inputs.tables import table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
+from laminar.query.plan import scans
+from laminar.query.plan.demands import limited_scan
 from laminar.query.plan.operators import Plan
 from laminar.query.plan.stages import Size, Stage, StagePlanner
 from laminar.query.planning import plan_query
-from laminar.query.tasks.binding import Binding
+from laminar.query.tasks.binding import SERIAL_ROWS_MAX, Binding
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.feeds import Fetch
 from laminar.query.worker.ranges import Ranges
@@ -43,6 +46,11 @@ WORKER_MODULES: Final = (WITHOUT_PANDAS, "datafusion", "laminar.query.worker.tas
 
 RANGES_PER_TASK: Final = 4
 """A sample divides rows unevenly, so ranges are small, and are merged by their measured sizes."""
+
+ROUND_GROWTH: Final = 8
+ROUND_NUMBERS: Final = 10_000
+"""A stage that needs only some rows first reads one piece of its table. While it has too few, it
+runs again with that many times the pieces, under a number that is higher by this much."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +107,10 @@ class _Run:
         self._outputs: dict[int, Sequence[Output]] = {}
         """Those of the complete stages that a further one may read."""
         self._released: set[int] = set()
+        self._numbers: dict[int, int] = {}
+        """Those of the latest rounds of stages."""
+        self._partial: dict[int, tuple[Stage, int]] = {}
+        """By number: a round that reads a part of its table, and the rows that it needs."""
 
     async def until_result(self) -> Sequence[Output]:
         plan, job = self._plan, self._job
@@ -119,9 +131,16 @@ class _Run:
             completed = await job.next_completed()
             if completed.stage == last:
                 return completed.outputs
-            self._outputs[completed.stage] = outputs = completed.outputs
+            outputs, number = completed.outputs, completed.stage
             size = Size(sum(it.rows for it in outputs), sum(it.size_bytes for it in outputs))
-            planner.sizes[completed.stage] = size
+            stage, rows = self._partial.pop(number, (None, 0))
+            if stage is not None and size.rows < rows:
+                job.release(number)
+                self._numbers[stage.number] = number + ROUND_NUMBERS
+                self._waiting.append(stage)
+                continue
+            self._outputs[number % ROUND_NUMBERS] = self._outputs[number] = outputs
+            planner.sizes[number % ROUND_NUMBERS] = size
 
     def _add_ready(self) -> None:
         reads = {stage.number: self._plan.inputs_of(stage) for stage in self._waiting}
@@ -129,12 +148,30 @@ class _Run:
             self._waiting.remove(stage)
             del reads[stage.number]
             self._job.add(self._divided(stage))
-        for number in (self._released & self._outputs.keys()).difference(*reads.values()):
+        again = (self._plan.inputs_of(stage) for stage, _ in self._partial.values())
+        for number in (self._released & self._outputs.keys()).difference(*reads.values(), *again):
             del self._outputs[number]
-            self._job.release(number)
+            self._job.release(self._numbers.get(number, number))
+
+    def _for_round(self, stage: Stage, number: int) -> QueryPlan:
+        """The plan, with only the first pieces of a table if those may have enough rows."""
+        plan = self._plan
+        if stage.plan is None or stage.output is None or self._calls_functions(stage.plan):
+            return plan
+        scan, rows = limited_scan(stage.plan) or (None, 0)
+        table = table_of(scan, plan.tables) if scan else None
+        count = ROUND_GROWTH ** (number // ROUND_NUMBERS)
+        if scan is None or table is None or table.is_in_place or len(table.pieces) <= count:
+            return plan
+        if scans.limit_of(scan) is not None and (table.is_plain or rows <= SERIAL_ROWS_MAX):
+            return plan  # it reads no more than it needs
+        self._partial[number] = stage, rows
+        first = table.with_pieces(table.pieces[:count])
+        return replace(plan, tables={**plan.tables, table.number: first})
 
     def _divided(self, stage: Stage) -> batch.Stage:
-        plan, description = self._plan, self._plan.describe(stage)
+        number = self._numbers.get(stage.number, stage.number)
+        plan, description = self._for_round(stage, number), self._plan.describe(stage)
         name = f"stage {stage.number} ({description})"
         plans: list[BoundPlan] = []
         tasks, calls_functions = [Task(0, None, (), 0)], bool(self._query.functions)
@@ -143,11 +180,12 @@ class _Run:
             # A function may be slow on few rows.
             bytes_min = 0 if calls_functions else task_sizes.least_bytes(self._pool.cores)
             width = partial(self._width, stage.plan)
-            binding = Binding(
-                plan, stage, self._outputs, self._memory, self._pool.cores, bytes_min, width
-            )
+            sizes = self._memory, self._pool.cores, bytes_min
+            binding = Binding(plan, stage, self._outputs, *sizes, width, self._numbers)
             plans, tasks = binding.tasks(stage.plan)
-        whole = plan if stage.plan is None else None
+        whole = None
+        if stage.plan is None:
+            whole = replace(plan, tables={at: it.for_worker() for at, it in plan.tables.items()})
         work = StageWork(
             name,
             tuple(plans),
@@ -165,7 +203,7 @@ class _Run:
         is_exclusive = calls_functions and not self._query.is_idempotent
         spec = StageSpec(specs, is_durable=stage.output is None, is_exclusive=is_exclusive)
         return batch.Stage(
-            stage.number,
+            number,
             description,
             spec,
             work,
@@ -205,7 +243,7 @@ class _Run:
 
 
 def _check_inputs(plan: QueryPlan) -> None:
-    """Laminar's readers check this themselves; DataFusion's scan does not."""
+    """Laminar's readers check this themselves; DataFusion's scan of a local file does not."""
     for table in plan.tables.values():
-        for split in table.files if table.is_plain else ():
+        for split in table.files if table.is_in_place else ():
             check_unchanged(split)

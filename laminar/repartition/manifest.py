@@ -22,12 +22,12 @@ from laminar.batch.spec import JobSpec, Location
 from laminar.errors import NewerFormatError, ResumeError
 from laminar.formats import check_version
 from laminar.io.naming import MANIFEST
-from laminar.io.read.plan import Division, Plan, Rules
+from laminar.io.read.plan import Division, Plan, Rules, without_inode
 from laminar.io.target import RESTART_REMEDY, File
 from laminar.redaction import without_secrets
 from laminar.repartition.scheduler import Received
 
-FORMAT: Final = 5
+FORMAT: Final = 6
 
 OPTIONS: Final = {
     "INPUT": "inputs",
@@ -56,6 +56,7 @@ OPTIONS: Final = {
     "--csv-thousands": "reading.csv.thousands",
     "--csv-date-order": "reading.csv.date_order",
     "--folder-types": "reading.folder_types",
+    "--json-types": "reading.json_types",
     "--bad-rows": "reading.bad_rows",
     "--sort-by": "writing.sort_by",
     "--partition-by": "writing.partition_by",
@@ -89,7 +90,7 @@ _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 class _Stored(msgspec.Struct):
-    """Format version 5. URIs have no credentials, which may therefore change between runs."""
+    """Format version 6. URIs have no credentials, which may therefore change between runs."""
 
     options: dict[str, Any]
     whole_csv: bool
@@ -207,6 +208,9 @@ class Manifest:
                 content["readers"] = len(content["received"])
             if version < 5:
                 content = _from_version_4(content)
+            if version < 6:
+                tokens = {name: without_inode(it) for name, it in content["fingerprints"].items()}
+                content |= {"fingerprints": tokens, "format": FORMAT}
             return cls(msgspec.convert(content, _Stored, str_keys=True))
         except NewerFormatError:  # a ValueError too
             raise
@@ -288,7 +292,6 @@ def _from_version_4(content: dict[str, Any]) -> dict[str, Any]:
         "options": _public(content["options"]),
         "fingerprints": {without_secrets(name): it for name, it in content["fingerprints"].items()},
         "division": [(without_secrets(name), *rest) for name, *rest in content["division"]],
-        "format": FORMAT,
     }
 
 

@@ -54,6 +54,7 @@ def run_shuffle(
     input_format: SourceFormat | None = ...,
     csv: CsvOptions = ...,
     folder_types: Mapping[str, str] | None = ...,
+    json_types: Mapping[str, str] | None = ...,
     bad_rows: Name | None = ...,
     sort_by: str | Sequence[str] = ...,
     partition_by: str | Sequence[str] = ...,
@@ -98,6 +99,7 @@ def run_shuffle(
     input_format: SourceFormat | None = None,
     csv: CsvOptions = CsvOptions(),  # noqa: B008 - a value that never changes
     folder_types: Mapping[str, str] | None = None,
+    json_types: Mapping[str, str] | None = None,
     bad_rows: Name | None = None,
     split_hot_keys: bool = False,
     resume: bool = False,
@@ -155,6 +157,7 @@ def run_shuffle(
                 format=input_format,
                 csv=csv,
                 folder_types=dict(folder_types or {}),
+                json_types=dict(json_types or {}),
                 bad_rows=None if bad_rows is None else os.fspath(bad_rows),
             ),
             **writing.spec_fields(split_hot_keys=split_hot_keys),

@@ -40,9 +40,10 @@ except ImportError:  # 964ac68
     from laminar.repartition import readers, saves
 saves.SHARE = 0
 batches = readers.Reader.batches
-def slowly(reader, split):
-    yield from batches(reader, split)
-    time.sleep(1)
+def slowly(reader, *splits):
+    for split in splits:
+        yield from batches(reader, split)
+        time.sleep(1)
 readers.Reader.batches = slowly
 """
 

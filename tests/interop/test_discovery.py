@@ -8,7 +8,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.errors import InputError
-from laminar.io.read import checksums
+from laminar.io.read.parquet import checksums
 from tests.io.read import layouts
 from tests.io.test_input_options import csv, read
 from tests.seeds import seeds

@@ -16,9 +16,10 @@ SLOW = """
 import time
 from laminar.io.read.readers import Reader
 batches = Reader.batches
-def slowly(reader, split):
-    yield from batches(reader, split)
-    time.sleep(0.3)
+def slowly(reader, *splits):
+    for split in splits:
+        yield from batches(reader, split)
+        time.sleep(0.3)
 Reader.batches = slowly
 """
 

@@ -6,8 +6,8 @@ import pytest
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.spec import JobSpec
 from laminar.errors import OutputError
+from laminar.io.read.access.input_file import fingerprint
 from laminar.io.read.plan import Layout, Plan, Rules, Split
-from laminar.io.read.sources import fingerprint
 from laminar.io.target import File
 from laminar.io.write.part_files import FolderFiles
 from laminar.repartition.manifest import FILE_FIELDS, OPTIONS, Manifest
@@ -25,13 +25,15 @@ def test_a_manifest_round_trips():
     assert Manifest.decode(SAMPLE.encode(), "left") == SAMPLE
 
 
-@pytest.mark.parametrize("version", [2, 3, 4, 5])
+@pytest.mark.parametrize("version", [2, 3, 4, 5, 6])
 def test_stored_versions_are_read(version):
     stored = Manifest.decode(Path(__file__).with_name(f"manifest-v{version}").read_bytes(), "left")
     stored.check_options(SPEC)
     stored.check_plan(dataclasses.replace(PLAN, notes=("a reworded note",)))
     division = tuple((split.source, split.pieces, split.size_bytes) for split in PLAN.splits)
-    rules = {2: Rules.RELEASE_0_1, 5: Rules.CURRENT}.get(version, Rules.RELEASE_0_2)
+    rules = {2: Rules.RELEASE_0_1, 5: Rules.RELEASE_0_3, 6: Rules.CURRENT}.get(
+        version, Rules.RELEASE_0_2
+    )
     assert stored.request(SPEC, "left") == PlanRequest(
         SPEC, True, "left", FILES, "schema", division, rules, packed_for=2
     )
@@ -103,7 +105,7 @@ def test_changed_inputs_are_refused(splits, reason):
 def test_modified_or_missing_finished_files_are_refused(tmp_path):
     path = tmp_path / FILES[0].name
     path.write_text("some rows")
-    files = [dataclasses.replace(FILES[0], receipt=fingerprint(str(path)))]
+    files = [dataclasses.replace(FILES[0], receipt=fingerprint(str(path), Rules.RELEASE_0_3))]
     FolderFiles(tmp_path).check(files)
     path.write_text("some rowz")
     with pytest.raises(OutputError, match="was modified"):

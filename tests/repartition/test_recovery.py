@@ -174,10 +174,10 @@ CRASHING = """
 import os
 from laminar.io.read.readers import Reader
 batches = Reader.batches
-def crash(reader, split):
-    if split.source.endswith("poison.parquet"):
+def crash(reader, *splits):
+    if any(split.source.endswith("poison.parquet") for split in splits):
         os.abort()
-    return batches(reader, split)
+    return batches(reader, *splits)
 Reader.batches = crash
 """
 
@@ -204,8 +204,8 @@ HANGING = """
 import sys, threading
 from laminar.io.read.readers import Reader
 batches = Reader.batches
-def hang(reader, split):
-    for batch in batches(reader, split):
+def hang(reader, *splits):
+    for batch in batches(reader, *splits):
         if sys.argv[1] == "1":
             yield batch.slice(0, 9)
             threading.Event().wait()

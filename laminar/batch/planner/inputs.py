@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
+from laminar.batch.planner.appending import existing_schema
+from laminar.batch.planner.input_schema import Stored
 from laminar.batch.planner.overlap import check_apart
-from laminar.batch.planner.planning import make_plan
+from laminar.batch.planner.planning import Found, find_files
+from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.spec import JobSpec
 from laminar.errors import ConfigError, InputError, UnsupportedKeyError
+from laminar.io.commit.tables import open_table
 from laminar.io.naming import hash_of, partition_of
-from laminar.io.read.discovery import find_sources
-from laminar.io.read.inspection import INSPECTION_THREADS, check_report_path
+from laminar.io.nested import is_text
+from laminar.io.read.access.input_file import fingerprint
+from laminar.io.read.access.remote_file import side_by_side
+from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.inspection import check_report_path
 from laminar.io.read.plan import Plan
-from laminar.io.read.sources import Kinds, SourceFile, fingerprint, local_path
+from laminar.io.read.sources import SourceFile, local_path
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
 
@@ -30,64 +36,83 @@ SAMPLED_SPLITS: Final = 8
 CACHED_INPUTS_MAX: Final = 64
 
 
-def input_files(spec: JobSpec, specs: dict[str, JobSpec]) -> dict[str, list[SourceFile]]:
+def input_files(spec: JobSpec, specs: Mapping[str, JobSpec]) -> dict[str, Found]:
     """List the files of each input, and refuse a job that would overwrite any of them."""
     # Not from the splits: files that are empty or filtered out have none.
-    files = {name: find_sources(it.inputs, Kinds(it.reading.format)) for name, it in specs.items()}
-    every_file = [file.name for found in files.values() for file in found]
+    listed = side_by_side(find_files, map(PlanRequest, specs.values()))
+    found = dict(zip(specs, listed, strict=True))
+    every_file = [file.name for it in found.values() for file in it.files]
     check_apart(spec, every_file)
     for report in filter(None, (one.reading.bad_rows for one in specs.values())):
         check_report_path(report, (*spec.inputs, *every_file))
         check_apart(replace(spec, reading=replace(spec.reading, bad_rows=report)), ())
-    return files
+    return found
 
 
-def plan_input(name: str, spec: JobSpec, cautious: bool) -> Plan:
-    """Plan one input; errors name it. If ``cautious``, conclude no type from a sample."""
+def output_texts(spec: JobSpec) -> frozenset[str]:
+    """The text columns of the table or output that a job appends to."""
+    schema = Stored(open_table(spec.target), existing_schema(spec)).schema
+    return frozenset(field.name for field in schema or () if is_text(field.type))
+
+
+@contextmanager
+def naming_input(name: str) -> Iterator[None]:
+    """Make the errors of planning name an input."""
     try:
-        return make_plan(spec, whole_csv=cautious)
+        yield
     except (InputError, ConfigError, UnsupportedKeyError) as error:
         raise type(error)(f"input {name!r}: {error}") from error
+
+
+class _Entry(NamedTuple):
+    version: object
+    was_cautious: bool
+    opened: Mapping[str, str]
+    """The fingerprints of the files that the value is from."""
+    value: Any
 
 
 @dataclass(slots=True)
 class InputCache:
     """What was learned about inputs, for as long as their options and files stay the same."""
 
-    _entries: dict[str, tuple[object, bool, Any]] = field(default_factory=dict)
+    _entries: dict[Hashable, _Entry] = field(default_factory=dict)
 
     def get(
         self,
-        name: str,
+        key: Hashable,
         spec: JobSpec,
         files: Sequence[SourceFile],
         cautious: bool,
-        make: Callable[[], T],
+        make: Callable[[], tuple[T, Sequence[FileFacts]]],
     ) -> T:
-        """The result of ``make`` for this input; a ``cautious`` one also serves otherwise."""
-        try:
-            # Taken first: a file that changes in between has another version the next time.
-            version = _version(spec, files)
-        except OSError:  # the planner explains it
-            return make()
-        known, was_cautious, value = self._entries.pop(name, (None, False, None))
-        if known != version or cautious > was_cautious or spec.reading.bad_rows is not None:
-            was_cautious, value = cautious, make()
-        self._entries[name] = version, was_cautious, value
+        """The result of ``make`` for this input; a ``cautious`` one also serves otherwise.
+
+        ``files`` are all of its files; only those whose facts ``make`` returns are opened again.
+        """
+        version = spec.inputs, spec.by, spec.reading, spec.size, files
+        entry = self._entries.pop(key, None)
+        is_valid = entry and entry.version == version and cautious <= entry.was_cautious
+        if not (entry and is_valid and spec.reading.bad_rows is None and _are_same(entry.opened)):
+            value, facts = make()
+            opened = {it.source.name: it.fingerprint for it in facts if it.fingerprint}
+            entry = _Entry(version, cautious, opened, value)
+        self._entries[key] = entry
         if len(self._entries) > CACHED_INPUTS_MAX:
             del self._entries[next(iter(self._entries))]
-        found: T = value
+        found: T = entry.value
         return found
 
 
-def _version(spec: JobSpec, files: Sequence[SourceFile]) -> object:
-    names = [file.name for file in files]
-    if all(map(local_path, names)):
-        fingerprints = list(map(fingerprint, names))
-    else:
-        with ThreadPoolExecutor(INSPECTION_THREADS) as threads:
-            fingerprints = list(threads.map(fingerprint, names))
-    return spec.inputs, spec.by, spec.reading, spec.size, list(files), fingerprints
+def _are_same(fingerprints: Mapping[str, str]) -> bool:
+    def is_same(name: str) -> bool:
+        try:
+            return fingerprint(name) == fingerprints[name].partition(" scan ")[0]
+        except (OSError, EOFError, InputError):  # the planner explains it
+            return False
+
+    is_local = all(map(local_path, fingerprints))
+    return all(map(is_same, fingerprints) if is_local else side_by_side(is_same, fingerprints))
 
 
 def partitioning(spec: JobSpec, plan: Plan, files: Sequence[SourceFile]) -> Partitioning | None:

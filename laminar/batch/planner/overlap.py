@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import cache
 
 from laminar.batch.spec import JobSpec
 from laminar.errors import OutputError
-from laminar.io.location import display_name
+from laminar.io.location import display_name, is_uri
 from laminar.io.read.sources import format_of, local_path
 
 
@@ -24,8 +25,11 @@ def check_apart(spec: JobSpec, names: Sequence[str]) -> None:
     replaced = resolved(place) if kind == "delta" and spec.writing.replaces else None
     if spec.writing.replace_partitions and spec.writing.table is None:
         replaced, names = out, ()  # the files that are read stay until the new ones are published
+    folder = cache(resolved)
     for name in names:
-        if _inside(resolved(name), out):
+        is_plain = not is_uri(name) and not os.path.islink(name)  # its folder is resolved only once
+        parent, last = os.path.split(name)
+        if _inside(os.path.join(folder(parent), last) if is_plain else resolved(name), out):
             raise OutputError(f"the output folder {spec.out} holds the input {name}")
     for given in spec.inputs:
         if resolved(given) == replaced:

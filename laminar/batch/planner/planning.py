@@ -7,54 +7,55 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
 from laminar.batch.planner.appending import (
     check_appendable,
     existing_schema,
-    with_existing_indices,
 )
 from laminar.batch.planner.category_order import category_order
 from laminar.batch.planner.hot_partitions import with_spread
+from laminar.batch.planner.input_schema import Settled, Stored, columns_read, named_columns, settle
 from laminar.batch.planner.overlap import check_apart
 from laminar.batch.planner.replacing import replacement_notes
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.planner.spark_table import spark_schema, with_create_table
+from laminar.batch.planner.spark_table import with_create_table
 from laminar.batch.spec import JobSpec
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError
 from laminar.io import memory_budget
 from laminar.io.commit.table_schema import untyped_notes
-from laminar.io.commit.tables import Table, as_stored, open_table
-from laminar.io.dialects.spark import with_calendar
+from laminar.io.commit.tables import open_table
 from laminar.io.hive import check_folders
 from laminar.io.memory_budget import MIB, PAGE_BYTES, ReaderNeeds, beyond_pages, readers_max
 from laminar.io.nested import leaves
-from laminar.io.read.dataset import split_of, unify
+from laminar.io.read.dataset import split_of
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.footers import inspect
-from laminar.io.read.inspection import check_report_path, inspect_all
+from laminar.io.read.inspection import check_report_path
+from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import SPLITS_PER_READER, Division, Layout, Plan, Rules, Split
-from laminar.io.read.reconcile import reconcile
-from laminar.io.read.sources import Kinds, local_path
+from laminar.io.read.selection import (
+    Selection,
+    can_prune,
+    guessed_schema,
+    known_of,
+    must_open_all,
+    without_files,
+)
+from laminar.io.read.sources import Kinds, SourceFile, local_path
 from laminar.io.read.text.csv_hints import hints
 from laminar.io.read.text.csv_types import is_undecided
-from laminar.io.read.where.row_filter import RowFilter, columns_in
+from laminar.io.read.where.row_filter import RowFilter, columns_in, likely_matches
 from laminar.io.schema import (
-    changed_fields,
     check_columns,
-    pack_schema,
     selected,
-    unpack_schema,
-    without,
 )
 from laminar.io.write.column_names import name_notes
-from laminar.io.write.derived import with_derived
 from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
-from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.redaction import without_secrets
 
 SPLIT_BYTES_MAX: Final = 64 << 20
@@ -81,12 +82,16 @@ def make_plan(
         return _plan(request, dry_run)
     except (OutputError, InputError) as error:
         # Earlier releases inferred other types, and 0.1 did not trim the names of CSV columns.
-        padded = any(name != name.strip(" ") for name in _named_columns(spec))
+        padded = any(name != name.strip(" ") for name in named_columns(spec))
         mismatch = spec.writing.append and isinstance(error, OutputError)
         if resumed or not (padded or mismatch):
             raise
         why = "the existing output" if mismatch else "column names with spaces"
-        for release, rules in (("0.2", Rules.RELEASE_0_2), ("0.1", Rules.RELEASE_0_1)):
+        for release, rules in (
+            ("0.3", Rules.RELEASE_0_3),
+            ("0.2", Rules.RELEASE_0_2),
+            ("0.1", Rules.RELEASE_0_1),
+        ):
             with suppress(LaminarError):  # the first error is the one to report
                 plan = _plan(dataclasses.replace(request, rules=rules), dry_run)
                 note = (
@@ -96,41 +101,15 @@ def make_plan(
         raise
 
 
-def _named_columns(spec: JobSpec) -> tuple[str, ...]:
-    reading, writing = spec.reading, spec.writing
-    keys = (*spec.by, *writing.partition_by, *(key.column for key in writing.order))
-    others = (*(reading.select or ()), *columns_in(reading.where), *reading.csv.types)
-    return writing.sources((*keys, *others))
-
-
 def _plan(request: PlanRequest, dry_run: bool) -> Plan:
-    spec, reading, whole_csv = request.spec, request.spec.reading, request.whole_csv
-    kinds = Kinds(reading.format)
-    earlier = {name for name, _, _ in request.division}
-    sources = find_sources(spec.inputs, kinds, rules=request.rules, earlier=earlier)
-    check_report_path(reading.bad_rows, (*spec.inputs, *(source.name for source in sources)))
-    check_apart(spec, [source.name for source in sources])
-    inspect_one = partial(
-        inspect,
-        whole_csv=whole_csv,
-        sample_int96=not whole_csv,
-        csv=reading.csv,
-        wanted=columns_read(spec),
-        compared=columns_in(reading.where),
-        record_bytes_max=memory_budget.divide(spec.memory_limit_bytes, 1).record_bytes,
-        memory_limit_bytes=spec.memory_limit_bytes,
-    )
-    facts = inspect_all(sources, inspect_one, reading.bad_rows, write=not dry_run)
-    try:
-        plan = divide(spec, facts, open_table(spec.target), existing_schema(spec), request)
-        if spec.writing.append:
-            check_appendable(spec, selected(unpack_schema(plan.layout.schema), reading.select))
-    except (ConfigError, InputError, OutputError) as error:
-        if whole_csv or not any(_sample_may_be_wrong(fact, error) for fact in facts):
-            raise
-        raise ColumnTypeError(str(error)) from error
-    replacing = replacement_notes(spec, (source.name for source in sources))
-    plan = dataclasses.replace(plan, notes=(*kinds.notes, *plan.notes, *replacing))
+    spec = request.spec
+    found = find_files(request)
+    names = [source.name for source in found.files]
+    check_report_path(spec.reading.bad_rows, (*spec.inputs, *names))
+    check_apart(spec, names)
+    stored = Stored(open_table(spec.target), existing_schema(spec))
+    plan, _ = InputPlanner(request, found, stored).plan(write=not dry_run)
+    plan = dataclasses.replace(plan, notes=(*plan.notes, *replacement_notes(spec, names)))
     plan = dataclasses.replace(
         plan, layout=dataclasses.replace(plan.layout, categories=category_order(spec, plan))
     )
@@ -141,60 +120,119 @@ def _plan(request: PlanRequest, dry_run: bool) -> Plan:
     return plan
 
 
+class Found(NamedTuple):
+    """The files of an input, and notes on those that are skipped."""
+
+    files: list[SourceFile]
+    notes: tuple[str, ...]
+
+
+def find_files(request: PlanRequest) -> Found:
+    """List the inputs of a job."""
+    kinds, earlier = Kinds(request.spec.reading.format), {name for name, _, _ in request.division}
+    files = find_sources(request.spec.inputs, kinds, rules=request.rules, earlier=earlier)
+    return Found(files, kinds.notes)
+
+
+class InputPlanner:
+    """Plans some or all files of an input. Its methods raise what :func:`make_plan` raises."""
+
+    def __init__(
+        self, request: PlanRequest, found: Found, stored: Stored, *, keep_footers: bool = False
+    ) -> None:
+        spec, reading = request.spec, request.spec.reading
+        self._request, self._found, self._stored = request, found, stored
+        inspect_one = partial(
+            inspect,
+            whole_csv=request.whole_csv,
+            sample_int96=not request.whole_csv,
+            csv=reading.csv,
+            json_types=reading.json_types,
+            stored=stored.schema,
+            wanted=columns_read(spec),
+            compared=columns_in(reading.where),
+            record_bytes_max=memory_budget.divide(spec.memory_limit_bytes, 1).record_bytes,
+            memory_limit_bytes=spec.memory_limit_bytes,
+            siblings=Siblings(),
+            keep_footer=keep_footers,
+        )
+        self.selection = Selection(found.files, inspect_one, reading.bad_rows)
+        self.opens_all = must_open_all(found.files, union_by_name=reading.union_by_name)
+
+    def plan(
+        self, among: Sequence[SourceFile] | None = None, *, write: bool = True, likely: str = ""
+    ) -> tuple[Plan, list[FileFacts]]:
+        """The rows of the files ``among`` that ``--where`` may select; see ``Selection.facts``."""
+        among = self._found.files if among is None else among
+        where, planned = self._request.spec.reading.where, partial(self._planned, write, likely)
+        if where is None or self.opens_all or not among or not can_prune(among):
+            return planned(among, ())
+        schema = guessed_schema(self._found.files)
+        guess = likely_matches(
+            where, schema, [known_of(it, columns_in(where), schema.names) for it in among]
+        )
+        chosen = [among[number] for number in sorted(guess)]
+        try:
+            return planned(chosen, without_files(among, chosen))
+        except ColumnTypeError:
+            raise
+        except (ConfigError, InputError):
+            if len(chosen) < len(among):  # the other files may have the missing column or type
+                with suppress(ConfigError, InputError):
+                    return planned(among, ())
+            raise
+
+    def _planned(
+        self, write: bool, likely: str, chosen: Sequence[SourceFile], doubtful: Sequence[SourceFile]
+    ) -> tuple[Plan, list[FileFacts]]:
+        """Those files of ``doubtful`` are added that the real types do not rule out."""
+        request, spec = self._request, self._request.spec
+        facts = self.selection.facts(chosen, write=write, likely=likely)
+        try:
+            settled = settle(request, facts, self._stored, without_files(self._found.files, chosen))
+            if not (more := _possible_files(settled, doubtful)):
+                plan = divided(request, settled, self._stored)
+                if spec.writing.append:
+                    check_appendable(spec, selected(settled.schema, spec.reading.select))
+        except (ConfigError, InputError, OutputError) as error:
+            if request.whole_csv or not any(_sample_may_be_wrong(fact, error) for fact in facts):
+                raise
+            raise ColumnTypeError(str(error)) from error
+        if more:
+            closed = without_files(without_files(self._found.files, chosen), more)
+            wider = without_files(self._found.files, closed)
+            return self._planned(write, likely, wider, without_files(doubtful, more))
+        files = sum(not it.is_empty_table for it in self._found.files)
+        if len(chosen) == len(self._found.files):
+            files = min(files, plan.files)  # without empty text files
+        notes = (*self._found.notes, *plan.notes)
+        return dataclasses.replace(plan, files=files, notes=notes), settled.facts
+
+
+def _possible_files(settled: Settled, files: Sequence[SourceFile]) -> list[SourceFile]:
+    if settled.rows is None:
+        return list(files)
+    columns, folders = settled.rows.columns, settled.facts[0].from_folders
+    possible = settled.rows.possible([known_of(it, columns, folders) for it in files])
+    return [files[number] for number in sorted(possible)]
+
+
 def _sample_may_be_wrong(fact: FileFacts, error: LaminarError) -> bool:
     """Whether rows after the sample may have the column or type that an error is about."""
     if fact.source.format == "json":
         return isinstance(error, InputError)
     columns = zip(fact.schema.names, fact.fitting, strict=False)
-    is_open = fact.is_sample and fact.source.rules.current
+    is_open = fact.is_sample and fact.source.rules.since_0_3
     return is_open and any(is_undecided(it) and repr(name) in str(error) for name, it in columns)
 
 
-def columns_read(spec: JobSpec) -> tuple[str, ...] | None:
-    """The selected columns and those that the filter reads; None means all."""
-    reading = spec.reading
-    if reading.select is None:
-        return None
-    return spec.writing.sources((*reading.select, *columns_in(reading.where)))
-
-
-def divide(
-    spec: JobSpec,
-    facts: Sequence[FileFacts],
-    table: Table | None = None,
-    existing: pa.Schema | None = None,
-    request: PlanRequest | None = None,
-) -> Plan:
-    """Check that the files are compatible and divide them into splits. No I/O.
-
-    ``existing`` is the schema of the output to append to. Raises what :func:`make_plan` raises.
-    """
-    preferred = existing if table is None else table.schema_for(pa.schema([]))
-    facts = unify(facts, preferred, spec.reading.folder_types, _named_columns(spec))
-    _check_csv_header(spec, facts)
-    _check_csv_types(spec, facts)
-    schema, found = read_schema(spec, facts)
-    if _interprets_dates(spec, schema):
-        schema = with_calendar(schema, julian=False)
-    if table is not None:
-        stored = as_stored(schema, table, spec.target)
-        changes = changed_fields(schema, stored)
-        found += tuple(
-            f"column {name!r}: {change} in the table" for name, change in changes.items()
-        )
-        schema = stored
-    if existing is not None:
-        schema = with_existing_indices(schema, existing)
-    packed = pack_schema(schema)
-    if request and request.schema and unpack_schema(request.schema).names == schema.names:
-        schema = unpack_schema(packed := request.schema)
-    wanted = facts
-    if spec.reading.where is not None:
-        unfiltered = without(schema, [column.name for column in spec.writing.derived])
-        rows = _row_filter(spec.reading.where, unfiltered, facts)
-        wanted, found = _filtered(rows, facts), found + rows.notes
+def divided(request: PlanRequest, settled: Settled, stored: Stored) -> Plan:
+    """Divide the files into splits, and check that the output can take their rows. No I/O."""
+    spec, table = request.spec, stored.table
+    facts, schema, packed, found, rows = settled
+    wanted = facts if rows is None else _filtered(rows, facts)
     splits = tuple(arrange(wanted, spec.cores))
-    if request and request.division:
+    if request.division:
         splits, wanted = _as_before(request.division, facts, splits), facts
     _check_memory(spec, facts)
     dictionaries = _dictionary_columns(spec, wanted)
@@ -237,61 +275,6 @@ def divide(
     )
 
 
-def _interprets_dates(spec: JobSpec, schema: pa.Schema) -> bool:
-    """Whether the job would misread a date in Spark's legacy calendar, rather than copy it."""
-    bucketed = () if spec.hash == "laminar" else spec.by
-    names = {*spec.writing.sources((*bucketed, *spec.writing.partition_by))}
-    names.update(columns_in(spec.reading.where))
-    used = leaves(field for field in schema if field.name in names)
-    return spec.compute is not None or any(pa.types.is_temporal(it.type) for it in used)
-
-
-def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, tuple[str, ...]]:
-    """The schema of all columns that are read, and notes on files whose schemas differ."""
-    reading, first = spec.reading, facts[0]
-    columns = columns_read(spec)
-    sort_by = [key.column for key in spec.writing.order]
-    schema, notes = reconcile(
-        facts,
-        columns,
-        union_by_name=reading.union_by_name,
-        sort_by=sort_by,
-        memory_limit_bytes=spec.memory_limit_bytes,
-    )
-    if columns is not None:
-        missing = [column for column in columns if column not in schema.names]
-        check_columns(first.schema, missing, first.source.name)
-        check_columns(schema, columns, first.source.name)
-        schema = selected(schema, columns)
-    elif reading.union_by_name:  # partition columns stay last, even if files add columns
-        folders = [name for name, _ in first.constants]
-        fields = sorted(schema, key=lambda field: field.name in folders)
-        schema = pa.schema(fields).with_metadata(schema.metadata)
-    if spec.is_spark_table:
-        changes = changed_fields(schema, schema := spark_schema(schema))
-        notes += tuple(f"column {name!r}: {change} for Spark" for name, change in changes.items())
-    schema = with_derived(schema, spec.writing.derived, first.source.name)
-    check_columns(schema, spec.by, first.source.name)
-    if spec.by:  # a broadcast input has no key
-        HashPartitioner(spec.by, ["all"], 1, hash=spec.hash).check(schema)
-    return schema, notes
-
-
-def _row_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> RowFilter:
-    columns = columns_in(where)
-    try:
-        return RowFilter(where, schema, facts[0].source.name)
-    except ConfigError as error:
-        if folders := [name for name, _ in facts[0].constants if name in columns]:
-            raise ConfigError(f"{error}; --folder-types sets the type of {folders[0]!r}") from error
-        if all(fact.source.format != "csv" for fact in facts):
-            raise
-        types = ", ".join(f"{it.name!r} is {it.type}" for it in selected(schema, columns))
-        raise ConfigError(
-            f"{error}; inferred from the first rows, {types}: see --csv-types"
-        ) from error
-
-
 def _filtered(rows: RowFilter, facts: Sequence[FileFacts]) -> list[FileFacts]:
     """Prune the pieces whose statistics or partition values rule out a match."""
     possible = rows.possible(
@@ -320,24 +303,6 @@ def _as_before(
         split_of(files[name], [pieces[name, index] for index in indices])
         for name, indices, _ in division
     )
-
-
-def _check_csv_header(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
-    first, known = facts[0], {name for fact in facts for name in fact.schema.names}
-    missing = [name for name in spec.writing.sources(spec.by) if name not in known]
-    if missing and first.source.format == "csv" and not spec.reading.csv.names:
-        names = ", ".join(repr(name[:40]) for name in first.schema.names[:12])
-        raise InputError(
-            f"{first.source.name} has no column {missing[0]!r}; it has: {names} (if line "
-            f"{spec.reading.csv.skip_lines + 1} is not the header, use --csv-skip or --csv-names)"
-        )
-
-
-def _check_csv_types(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
-    known = {name for fact in facts if fact.source.format == "csv" for name in fact.schema.names}
-    for column in spec.reading.csv.types:
-        if column not in known:
-            raise InputError(f"no CSV file has a column {column!r}, which --csv-types names")
 
 
 def _check_memory(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
@@ -429,5 +394,9 @@ def _decimal_columns(
         name
         for name, kind in zip(schema.names, schema.types, strict=True)
         if name not in keys
-        if all(name in it.short_decimals and it.schema.field(name).type == kind for it in facts)
+        if all(name in it.short_decimals for it in facts)
+        if all(
+            it.field(name).type == kind
+            for it in {id(it.schema): it.schema for it in facts}.values()
+        )
     )

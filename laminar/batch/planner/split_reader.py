@@ -44,9 +44,9 @@ class SplitReader:
             long_records,
         )
 
-    def batches(self, split: Split) -> Iterator[pa.RecordBatch]:
+    def batches(self, *splits: Split) -> Iterator[pa.RecordBatch]:
         """See :meth:`Reader.batches`."""
-        for batch in self._reader.batches(split):
+        for batch in self._reader.batches(*splits):
             yield derive(batch, self._derived, self.schema)
 
     def close(self) -> None:

@@ -87,6 +87,7 @@ def input_arguments(
     options = {
         "csv": {name: replace(reading.csv, types=types) for name, types in csv_types.items()},
         "folder_types": _types(arguments.named_folder_types, "--folder-types"),
+        "json_types": _types(arguments.named_json_types, "--json-types"),
         "bad_rows": {name: paths[-1] for name, paths in reports.items()},
         "select": _columns(arguments.named_select, "--select"),
         "where": {name: " and ".join(map("({})".format, it)) for name, it in conditions.items()},

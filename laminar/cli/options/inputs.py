@@ -45,6 +45,12 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
         help="type of a partition folder's column, like zip=text; may be repeated",
     )
     add(
+        "--json-types",
+        action="append",
+        metavar="COL=TYPE",
+        help="type of a top-level JSON field, like day=date; may be repeated",
+    )
+    add(
         "--bad-rows",
         metavar="PATH",
         help="skip malformed CSV and JSON rows, and list them in this JSON lines file",
@@ -138,6 +144,7 @@ def input_options(arguments: argparse.Namespace) -> InputOptions:
             date_order=arguments.csv_date_order,
         ),
         folder_types=dict(_typed(text, "--folder-types") for text in arguments.folder_types or ()),
+        json_types=dict(_typed(text, "--json-types") for text in arguments.json_types or ()),
         bad_rows=arguments.bad_rows and utf8(arguments.bad_rows, "--bad-rows"),
     )
 

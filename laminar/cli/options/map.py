@@ -58,7 +58,7 @@ def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> Non
     """Add the options of a job with several inputs."""
     add_input_options(parser)
     parser.set_defaults(select=None, where=None, csv_types=None, folder_types=None, bad_rows=None)
-    parser.set_defaults(dry_run=False, split_hot_keys=False)
+    parser.set_defaults(json_types=None, dry_run=False, split_hot_keys=False)
     add = parser.add_argument
     for option, metavar, text in (
         ("input", "NAME=PATH", "a file, folder, glob, table or URI; a NAME may have several"),
@@ -68,6 +68,7 @@ def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> Non
         ("where", "NAME=SQL", "filter an input before the shuffle"),
         ("csv-types", "NAME=COL=TYPE", "the type of a CSV column, like orders=zip=text"),
         ("folder-types", "NAME=COL=TYPE", "the type of a column that partition folders define"),
+        ("json-types", "NAME=COL=TYPE", "the type of a JSON field, like events=day=date"),
         ("bad-rows", "NAME=PATH", "skip the malformed rows of an input and list them at PATH"),
     ):
         if not with_keys and option in ("by", "broadcast"):

@@ -29,7 +29,9 @@ from laminar.formats import check_version
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
 
-FORMAT: Final = 4
+FORMAT: Final = 5
+"""Since format 5, the positions of a watched folder may name objects in the store."""
+GRAPH_FORMAT: Final = 4
 TEXT_FORMAT: Final = 2
 """Written by Laminar 0.1: each step is an English description."""
 
@@ -70,7 +72,7 @@ class PlanRecord(_Header, omit_defaults=True):
                         f"{before!r} and is now {after!r}. Revert the change, or {START_OVER}"
                     )
             return _graph_of_entries(now)
-        if self.format < FORMAT:
+        if self.format < GRAPH_FORMAT:
             return _graph_of_entries([step for step in self.steps if not isinstance(step, str)])
         if self.superseded and checkpoint is not None and checkpoint <= self.superseded.checkpoint:
             return self.superseded.graph

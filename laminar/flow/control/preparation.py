@@ -9,9 +9,11 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
+import msgspec
+
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import ConfigError, InputError
-from laminar.flow.connectors.file_sources import as_first_run
+from laminar.flow.connectors.source_context import as_first_run, sources_prefix
 from laminar.flow.connectors.sources import START_OVER, ResumableSource
 from laminar.flow.control.job_changes import check_changes, check_checkpoint
 from laminar.flow.control.plan_record import (
@@ -22,10 +24,12 @@ from laminar.flow.control.plan_record import (
     write_record,
 )
 from laminar.flow.control.renaming import next_number, rename
+from laminar.flow.control.source_outputs import outputs_by_source
 from laminar.flow.control.step_graph import Graph, graph_of
 from laminar.flow.control.step_matching import Refusal, match_steps
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
+from laminar.io.read.plan import without_inode
 from laminar.redaction import without_secrets
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
@@ -57,6 +61,8 @@ def prepared(
     if record is None:
         inputs = _inspect_sources(plan, {})
         _inspect_sinks(plan, (), resuming=False)
+        for left in store.names(sources_prefix(name)):  # by a run that ended before any checkpoint
+            store.delete(left)
         write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph))
         return plan
     before, graph, first, notes = _match(plan, graph, record, name, at)
@@ -66,6 +72,8 @@ def prepared(
     if graph != record.graph:
         superseded = None if at is None else Superseded(at.id, before)
         write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph, superseded, first))
+    elif record.format < FORMAT:
+        write_record(store, name, msgspec.structs.replace(record, format=FORMAT, inputs=inputs))
     if on_note is not None:
         for note in notes:
             on_note(note)
@@ -122,10 +130,12 @@ def _sinks(graph: Graph) -> set[str]:
 
 def _inspect_sources(plan: Plan, known: Mapping[str, Json]) -> dict[str, Json]:
     """Plan the sources. Returns what each source planned on its first run."""
-    inputs = dict(known)
+    inputs, outputs = dict(known), outputs_by_source(plan)
     for reading in plan.sources:
         # Only the plans of 0.1 are not shared.
-        with as_first_run(known.get(reading.name), legacy=not plan.shared):
+        with as_first_run(
+            known.get(reading.name), legacy=not plan.shared, outputs=outputs[reading.name]
+        ):
             reading.source, facts = reading.source.planned()
         resumable = isinstance(reading.source, ResumableSource)
         if reading.name not in known:
@@ -148,14 +158,14 @@ def _inspect_sinks(plan: Plan, resumed: Collection[str], *, resuming: bool) -> N
 
 
 def _redacted(facts: Json) -> Json:
-    """``facts`` as JSON returns them, without the credentials of URIs."""
+    """``facts`` as JSON returns them, without the credentials of URIs, and without inodes."""
 
     def clean(value: Json) -> Json:
         if isinstance(value, dict):
             return {clean(name): clean(item) for name, item in value.items()}
         if isinstance(value, list):
             return [*map(clean, value)]
-        return without_secrets(value) if isinstance(value, str) else value
+        return without_inode(without_secrets(value)) if isinstance(value, str) else value
 
     return clean(json.loads(json.dumps(facts)))
 

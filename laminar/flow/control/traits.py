@@ -19,8 +19,9 @@ from typing import Final
 
 import pyarrow.compute as pc
 
-from laminar.flow.connectors.file_sources import Files, Folder
+from laminar.flow.connectors.file_sources import Files
 from laminar.flow.connectors.parquet_sink import ParquetFolder, absolute
+from laminar.flow.connectors.watching.source import Folder
 from laminar.io.location import display_name, is_uri
 from laminar.redaction import without_secrets
 

@@ -13,6 +13,7 @@ import anyio.to_thread
 
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.exchange import JobExchange
+from laminar.flow.connectors.source_context import SourceContext
 from laminar.flow.execution_plan import Link, Plan
 from laminar.flow.operators.evolution import EvolvingState
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
@@ -91,7 +92,11 @@ class Runtime:
                     for number in range(len(run.stage.inputs)):
                         tasks.start_soon(run.receive, number)
                 for reader in self._readers:
-                    tasks.start_soon(SourceRun(reader, links, self.counts).run)
+                    source = reader.stage
+                    context = SourceContext(
+                        epoch.store, epoch.job, source.name, saved.splits(source)
+                    )
+                    tasks.start_soon(SourceRun(reader, links, self.counts).run, context)
                 if progress is not None:
                     tasks.start_soon(send_reports, progress, reports, worker, self._readers)
                     tasks.start_soon(receive_reports, progress, reports, worker, nodes)

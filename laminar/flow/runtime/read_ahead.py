@@ -10,6 +10,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Generator, Iterator
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from typing import Final, Self
 
@@ -65,7 +66,9 @@ class ReadAhead:
         self._ended = self._closed = False
         self._error: BaseException | None = None
         self._changed = threading.Condition()
-        threading.Thread(target=self._read, name="source", daemon=True).start()
+        threading.Thread(
+            target=copy_context().run, args=[self._read], name="source", daemon=True
+        ).start()
 
     def __iter__(self) -> Self:
         return self

@@ -12,6 +12,7 @@ import anyio
 import anyio.to_thread
 
 from laminar.checkpoint.exchange import JobExchange, Source
+from laminar.flow.connectors.source_context import READING, SourceContext
 from laminar.flow.execution_plan import DEAD_LETTERS
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.flow.runtime.read_ahead import ReadAhead
@@ -37,9 +38,10 @@ class SourceRun:
         self._counts = counts
         self._polled_at = time.monotonic()
 
-    async def run(self) -> None:
-        """Run until the source has ended and the last barrier is sent."""
+    async def run(self, context: SourceContext) -> None:
+        """Run until the source has ended and the last barrier is sent, as a task of its own."""
         reader = self._reader
+        READING.set(context)
         first, *others = (self._links[branch.name] for branch in reader.stage.outputs)
         read = reader.stage.source.read(dict(reader.positions))
         with closing(ReadAhead(read, ordered=reader.stage.source.ordered)) as items:

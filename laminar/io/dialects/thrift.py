@@ -1,4 +1,4 @@
-"""The schema elements of a Parquet footer, in Thrift's compact protocol.
+"""The parts of a Parquet footer, in Thrift's compact protocol.
 
 Arrow neither exposes nor writes some logical types. Fields are kept as encoded, so their parameters
 need not be understood. The input is a footer that Arrow has parsed or serialised, or a
@@ -15,10 +15,12 @@ Struct: TypeAlias = dict[int, tuple[int, bytes]]
 """The wire type and the encoded value of each field, by field id."""
 
 TRUE: Final = 1
-_BINARY, _LIST, _SET, _STRUCT = 8, 9, 10, 12
+_I64, _BINARY, _LIST, _SET, _STRUCT = 6, 8, 9, 10, 12
 _VARINTS: Final = (4, 5, 6)
 _FIXED_BYTES: Final = {1: 0, 2: 0, 3: 1, 7: 8, 13: 16}
 _SCHEMA_FIELD: Final = 2
+_ROWS_FIELD: Final = 3
+_GROUPS_FIELD: Final = 4
 _ENTRIES_FIELD: Final = 5
 
 
@@ -43,12 +45,61 @@ def with_only_entry(footer: bytes, key: bytes, value: bytes) -> bytes:
     return footer[:-1] + bytes([_LIST, _ENTRIES_FIELD << 1, 1 << 4 | _STRUCT]) + entry + b"\0"
 
 
+def around_rows(footer: bytes) -> tuple[bytes, bytes] | None:
+    """A ``FileMetaData`` before its row count, and after its row groups; None if in other order."""
+    fields = decode(footer)
+    start = encode([{number: it for number, it in fields.items() if number < _ROWS_FIELD}])[:-1]
+    rows = encode([{number: it for number, it in fields.items() if number < _ENTRIES_FIELD}])[:-1]
+    return (start, footer[len(rows) :]) if footer.startswith(rows) else None
+
+
+def rows_of_single_group(footer: bytes, start: int) -> int | None:
+    """The row count at ``start``, unless the file has several row groups."""
+    data = BytesIO(footer[start : start + 16].ljust(16, b"\0"))
+    header, zigzag, groups = data.read(1), _varint(data), data.read(2)
+    is_single = (header, groups) == (
+        bytes([1 << 4 | _I64]),
+        bytes([1 << 4 | _LIST, 1 << 4 | _STRUCT]),
+    )
+    return zigzag >> 1 if is_single and not zigzag & 1 else None
+
+
+def row_groups(footer: bytes) -> tuple[Struct, list[bytes]]:
+    """The fields of a ``FileMetaData``, and each of its row groups as it is encoded."""
+    data, fields, groups = BytesIO(footer), Struct(), []
+    number, kind = _field_header(data, 0)
+    while kind:
+        count = _list_header(data)[0] if number == _GROUPS_FIELD else 1
+        for _ in range(count):
+            start = data.tell()
+            _skip(data, _STRUCT if number == _GROUPS_FIELD else kind)
+            fields[number] = kind, footer[start : data.tell()]
+            groups += [fields[number][1]] * (number == _GROUPS_FIELD)
+        number, kind = _field_header(data, number)
+    return fields, groups
+
+
+def with_row_groups(fields: Struct, groups: Sequence[bytes], rows: int) -> bytes:
+    """The inverse of :func:`row_groups`, for some of them, which have so many ``rows``."""
+    count = len(groups)
+    header = bytes([min(count, 15) << 4 | _STRUCT]) + _encoded(count) * (count >= 15)
+    own = {
+        _ROWS_FIELD: (_I64, _encoded(rows << 1)),
+        _GROUPS_FIELD: (_LIST, header + b"".join(groups)),
+    }
+    return encode([fields | own])
+
+
 def _sized(value: bytes) -> bytes:
-    prefix, size = bytearray(), len(value)
-    while size > 0x7F:
-        prefix.append(size & 0x7F | 0x80)
-        size >>= 7
-    return bytes([*prefix, size]) + value
+    return _encoded(len(value)) + value
+
+
+def _encoded(number: int) -> bytes:
+    prefix = bytearray()
+    while number > 0x7F:
+        prefix.append(number & 0x7F | 0x80)
+        number >>= 7
+    return bytes([*prefix, number])
 
 
 def decode(encoded: bytes) -> Struct:

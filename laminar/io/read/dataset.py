@@ -11,7 +11,8 @@ from laminar.io.nested import Field, FieldPath, map_fields, walk
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.folder_columns import shadowing_keys, with_folders
 from laminar.io.read.letter_case import incompatible_columns, with_common_names
-from laminar.io.read.plan import Split
+from laminar.io.read.plan import SMALL_BYTES, Split
+from laminar.io.read.sources import SourceFile
 from laminar.io.read.text import json_numbers
 from laminar.io.read.text.csv_types import (
     ANY_NUMBER,
@@ -29,18 +30,32 @@ def unify(
     stored: pa.Schema | None = None,
     folder_types: Mapping[str, str] | None = None,
     named: Collection[str] = (),
+    *,
+    closed: Sequence[SourceFile] = (),
+    texts: Collection[str] = (),
 ) -> list[FileFacts]:
     """Settle names and inferred types across files, and add the columns of partition folders.
 
     Inferred types yield to those of the ``stored`` output or table. ``named`` are the columns that
-    the job refers to. Raises :class:`~laminar.errors.InputError` if the folders do not fit.
+    the job refers to, and ``closed`` the files of the input that were not opened. ``texts`` are
+    text in an output that they reach through a computation: numbers in mixed notations stay text
+    there. Raises :class:`~laminar.errors.InputError` if the folders do not fit.
     """
     stored = stored or pa.schema([])
-    if facts[0].source.rules.current:
+    facts = [_without_mixed_numbers(fact, texts) for fact in facts] if texts else facts
+    if facts[0].source.rules.since_0_3:
         facts = _settle_names_and_types(facts, stored, {*named, *stored.names})
     else:
         facts = _settle_csv(facts, stored)
-    return with_folders(facts, stored, folder_types or {}, named)
+    return with_folders(facts, stored, folder_types or {}, named, closed)
+
+
+def _without_mixed_numbers(fact: FileFacts, names: Collection[str]) -> FileFacts:
+    fitting = tuple(
+        types and tuple(it for it in types if it != ANY_NUMBER or name not in names)
+        for name, types in zip(fact.schema.names, fact.fitting, strict=False)
+    )
+    return dataclasses.replace(fact, fitting=fitting)
 
 
 def _settle_names_and_types(
@@ -87,6 +102,11 @@ def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
         shadowed=fact.shadowed,
         undecided=fact.undecided,
         rounded=tuple((path, int(it.loss)) for path, it in fact.precision.lost.items()),
+        exact=fact.exact,
+        is_simple=fact.stored_schema is not None
+        and fact.source.size_bytes <= SMALL_BYTES
+        and len(pieces) == 1 == fact.row_groups
+        and not (fact.scan or fact.shadowed),
     )
 
 
@@ -100,6 +120,8 @@ def _settle_json(facts: Sequence[FileFacts], stored: pa.Schema) -> Sequence[File
     given = {
         path: it.type for path, it in walk(stored) if files and pa.types.is_decimal128(it.type)
     }
+    exact = {it.name: it.type for fact in files for it in fact.schema if it.name in fact.exact}
+    given = {path: kind for path, kind in given.items() if path[0] not in exact}
     if not precision.lost and not given:
         return facts
     precision = dataclasses.replace(
@@ -108,7 +130,7 @@ def _settle_json(facts: Sequence[FileFacts], stored: pa.Schema) -> Sequence[File
     # Decimals have no common type with the numbers of other formats.
     others = (stored, *(fact.schema for fact in facts if fact.source.format != "json"))
     taken = {path for schema in others for path, field in walk(schema) if _is_number(field)}
-    kinds, notes = json_numbers.decimal_types(precision, taken)
+    kinds, notes = json_numbers.decimal_types(precision, taken | {(name,) for name in exact})
     kinds |= given
 
     def retyped(path: FieldPath, field: Field) -> Field:
@@ -133,9 +155,12 @@ def _is_number(field: Field) -> bool:
 
 def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts]:
     """Give the columns of CSV files the first file's order, and types that fit in all files."""
+    if all(fact.source.format != "csv" for fact in facts):
+        return list(facts)
+    rules = facts[0].source.rules
     columns: list[tuple[str, Types | None]] = []
     for fact in sorted(facts, key=lambda fact: fact.source.format == "csv"):  # typed formats first
-        types = fact.fitting or [counterparts(kind) for kind in fact.schema.types]
+        types = fact.fitting or [counterparts(kind, rules) for kind in fact.schema.types]
         columns += zip(fact.schema.names, types, strict=True)
     kinds = settle(columns)
     floats = {
@@ -151,21 +176,31 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
     for fact in facts:  # a type without alternatives was declared
         pairs = zip(fact.schema.names, fact.fitting, strict=False)
         kinds |= {name: types[0] for name, types in pairs if types and len(types) == 1}
+    fitting = candidates(columns)
+    exact = tuple({name: None for it in facts if it.source.format == "csv" for name in it.exact})
     undecided = tuple(
         name
-        for name, types in candidates(columns).items()
+        for name, types in fitting.items()
         if name not in texts and kinds[name] == pa.string() and is_undecided(types)
     )
     orders = {name: it.field(0).name for name, it in kinds.items() if it in DATE_ORDERS.values()}
     kinds |= dict.fromkeys(orders, pa.date32())
-    numbers = tuple(name for name, kind in kinds.items() if kind == ANY_NUMBER)
+    # Later values of a column of floats may have any notation, unless they could make it decimal.
+    numbers = tuple(
+        name
+        for name, kind in kinds.items()
+        for types in [fitting.get(name) or ()]
+        if kind == ANY_NUMBER
+        or (rules.since_0_4 and kind == pa.float64() and types[1:2] == (ANY_NUMBER,))
+    )
     kinds |= dict.fromkeys(numbers, pa.float64())
     return [
         dataclasses.replace(
             fact,
             schema=pa.schema([(name, kinds[name]) for name in names]),
             numbers=numbers,
-            undecided=undecided if fact.is_sample and fact.source.rules.current else (),
+            exact=exact,
+            undecided=undecided if fact.is_sample and fact.source.rules.since_0_3 else (),
             date_orders=tuple(orders.items()),
         )
         if fact.source.format == "csv"

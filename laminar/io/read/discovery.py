@@ -1,7 +1,7 @@
 """File discovery: one traversal for folders, globs and URIs.
 
 Invariant: at or below the root of a Delta or Iceberg table, only the files of its current version
-exist, however the traversal got there.
+exist, however the traversal got there. If the inputs name several versions, it is the newest.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import fnmatch
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from pathlib import PurePosixPath
@@ -18,16 +18,19 @@ from urllib.parse import unquote
 
 import pyarrow.fs as pafs
 
-from laminar.errors import ConfigError, InputError, LaminarError
+from laminar.errors import InputError
 from laminar.io.hive import keys_of, outer_keys
-from laminar.io.library_errors import library_reason
 from laminar.io.location import below, display_name, is_uri
 from laminar.io.naming import DELTA_LOG, natural_key
-from laminar.io.read.listing import Entry, FixedListing, LocalListing, list_uri
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.listing import Entry, FixedListing, LocalListing, file_infos, list_uri
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import EXTENSIONS, Kinds, SourceFile, local_path, reason
 from laminar.io.read.tables import iceberg_versions
+from laminar.io.read.tables.opening import guarded, open_version
+from laminar.io.read.tables.versions import TableKind, TableVersion
 from laminar.redaction import without_secrets
+from laminar.storage.cloud.retries import with_retries
 
 WILDCARD: Final = re.compile(r"[*?\[]")
 ANY_DEPTH: Final = "**"
@@ -36,6 +39,7 @@ UNREAD_LOGS: Final = frozenset({"_spark_metadata", ".hoodie"})
 """The commit logs of Spark Structured Streaming and Hudi."""
 
 _KNOWN: Final = " ".join(EXTENSIONS)
+_NOT_LISTABLE: Final = re.compile(r"DENIED|\b40[13]\b|Authorization|not a directory", re.IGNORECASE)
 
 Listing: TypeAlias = LocalListing | FixedListing
 
@@ -57,14 +61,11 @@ def find_sources(
     search = _Search(kinds, rules, earlier if rules.legacy else ())
     found: dict[object, SourceFile] = {}
     repeated = []
-    for given in inputs:
-        files = search.expand(given)
-        if not files:
-            left = "".join(f"; {note}" for note in (*kinds.notes, *search.notes))
-            raise InputError(f"{given}: no input files found (looked for {_KNOWN}){left}")
-        for file in files:
-            if (first := found.setdefault(_identity(file), file)) is not file:
-                repeated.append((file.name, first.name))
+    real = cache(os.path.realpath)
+    for file in search.expand_all(list(inputs)):
+        first = found.setdefault(_identity(file, real), file)
+        if first is not file and not (file.schema and search.has_several_versions):
+            repeated.append((file.name, first.name))
     if repeated:
         again, first_name = (display_name(it) if is_uri(it) else it for it in repeated[0])
         kinds.other_notes.add(
@@ -75,22 +76,32 @@ def find_sources(
     return list(found.values())
 
 
-def _identity(file: SourceFile) -> object:
+def _identity(file: SourceFile, realpath: Callable[[str], str]) -> object:
     """A directory entry and its partition values. Links to one file are different entries."""
     local = local_path(file.name)
     if local is None:
         return file.name
-    if not file.rules.current:
+    if not file.rules.since_0_3:
         return os.path.realpath(local)
     folder, name = os.path.split(local)
     # A relative path does not show the keys above it, so only those that links change count.
-    real = os.path.join(os.path.realpath(folder), name)
-    return real, frozenset(keys_of(local) if file.keys is None else ()).difference(keys_of(real))
+    real = os.path.join(realpath(folder), name)
+    keys = keys_of(local) if file.keys is None and "=" in local else ()
+    return real, frozenset(keys).difference(keys and keys_of(real))
 
 
-def walk(folder: str, kinds: Kinds) -> list[SourceFile]:
-    """Like :func:`find_sources` for one folder, which may be empty."""
-    return _Search(kinds).expand(folder)
+def plain_file(path: str, kinds: Kinds) -> SourceFile:
+    """A local file outside any table. Raises :class:`~laminar.errors.InputError`."""
+    try:
+        return _Search(kinds).file(_LOCAL, path)
+    except OSError as error:
+        raise InputError(f"{path}: {reason(error)}") from error
+
+
+def table_at(folder: str, kinds: Kinds) -> tuple[TableKind, str] | None:
+    """The kind and name of the table whose root is a local folder, or is above it."""
+    search = _Search(kinds)
+    return search.table_above(_LOCAL, folder) or search.table_in(_LOCAL, folder)
 
 
 def is_in_table(folder: str) -> bool:
@@ -115,14 +126,13 @@ class _Place:
     """Where a traversal runs."""
 
     listing: Listing
-    filesystem: pafs.FileSystem
     name_of: Callable[[str], str]
     """The name of a path as users write it."""
     root: str | None = None
     """Of a remote listing. Only the folders above it need further requests."""
 
 
-_LOCAL: Final = _Place(LocalListing(), pafs.LocalFileSystem(), str)
+_LOCAL: Final = _Place(LocalListing(), str)
 
 
 class _Search:
@@ -134,27 +144,72 @@ class _Search:
         self._earlier = {it for path in map(_as_path, earlier) for it in (path, *path.parents)}
         self.notes: list[str] = []
         self._kinds, self._rules = kinds, rules
-        self._table_kinds: dict[str, str | None] = {}
+        self._table_kinds: dict[str, TableKind | None] = {}
         self._versions: dict[str, str] = {}
         """The metadata file that stands for each Iceberg table, unless its hint does."""
-        self._table_files = cache(_table_files)
+        self._opened = cache(open_version)
+        self._newest: dict[Hashable, TableVersion] = {}
+        """By table. Files of an earlier version may hold rows that were deleted since."""
+        self._files: dict[TableVersion, list[SourceFile]] = {}
         self._table_index = cache(self._index)
+        self.has_several_versions = False
 
-    def expand(self, given: str) -> list[SourceFile]:
+    def expand_all(self, inputs: Sequence[str]) -> list[SourceFile]:
+        for given in filter(_names_iceberg, inputs):
+            for table in self._iceberg_tables(given):
+                self._version("Iceberg", table)
+        files = []
+        for given in inputs:
+            if not (found := self._expand(given)):
+                left = "".join(f"; {note}" for note in (*self._kinds.notes, *self.notes))
+                raise InputError(f"{given}: no input files found (looked for {_KNOWN}){left}")
+            files += found
+        if outdated := self._files.keys() - set(self._newest.values()):
+            self._files = {it: self._files[it] for it in self._files.keys() - outdated}
+            self._table_index.cache_clear()
+            return self.expand_all(inputs)
+        return files
+
+    def _iceberg_tables(self, given: str) -> list[str]:
+        if given.startswith("iceberg:") or not WILDCARD.search(given.partition("?")[0]):
+            return [given]
+        place, path, pattern = _uri_start(given) if is_uri(given) else _local_start(given)
+        return sorted(map(place.name_of, _matches(place.listing, lambda _: False, path, pattern)))
+
+    def _version(self, kind: TableKind, table: str) -> TableVersion:
+        opened = self._opened(kind, table)
+        known = self._newest.setdefault(opened.identity, opened)
+        if known.order != opened.order:
+            self.has_several_versions = True
+            known = self._newest[opened.identity] = max(known, opened, key=lambda it: it.order)
+            self._kinds.versions[opened.identity] = known.label
+        return known
+
+    def _table_files(self, kind: TableKind, table: str) -> list[SourceFile]:
+        if (version := self._version(kind, table)) not in self._files:
+            self._files[version] = guarded(kind, table, version.files)
+        return self._files[version]
+
+    def _expand(self, given: str) -> list[SourceFile]:
         self.notes = []
         base = given
-        if given.startswith("iceberg:") or given.partition("?")[0].endswith(ICEBERG_METADATA):
-            files = self._table_files("Iceberg", given)
-        else:
-            try:
+        try:
+            if _names_iceberg(given):
+                tables = {self._version("Iceberg", it): it for it in self._iceberg_tables(given)}
+                files = [
+                    it for table in tables.values() for it in self._table_files("Iceberg", table)
+                ]
+            else:
                 place, path, pattern = _uri_start(given) if is_uri(given) else _local_start(given)
                 base = place.name_of(path)
                 files = list(self._start(place, path, pattern))
-            except OSError as error:
-                raise InputError(f"{error.filename or given}: {reason(error)}") from error
+        except OSError as error:
+            raise InputError(f"{error.filename or given}: {reason(error)}") from error
         if not self._rules.legacy:
             outer = outer_keys(base, is_file=any(file.name == base for file in files))
             files = sorted(files, key=lambda file: _file_order(file.name))
+            if not outer and self._rules is Rules.CURRENT:
+                return files
             return [replace(file, outer_keys=outer, rules=self._rules) for file in files]
         if is_uri(given):
             files = sorted(files, key=lambda file: "" if file.schema else unquote(file.name))
@@ -165,7 +220,7 @@ class _Search:
         if not pattern and not (entry and entry.is_folder):
             if entry is None and isinstance(place.listing, FixedListing):
                 return
-            self._file(place, path)  # a file that is named explicitly must be readable
+            self.file(place, path)  # a file that is named explicitly must be readable
         elif entry is None:
             return
         was_read = partial(self._was_read, place)
@@ -183,10 +238,9 @@ class _Search:
             yield from self._live_files(place, path, *table)
         elif not entry.is_folder:
             if self._kinds.accepts(path):
-                yield self._file(place, path)
-        elif kind := self._table_kind(place, path, entries := place.listing.entries(path)):
-            root = place.name_of(path) or "."
-            yield from self._table_files(kind, self._versions.get(root, root))
+                yield self.file(place, path)
+        elif table := self.table_in(place, path, entries := place.listing.entries(path)):
+            yield from self._table_files(*table)
         else:
             self._kinds.commit_logs.update(UNREAD_LOGS.intersection(entries))
             for name in sorted(entries, key=lambda name: (entries[name].is_folder, name)):
@@ -208,7 +262,8 @@ class _Search:
             self._kinds.formerly_hidden.add(name)
         return True
 
-    def _file(self, place: _Place, path: str) -> SourceFile:
+    def file(self, place: _Place, path: str) -> SourceFile:
+        """Raises :class:`~laminar.errors.InputError` if it cannot be an input."""
         name, size, kind = place.name_of(path), place.listing.size(path), self._kinds.of(path)
         if kind is None:
             raise InputError(
@@ -222,7 +277,14 @@ class _Search:
             ) from error
         return SourceFile(name, kind, size)
 
-    def table_above(self, place: _Place, path: str) -> tuple[str, str] | None:
+    def table_in(
+        self, place: _Place, path: str, names: Iterable[str] = (DELTA_LOG, "metadata")
+    ) -> tuple[TableKind, str] | None:
+        """The kind and name of the table whose root is a folder with these ``names``."""
+        kind, root = self._table_kind(place, path, names), place.name_of(path) or "."
+        return kind and (kind, self._versions.get(root, root))
+
+    def table_above(self, place: _Place, path: str) -> tuple[TableKind, str] | None:
         """The kind and name of the innermost table whose root is above a path."""
         local = place.root is None
         folder = os.path.realpath(path) if local else path
@@ -241,9 +303,9 @@ class _Search:
 
     def _table_kind(
         self, place: _Place, folder: str, candidates: Iterable[str], *, above: bool = False
-    ) -> str | None:
+    ) -> TableKind | None:
         """``Delta`` or ``Iceberg`` for the root of a table that has one of the ``candidates``."""
-        names = partial(_names_in, place.filesystem, folder)
+        names = partial(_names_in, place, folder)
         if DELTA_LOG in candidates and names(DELTA_LOG):
             return "Delta"
         metadata = names("metadata") if "metadata" in candidates else []
@@ -251,73 +313,64 @@ class _Search:
             return None
         root, hint = place.name_of(folder) or ".", None
         if iceberg_versions.HINT in metadata:
-            if not self._rules.current:
+            if not self._rules.since_0_3:
                 return "Iceberg"
-            path = os.path.join(folder, "metadata", iceberg_versions.HINT)
-            with place.filesystem.open_input_stream(
-                os.path.abspath(path) if place.root is None else path
-            ) as file:
-                hint = file.read(iceberg_versions.HINT_BYTES_MAX).decode(errors="replace")
+            file = InputFile(below(root, f"metadata/{iceberg_versions.HINT}"))
+            hint = file.last(iceberg_versions.HINT_BYTES_MAX).decode(errors="replace")
         name = display_name(root) if is_uri(root) else root
         version, note = iceberg_versions.current(name, metadata, hint, inside=above)
         self._versions[root] = below(root, f"metadata/{version}")
         self._kinds.other_notes.update([note] if note else [])
         return "Iceberg"
 
-    def _live_files(self, place: _Place, path: str, kind: str, table: str) -> Iterator[SourceFile]:
+    def _live_files(
+        self, place: _Place, path: str, kind: TableKind, table: str
+    ) -> Iterator[SourceFile]:
         self.notes = [f"only current files of the {kind} table {table} are read"]
         name = place.name_of(path)
         start = _canonical(name)
         for where, file in self._table_index(kind, table).get(start, ()):
             rest = where.removeprefix(start).lstrip("/")
             yield replace(file, name=below(name, rest) if rest else name)
+        is_folder = (place.listing.entry(path) or Entry(False)).is_folder
+        if is_folder and (files := self._table_files(kind, table))[0].is_empty_table:
+            yield files[0]
 
-    def _index(self, kind: str, table: str) -> dict[str, list[tuple[str, SourceFile]]]:
+    def _index(self, kind: TableKind, table: str) -> dict[str, list[tuple[str, SourceFile]]]:
         """A table's files with their paths, under each path and all folders above it."""
         index: dict[str, list[tuple[str, SourceFile]]] = {}
-        for file in sorted(self._table_files(kind, table), key=lambda file: file.name):
+        files = (it for it in self._table_files(kind, table) if not it.is_empty_table)
+        for file in sorted(files, key=lambda file: file.name):
             path = PurePosixPath(_canonical(file.name))
             for start in (path, *path.parents):
                 index.setdefault(str(start), []).append((str(path), file))
         return index
 
 
-def _table_files(kind: str, table: str) -> list[SourceFile]:
-    try:
-        if kind == "Delta":
-            from laminar.io.read.tables.delta import delta_files
-
-            return list(delta_files(table))
-        from laminar.io.read.tables.iceberg import iceberg_files
-
-        return list(iceberg_files(table))
-    except ImportError as error:
-        raise ConfigError(
-            f"{table} requires an extra (pip install 'laminar-fabric[{kind.lower()}]'): {error}"
-        ) from error
-    except LaminarError:
-        raise
-    except Exception as error:  # the libraries have no common base class
-        raise InputError(
-            f"cannot read the {kind} table {table}: {library_reason(error)}"
-        ) from error
-
-
-def _names_in(filesystem: pafs.FileSystem, parent: str, name: str) -> list[str]:
+def _names_in(place: _Place, parent: str, name: str) -> Collection[str]:
     """The names in a folder; none if it is missing or credentials only cover another prefix."""
     folder = os.path.join(parent, name)
-    if isinstance(filesystem, pafs.LocalFileSystem):
+    if place.root is None:
         unrelated = name != DELTA_LOG and not os.access(folder, os.R_OK)
         return os.listdir(folder) if os.path.isdir(folder) and not unrelated else []
-    try:
-        found = filesystem.get_file_info(pafs.FileSelector(folder, allow_not_found=True))
-    except OSError as error:
-        if not re.search(
-            r"DENIED|\b40[13]\b|Authorization|not a directory", str(error), re.IGNORECASE
-        ):
-            raise
-        return []
-    return [info.base_name for info in found]
+    if len(parent) >= len(place.root):
+        return place.listing.entries(folder).keys()
+    uri = place.name_of(parent)
+
+    def request() -> list[str]:
+        try:
+            found = file_infos(uri, pafs.FileSelector(folder, allow_not_found=True))
+        except OSError as error:
+            if not _NOT_LISTABLE.search(str(error)):
+                raise
+            return []
+        return [info.base_name for info in found]
+
+    return with_retries(uri, request)
+
+
+def _names_iceberg(given: str) -> bool:
+    return given.startswith("iceberg:") or given.partition("?")[0].endswith(ICEBERG_METADATA)
 
 
 def _as_path(name: str) -> PurePosixPath:
@@ -349,11 +402,9 @@ def _uri_start(given: str) -> tuple[_Place, str, Sequence[str]]:
     uri = f"{scheme}://{base}{question}{query}"
     listing: Listing = LocalListing()
     if (root := local_path(uri)) is None:
-        filesystem, root, listing = list_uri(uri, given)
+        root, listing = list_uri(uri, given)
     elif not os.path.lexists(root):
         raise InputError(f"{given}: not found")
-    else:
-        filesystem = _LOCAL.filesystem
 
     def name_of(path: str) -> str:
         if len(path) >= len(root):
@@ -363,7 +414,7 @@ def _uri_start(given: str) -> tuple[_Place, str, Sequence[str]]:
 
     pattern = [unquote(part) for part in rest[len(base) :].split("/") if part]
     return (
-        _Place(listing, filesystem, name_of, None if filesystem is _LOCAL.filesystem else root),
+        _Place(listing, name_of, root if isinstance(listing, FixedListing) else None),
         root,
         pattern,
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -13,11 +13,11 @@ from laminar.io.dialects.categories import Categories
 from laminar.io.hive import Keys
 from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.plan import TableScan
-from laminar.io.read.sources import SourceFile, reason
+from laminar.io.read.sources import Ranges, SourceFile, reason
 from laminar.io.read.text.csv_hints import Hint
 from laminar.io.read.text.csv_types import Types
 from laminar.io.read.text.json_numbers import Precision
-from laminar.io.read.where.pruning import Ranges
+from laminar.io.read.text.json_types import Votes
 
 UNKNOWN_VALUE_BYTES: Final = 32
 
@@ -55,7 +55,7 @@ class FileFacts:
     """Text columns that are small dictionaries in the file."""
     unit: Unit = Unit()
     fingerprint: str = ""
-    """The fingerprint at inspection; see :func:`~laminar.io.read.sources.fingerprint`."""
+    """The fingerprint at inspection; see :mod:`.access.input_file`."""
     constants: Keys = ()
     """The columns whose values come from partition folders."""
     as_folders: frozenset[str] = frozenset()
@@ -65,7 +65,7 @@ class FileFacts:
     fitting: tuple[Types | None, ...] = ()
     """The types that each column of a CSV file may have."""
     numbers: tuple[str, ...] = ()
-    """The CSV columns that are floats in other files."""
+    """The CSV columns that are floats in any notation."""
     options: Mapping[str, Hint] = field(default_factory=dict)
     """By column name, the option that would convert a text column to another type."""
     categories: Categories = field(default_factory=dict)
@@ -74,7 +74,7 @@ class FileFacts:
     undecided: tuple[str, ...] = ()
     """The CSV columns that are text only because no sampled value decides their type."""
     inspected_rows: int = 0
-    """The rows from which the schema of a JSON file was inferred."""
+    """The rows from which the schema of a text file was inferred."""
     is_sample: bool = False
     """Whether the types are inferred from the first rows only."""
     precision: Precision = field(default_factory=Precision)
@@ -83,6 +83,17 @@ class FileFacts:
     notes: tuple[str, ...] = ()
     short_decimals: frozenset[str] = frozenset()
     """Columns that can be decoded as ``decimal64``."""
+    exact: tuple[str, ...] = ()
+    """See :attr:`~laminar.io.read.plan.Split.exact`."""
+    votes: Votes = field(default_factory=Votes)
+    """The kinds of the values of a JSON file whose bad rows are skipped."""
+    from_folders: frozenset[str] = frozenset()
+    """The columns that have the value of their folder in every file of the data set."""
+    stored_schema: pa.Schema | None = None
+    """That of a Parquet file whose values any reader decodes alike; otherwise None."""
+    row_groups: int = 0
+    footer: bytes = b""
+    """That of a remote Parquet file, if it was asked for."""
 
 
 READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError, OverflowError)
@@ -116,6 +127,13 @@ def damaged(source_name: str) -> InputError:
         f"{source_name}: the file is damaged, a page does not match its checksum: restore it from "
         "its source"
     )
+
+
+def schema_keys(facts: Sequence[FileFacts]) -> list[bytes]:
+    """For each file, a value that is equal if the columns are. Small files share one schema."""
+    schemas = {id(fact.schema): fact.schema for fact in facts}
+    keys = {at: it.remove_metadata().serialize().to_pybytes() for at, it in schemas.items()}
+    return [keys[id(fact.schema)] for fact in facts]
 
 
 def row_bytes_of(schema: pa.Schema) -> float:

@@ -15,6 +15,7 @@ from laminar.errors import InputError
 from laminar.io import hive
 from laminar.io.nested import is_text, storage
 from laminar.io.read.file_facts import FileFacts, row_bytes_of
+from laminar.io.read.sources import SourceFile
 from laminar.io.read.text.csv_types import type_named
 from laminar.io.schema_union import widest
 
@@ -32,10 +33,15 @@ def shadowing_keys(facts: Sequence[FileFacts]) -> set[str]:
 
 
 def with_folders(
-    facts: Sequence[FileFacts], stored: pa.Schema, given: Mapping[str, str], named: Collection[str]
+    facts: Sequence[FileFacts],
+    stored: pa.Schema,
+    given: Mapping[str, str],
+    named: Collection[str],
+    closed: Sequence[SourceFile] = (),
 ) -> list[FileFacts]:
     """Add the columns of partition folders; see :func:`~laminar.io.read.dataset.unify`."""
-    found, notes = _partition_keys(facts, given, {*named, *given, *stored.names})
+    count, facts = len(facts), [*facts, *_stand_ins(facts[0], closed)]
+    found, notes, agreeing = _partition_keys(facts, given, {*named, *given, *stored.names})
     keys = [tuple(key.items()) for key in found]
     files = [(fact.source.name, key) for fact, key in zip(facts, keys, strict=True)]
     rules = facts[0].source.rules
@@ -43,7 +49,7 @@ def with_folders(
     for name in given.keys() - inferred.names:
         raise InputError(f"--folder-types names {name!r}, but no partition folder defines it")
     table = next((fact.source.schema for fact in facts if fact.source.schema is not None), None)
-    recorded = [hive.recorded_types(fact.schema) for fact in facts if inferred and rules.current]
+    recorded = [hive.recorded_types(it) for it in _schemas(facts) if inferred and rules.since_0_3]
     fields = []
     for index, field in enumerate(inferred):
         name, values = field.name, {key[index][1]: file for file, key in files}
@@ -66,30 +72,67 @@ def with_folders(
                 kind = wanted
         fields.append(field.with_type(kind))
     added = pa.schema(fields)
-    return [_extended(fact, added, key, notes) for fact, key in zip(facts, keys, strict=True)]
+    decided = frozenset((*added.names, *agreeing))
+    if not (decided or notes or any(hive.recorded_types(it) for it in _schemas(facts))):
+        return facts[:count]
+    extended = {id(it): _extended(it, added) for it in _schemas(facts)}
+    names, added_bytes = added.names, row_bytes_of(added)
+    return [
+        replace(
+            fact,
+            schema=schema,
+            constants=constants,
+            shadowed=shadowed,
+            from_folders=decided,
+            low_cardinality=fact.low_cardinality.difference(names),
+            short_decimals=fact.short_decimals.difference(names),
+            row_bytes=fact.row_bytes + added_bytes,
+            notes=(*fact.notes, *notes),
+        )
+        for fact, constants in zip(facts[:count], keys, strict=False)
+        for schema, shadowed in [extended[id(fact.schema)]]
+    ]
+
+
+def _stand_ins(opened: FileFacts, closed: Sequence[SourceFile]) -> list[FileFacts]:
+    """For each folder of closed files, a file like one that is open."""
+    folders = {(it.name.rpartition("/")[0], it.keys, it.outer_keys): it for it in closed}
+    return [replace(opened, source=source) for source in folders.values()]
+
+
+def _schemas(facts: Sequence[FileFacts]) -> list[pa.Schema]:
+    """Small files share theirs."""
+    return list({id(fact.schema): fact.schema for fact in facts}.values())
 
 
 def _partition_keys(
     facts: Sequence[FileFacts], given: Collection[str], named: Collection[str]
-) -> tuple[list[dict[str, str | None]], list[str]]:
-    """The keys of each file, and notes. An outer key counts if it is named or tells files apart."""
+) -> tuple[list[dict[str, str | None]], list[str], list[str]]:
+    """The keys of each file, notes, and the stored columns that agree with their folders.
+
+    An outer key counts if it is named or tells files apart.
+    """
     sources = [fact.source for fact in facts]
     found = [dict(hive.keys_of(it.name) if it.keys is None else it.keys) for it in sources]
-    if sources[0].rules.current:
+    if sources[0].rules.since_0_3:
         found = _in_case_of_columns(facts, found, named)
     outer = [set(source.outer_keys if source.keys is None else ()) for source in sources]
     columns = [
         set(fact.schema.names) if keys else () for fact, keys in zip(facts, found, strict=True)
     ]
-    notes = []
+    notes, agreeing = [], []
     for name in sorted({name for keys in found for name in keys}):
         having = [number for number, keys in enumerate(found) if name in keys]
         is_outer = all((name, found[number][name]) in outer[number] for number in having)
         storing = [number for number in having if name in columns[number]]
         if storing:
             wins, note = (False, None)
-            if sources[0].rules.current and not is_outer:
+            if sources[0].rules.since_0_3 and not is_outer:
                 wins, note = _precedence(facts, found, name, storing, is_given=name in given)
+                values = {keys[name]: "" for keys in found if name in keys}
+                is_whole = len(having) == len(facts) and not (wins or note)
+                if is_whole and not _is_summary(values, _stored_type(facts, name)):
+                    agreeing.append(name)
             notes += [note] if note else []
             for number in () if wins else storing:
                 del found[number][name]
@@ -102,7 +145,7 @@ def _partition_keys(
             )
             for number in having:
                 del found[number][name]
-    return found, notes
+    return found, notes, agreeing
 
 
 def _in_case_of_columns(
@@ -159,9 +202,9 @@ def _is_summary(values: Values, kind: pa.DataType | None) -> bool:
 
 def _stored_type(facts: Sequence[FileFacts], name: str) -> pa.DataType | None:
     kinds = {
-        storage(fact.schema.field(position).type)
-        for fact in facts
-        for position in fact.schema.get_all_field_indices(name)
+        storage(schema.field(position).type)
+        for schema in _schemas(facts)
+        for position in schema.get_all_field_indices(name)
     }
     return widest(kinds - {pa.null()})
 
@@ -188,11 +231,9 @@ def _mismatch(values: Values, kind: pa.DataType) -> str | None:
     return None
 
 
-def _extended(
-    fact: FileFacts, added: pa.Schema, constants: hive.Keys, notes: Sequence[str]
-) -> FileFacts:
-    """A stored column keeps its position; the others follow."""
-    schema, entries = fact.schema, dict(fact.schema.metadata or {})
+def _extended(schema: pa.Schema, added: pa.Schema) -> tuple[pa.Schema, tuple[str, ...]]:
+    """The schema with the columns ``added``, and those that it had, which keep their positions."""
+    entries = dict(schema.metadata or {})
     if entries.pop(hive.TYPES_KEY, None):
         schema = schema.with_metadata(entries) if entries else schema.remove_metadata()
     shadowed = tuple(name for name in added.names if name in schema.names)
@@ -201,13 +242,4 @@ def _extended(
             schema = schema.set(schema.names.index(field.name), field)
         else:
             schema = schema.append(field)
-    return replace(
-        fact,
-        schema=schema,
-        constants=constants,
-        shadowed=shadowed,
-        low_cardinality=fact.low_cardinality.difference(added.names),
-        short_decimals=fact.short_decimals.difference(added.names),
-        row_bytes=fact.row_bytes + row_bytes_of(added),
-        notes=(*fact.notes, *notes),
-    )
+    return schema, shadowed

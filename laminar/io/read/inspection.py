@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import PurePosixPath
-from typing import Final
+from typing import Any, Final, TypeAlias
 
 from laminar.errors import ConfigError
 from laminar.io.read.discovery import is_hidden
@@ -17,11 +18,15 @@ from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.sources import SourceFile, local_path
 from laminar.io.read.text.bad_rows import BadRows
 from laminar.io.read.text.json_numbers import merged
+from laminar.io.read.text.json_types import majorities, odd_field
 from laminar.io.read.text.long_records import PROCESS_LOCK, long_record_guard
 from laminar.io.read.text.records import EmptyFileError
 
 INSPECTION_THREADS: Final = 8
+REMOTE_THREADS: Final = 16
 LONG_RECORD_BYTES: Final = 1 << 20
+
+_Found: TypeAlias = FileFacts | EmptyFileError
 
 
 def inspect_all(
@@ -36,30 +41,39 @@ def inspect_all(
 
     Empty text files, which Spark and Dask write for empty partitions, are skipped with a note
     unless there is no other file. Files with long records are inspected one at a time. JSON
-    files are scanned again if a field may become a decimal, whose scale depends on all of them.
+    files are scanned again if a field may become a decimal, whose scale depends on all of them,
+    and if a file starts with a row whose types are not those of most rows.
     """
 
-    def inspect_one(
-        source: SourceFile, bad_rows: BadRows, **options: bool
-    ) -> FileFacts | EmptyFileError:
-        try:
-            with long_record_guard(PROCESS_LOCK, LONG_RECORD_BYTES) as before_growing:
-                listed = None if report is None else bad_rows
-                return inspect(source, bad_rows=listed, before_growing=before_growing, **options)
-        except EmptyFileError as error:
-            return error
+    def inspect_some(some: Sequence[SourceFile], **options: Any) -> list[_Found]:
+        return [_inspected(it, partial(inspect, **options)) for it in some]
 
-    with closing(BadRows()) as bad_rows, ThreadPoolExecutor(INSPECTION_THREADS) as pool:
-        first = partial(inspect_one, bad_rows=bad_rows)
-        found = list(pool.map(first, sources) if len(sources) > 1 else map(first, sources))
+    def inspect_each(files: Sequence[SourceFile], bad: BadRows, **options: Any) -> list[_Found]:
+        one: Any = partial(inspect_some, bad_rows=None if report is None else bad, **options)
+        threads = INSPECTION_THREADS if all(local_path(it.name) for it in files) else REMOTE_THREADS
+        step = max(1, len(files) // (threads * 4))
+        if len(files) < 2:
+            return list(one(files))
+        with ThreadPoolExecutor(threads) as pool:
+            parts = pool.map(one, (files[at : at + step] for at in range(0, len(files), step)))
+            return list(chain.from_iterable(parts))
+
+    with ExitStack() as stack:
+        found = inspect_each(sources, bad_rows := stack.enter_context(closing(BadRows())))
+        files = [it for it in found if isinstance(it, FileFacts) and it.source.format == "json"]
+        kinds = majorities(it.votes for it in files)
+        if any(odd_field(it.schema, kinds) for it in files):
+            bad_rows = stack.enter_context(closing(BadRows()))
+            found = inspect_each(sources, bad_rows, kinds=kinds)
         known = [(it.precision, it.schema) for it in found if isinstance(it, FileFacts)]
         if merged(known).needs_digits:
-            with closing(BadRows()) as listed_again:
-                again = partial(inspect_one, bad_rows=listed_again, measure=True)
-                texts = [number for number, it in enumerate(sources) if it.format == "json"]
-                measured = pool.map(again, [sources[number] for number in texts])
-                for number, fact in zip(texts, measured, strict=True):
-                    found[number] = fact
+            texts = [number for number, it in enumerate(sources) if it.format == "json"]
+            with closing(BadRows()) as again:
+                measured = inspect_each(
+                    [sources[it] for it in texts], again, measure=True, kinds=kinds
+                )
+            for number, fact in zip(texts, measured, strict=True):
+                found[number] = fact
         if report is not None and write and (bad_rows.count or write_empty):
             bad_rows.write(report)
     facts = [one for one in found if isinstance(one, FileFacts)]
@@ -72,6 +86,16 @@ def inspect_all(
         note = f"bad rows skipped: {bad_rows.count:,}" + (f", listed in {report}" if write else "")
         facts[0] = replace(facts[0], notes=(note, *facts[0].notes))
     return facts
+
+
+def _inspected(source: SourceFile, inspect: Callable[..., FileFacts]) -> _Found:
+    if source.format in ("parquet", "arrow"):
+        return inspect(source)
+    try:
+        with long_record_guard(PROCESS_LOCK, LONG_RECORD_BYTES) as before_growing:
+            return inspect(source, before_growing=before_growing)
+    except EmptyFileError as error:
+        return error
 
 
 def check_report_path(report: str | None, inputs: Iterable[str]) -> None:

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io.nested import FieldPath
-from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.file_facts import FileFacts, schema_keys
 from laminar.io.read.plan import TableScan
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.tables.scan import renamed_field, respellings, spellings_of
@@ -30,10 +30,8 @@ def with_common_names(
     The columns ``separate`` keep their spellings, at every depth.
     """
     keys = [
-        fact.schema.remove_metadata().serialize().to_pybytes()
-        if fact.source.schema is None and fact.source.format != "json"
-        else None
-        for fact in facts
+        key if fact.source.schema is None and fact.source.format != "json" else None
+        for key, fact in zip(schema_keys(facts), facts, strict=True)
     ]
     distinct = {key: fact.schema for key, fact in zip(keys, facts, strict=True) if key}
     if len(distinct) < 2 and not folders:

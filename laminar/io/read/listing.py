@@ -8,6 +8,7 @@ import stat
 import threading
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
+from functools import partial
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -15,6 +16,7 @@ import pyarrow.fs as pafs
 
 from laminar.errors import InputError
 from laminar.io.read.sources import locate, reason
+from laminar.storage.cloud.retries import with_retries
 
 FIRST_ANSWER_S: Final = 10.0
 FIRST_RETRIES_S: Final = 5
@@ -78,14 +80,14 @@ class FixedListing:
         return self._sizes[path]
 
 
-def list_uri(uri: str, given: str) -> tuple[pafs.FileSystem, str, FixedListing]:
-    """The file system and path of a URI, and all files at or below it. Errors name ``given``."""
+def list_uri(uri: str, given: str) -> tuple[str, FixedListing]:
+    """The path of a URI, and all files at or below it. Errors name ``given``."""
     try:
-        filesystem, info = _first_request(uri)
+        info = with_retries(uri, partial(_first_request, uri))
         if info.type == pafs.FileType.NotFound:
             raise InputError(f"{given}: not found")
         selector = pafs.FileSelector(info.path, recursive=True)
-        found = [info] if info.is_file else filesystem.get_file_info(selector)
+        found = [info] if info.is_file else with_retries(uri, partial(file_infos, uri, selector))
     except TimeoutError as error:
         raise InputError(
             f"{given}: no response within {FIRST_ANSWER_S:g} s: check the network and the address"
@@ -93,19 +95,24 @@ def list_uri(uri: str, given: str) -> tuple[pafs.FileSystem, str, FixedListing]:
     except (pa.ArrowException, OSError) as error:
         raise InputError(f"{given}: {reason(error)}") from error
     files = FixedListing((file.path, file.size) for file in found if file.is_file)
-    return filesystem, info.path.rstrip("/") or "/", files
+    return info.path.rstrip("/") or "/", files
 
 
-def _first_request(uri: str) -> tuple[pafs.FileSystem, pafs.FileInfo]:
-    """The first request, with a timeout: Arrow's clients would retry silently for minutes."""
+def file_infos(uri: str, selector: pafs.FileSelector) -> list[pafs.FileInfo]:
+    """One attempt to list a folder in the store of ``uri``."""
+    return locate(uri, retries=False)[0].get_file_info(selector)
+
+
+def _first_request(uri: str) -> pafs.FileInfo:
+    """The first request, with a timeout: some of Arrow's clients retry silently for minutes."""
     if uri.startswith(("gs:", "gcs:")) and "retry_limit_seconds=" not in uri:
         uri += f"{'&' if '?' in uri else '?'}retry_limit_seconds={FIRST_RETRIES_S}"
-    answer: Future[tuple[pafs.FileSystem, pafs.FileInfo]] = Future()
+    answer: Future[pafs.FileInfo] = Future()
 
     def request() -> None:
         try:
-            filesystem, path = locate(uri)
-            answer.set_result((filesystem, filesystem.get_file_info(path)))
+            filesystem, path = locate(uri, retries=False)
+            answer.set_result(filesystem.get_file_info(path))
         except Exception as error:  # noqa: BLE001 - raised by result()
             answer.set_exception(error)
 

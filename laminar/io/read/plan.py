@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -29,6 +30,9 @@ SPLITS_PER_READER: Final = 12
 PACKED_MAX: Final = 256
 """The maximum number of small splits that are assigned together."""
 
+SMALL_BYTES: Final = 256 << 10
+"""The rows of splits up to this size are combined, because each batch has a fixed cost."""
+
 EXPANSION: Final = 4
 """Assumed ratio of memory to file size, for files without a row count."""
 
@@ -42,7 +46,8 @@ class Rules(IntEnum):
 
     RELEASE_0_1 = 1
     RELEASE_0_2 = 2
-    CURRENT = 3
+    RELEASE_0_3 = 3
+    CURRENT = 4
 
     @property
     def legacy(self) -> bool:
@@ -50,9 +55,14 @@ class Rules(IntEnum):
         return self is Rules.RELEASE_0_1
 
     @property
-    def current(self) -> bool:
-        """Whether these are the rules of a new job."""
-        return self is Rules.CURRENT
+    def since_0_3(self) -> bool:
+        """Whether these are the rules of release 0.3 or a later one."""
+        return self >= Rules.RELEASE_0_3
+
+    @property
+    def since_0_4(self) -> bool:
+        """Whether these are the rules of release 0.4 or a later one."""
+        return self > Rules.RELEASE_0_3
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,11 +87,11 @@ class Split:
     rows: int | None
     size_bytes: int
     fingerprint: str
-    """The file's fingerprint at planning; see :func:`~laminar.io.read.sources.fingerprint`."""
+    """The file's fingerprint at planning; see ``access.input_file``."""
     constants: tuple[tuple[str, str | None], ...] = ()
     """The columns whose values come from partition folders; see ``hive``."""
     numbers: tuple[str, ...] = ()
-    """Columns of a CSV file that other files have as floats: see ``csv_types.ANY_NUMBER``."""
+    """The floats of a CSV file that may have any notation: see ``csv_types.ANY_NUMBER``."""
     date_orders: tuple[tuple[str, str], ...] = ()
     """The inferred order of day and month in CSV columns: see ``csv_types.DATE_ORDERS``."""
     scan: TableScan | None = None
@@ -92,6 +102,10 @@ class Split:
     """CSV columns that are text unless a value has a type: the samples had no such value."""
     rounded: tuple[tuple[tuple[str, ...], int], ...] = ()
     """The JSON fields whose rounding the plan has noted, each with its ``json_numbers.Loss``."""
+    exact: tuple[str, ...] = ()
+    """The columns of a text file whose types were not inferred: each value must fit exactly."""
+    is_simple: bool = False
+    """Whether it is a whole Parquet file whose rows need no correction after Arrow's reader."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +166,26 @@ def pack(splits: Sequence[Split], readers: int) -> Iterator[tuple[Split, ...]]:
         size += split.size_bytes
     if held:
         yield tuple(held)
+
+
+def runs_of(splits: Iterable[Split], most: int = PACKED_MAX) -> Iterator[tuple[Split, ...]]:
+    """What to read together: one split, or up to ``most`` consecutive small ones."""
+    held: list[Split] = []
+    for split in splits:
+        if held and (split.size_bytes > SMALL_BYTES or len(held) >= min(most, PACKED_MAX)):
+            yield tuple(held)
+            held = []
+        if split.size_bytes > SMALL_BYTES:
+            yield (split,)
+        else:
+            held.append(split)
+    if held:
+        yield tuple(held)
+
+
+def without_inode(stored: str) -> str:
+    """A fingerprint of release 0.3 or earlier, as it is now made by their rules; any other text."""
+    return re.sub(r"^(\d+ \d+) \d+(?= [0-9a-f]{16}( scan [0-9a-f]{8})?$)", r"\1 None", stored)
 
 
 def estimated_bytes(splits: Iterable[Split], layout: Layout) -> float:

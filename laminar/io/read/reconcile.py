@@ -12,7 +12,7 @@ from laminar.errors import InputError
 from laminar.io.dialects import categories, int96, metadata, variant
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.nested import Field, FieldPath, map_fields, tag, walk
-from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.file_facts import FileFacts, schema_keys
 from laminar.io.read.text.json_fields import check_files
 from laminar.io.schema import without
 from laminar.io.schema_union import common_schema, differences, in_any_order, wider
@@ -31,14 +31,14 @@ def reconcile(
     Raises :class:`~laminar.errors.InputError` if files contradict each other, or if their JSON
     fields exceed ``memory_limit_bytes``.
     """
-    keys = [fact.schema.remove_metadata().serialize().to_pybytes() for fact in facts]
+    keys = schema_keys(facts)
     distinct = {key: fact.schema for key, fact in zip(keys, facts, strict=True)}
     if columns is not None:
         distinct = {key: without(it, {*it.names} - {*columns}) for key, it in distinct.items()}
     json_files = (
         (fact.source.name, distinct[key], fact.inspected_rows)
         for key, fact in zip(keys, facts, strict=True)
-        if fact.source.format == "json" and fact.source.rules.current
+        if fact.source.format == "json" and fact.source.rules.since_0_3
     )
     sparse = check_files(json_files, memory_limit_bytes) if memory_limit_bytes else ()
     by_path: dict[FieldPath, list[Field]] = defaultdict(list)
@@ -59,14 +59,15 @@ def reconcile(
         return field.with_type(kind)
 
     aligned = {key: map_fields(schema, align) for key, schema in distinct.items()}
-    schemas = [
-        (fact.source.name, aligned[key].with_metadata(fact.schema.metadata))
-        for key, fact in zip(keys, facts, strict=True)
-    ]
-    schema = common_schema(schemas, union_by_name=union_by_name)
-    if len(aligned) > 1 and facts[0].source.rules.current:
+    own = {id(fact.schema): (key, fact.schema) for key, fact in zip(keys, facts, strict=True)}
+    shared = {at: aligned[key].with_metadata(it.metadata) for at, (key, it) in own.items()}
+    schemas = [(fact.source.name, shared[id(fact.schema)]) for fact in facts]
+    firsts = {id(it): name for name, it in reversed(schemas)}
+    models = [(firsts[id(it)], it) for it in shared.values()]
+    schema = common_schema(models, union_by_name=union_by_name)
+    if len(aligned) > 1 and facts[0].source.rules.since_0_3:
         schema = in_any_order(schema, aligned.values())
-    schema, dropped = metadata.merged(schema, schemas)
+    schema, dropped = metadata.merged(schema, models)
     return schema, (*notes, *differences(schemas, schema), *dropped)
 
 

@@ -1,13 +1,13 @@
-"""Input files: their names, formats, file systems and fingerprints."""
+"""Input files: their names, formats and file systems."""
 
 from __future__ import annotations
 
-import hashlib
 import os
 from collections import Counter
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
 from pathlib import PurePosixPath
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 from urllib.parse import SplitResult, quote, urlsplit
 
 import pyarrow as pa
@@ -47,9 +47,6 @@ S3_REASONS: Final = {
 }
 """Remedies for S3 errors, by Arrow's name for the error."""
 
-TAIL_BYTES: Final = 64 << 10
-"""The number of trailing bytes of a file that its fingerprint covers."""
-
 
 @dataclass(frozen=True, slots=True)
 class FieldIdentity:
@@ -61,6 +58,19 @@ class FieldIdentity:
     """Used if the table or the file has no field ids."""
     children: tuple[FieldIdentity, ...]
     has_default: bool = False
+
+
+Ranges: TypeAlias = Mapping[str, tuple[Any, Any, bool]]
+"""By column: a lower bound, an upper bound, and whether there may be nulls. None is unknown."""
+
+
+@dataclass(frozen=True, slots=True)
+class Deletes:
+    """The delete files that apply to a data file. They are only read if that file is."""
+
+    names: tuple[str, ...]
+    load: Callable[[SourceFile], bytes] = field(compare=False)
+    """Gives :attr:`SourceFile.deleted`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +93,11 @@ class SourceFile:
     outer_keys: Keys = ()
     """See :func:`~laminar.io.hive.outer_keys`."""
     rules: Rules = Rules.CURRENT
+    deletes: Deletes | None = None
+    statistics: Callable[[Collection[str]], Ranges] | None = field(default=None, compare=False)
+    """What the table's log records of some columns."""
+    is_empty_table: bool = False
+    """Whether it stands for a table without files, which only has a schema."""
 
 
 def reason(error: BaseException) -> str:
@@ -96,16 +111,18 @@ def reason(error: BaseException) -> str:
     return text.splitlines()[0]
 
 
-def locate(name: str) -> tuple[pafs.FileSystem, str]:
-    """The file system and the path on it of a file's name.
+def locate(name: str, *, retries: bool = True) -> tuple[pafs.FileSystem, str]:
+    """The file system and the path on it of a file's name; see ``clients.arrow_filesystem``.
 
     Raises :class:`~laminar.errors.InputError` for a URI that Arrow cannot open.
     """
     if not is_uri(name):
         return pafs.LocalFileSystem(), os.path.abspath(name)
     try:
-        return arrow_filesystem(name)
+        return arrow_filesystem(name, retries=retries)
     except (pa.ArrowException, OSError, ValueError) as error:
+        if not retries and "AWS Error" in str(error):  # from the request for the bucket's region
+            raise
         raise InputError(f"{name}: invalid or unsupported URI: {reason(error)}") from error
 
 
@@ -147,22 +164,6 @@ def local_path(name: str) -> str | None:
     return locate(name)[1]
 
 
-def fingerprint(name: str) -> str:
-    """A token that changes when a file is replaced or modified: size, mtime, inode and tail hash.
-
-    The tail is the footer of Parquet and Arrow files. It is included because file system timestamps
-    are coarse. Raises ``OSError`` if the file cannot be read.
-    """
-    filesystem, path = locate(name)
-    info = filesystem.get_file_info(path)
-    inode = os.stat(path).st_ino if isinstance(filesystem, pafs.LocalFileSystem) else None
-    with filesystem.open_input_file(path) as file:
-        size = file.size()
-        file.seek(max(0, size - TAIL_BYTES))
-        tail = hashlib.blake2b(file.read(), digest_size=8).hexdigest()
-    return f"{size} {info.mtime_ns} {inode} {tail}"
-
-
 class Kinds:
     """Detects file formats by name, and counts the files of unknown format."""
 
@@ -176,6 +177,8 @@ class Kinds:
         """Names of the unsupported commit logs that were found."""
         self.other_notes: set[str] = set()
         """Notes on files that are named twice, and on the versions of tables."""
+        self.versions: dict[object, str] = {}
+        """The version that is read of each table of which the inputs name several."""
 
     def of(self, name: str) -> SourceFormat | None:
         """The format of a file of that name, if it is known."""
@@ -200,6 +203,10 @@ class Kinds:
                 f"names like {min(self.formerly_hidden)!r} are skipped, as in the job's first run "
                 "with Laminar 0.1: restart the job to read them"
             )
+        notes += [
+            f"the inputs name several versions of one table; only the newest is read: {label}"
+            for label in self.versions.values()
+        ]
         return (*self._unknown_notes(), *notes, *sorted(self.other_notes))
 
     def _unknown_notes(self) -> tuple[str, ...]:

@@ -18,7 +18,9 @@ import pyarrow as pa
 from laminar.durable import start_writeback, sync_file, sync_folder
 from laminar.errors import OutputError, ResumeError, StoreError
 from laminar.io.location import display_name
-from laminar.io.read.sources import fingerprint, reason
+from laminar.io.read.access.input_file import fingerprint
+from laminar.io.read.plan import Rules, without_inode
+from laminar.io.read.sources import reason
 from laminar.io.target import RESTART_REMEDY, File, receipt_of, upload_of
 from laminar.storage.cloud.bucket import Bucket, Upload, part_sizes
 from laminar.storage.cloud.buckets import open_bucket
@@ -120,7 +122,7 @@ class FolderFiles:
         for file in files:
             path = self._folder / file.name
             try:
-                same = fingerprint(str(path)) == file.receipt
+                same = _receipt(path) == without_inode(file.receipt)
             except OSError as error:
                 raise ResumeError(f"cannot resume: {path}: {reason(error)}") from error
             if not same:
@@ -129,7 +131,11 @@ class FolderFiles:
 
 def _durable_receipt(path: Path) -> str:
     sync_file(path)
-    return fingerprint(str(path))
+    return _receipt(path)
+
+
+def _receipt(path: Path) -> str:
+    return fingerprint(str(path), Rules.RELEASE_0_3)  # every release's manifest has this kind
 
 
 class FolderFile:

@@ -28,8 +28,8 @@ from laminar.query.corrections.rules import (
     volatility,
 )
 from laminar.query.engine import Engine
+from laminar.query.inputs.tables import Table
 from laminar.query.script import Script
-from laminar.query.tables import Table
 
 Rule: TypeAlias = Callable[[Relation, Catalog], Relation]
 

@@ -104,6 +104,8 @@ class Operator:
     inputs: tuple[Plan, ...] = ()
     partitioned_by: tuple[str, ...] = ()
     """For a scan that takes the place of a hash exchange: the key of its files."""
+    table: int | None = None
+    """For a scan that needs only some row groups of its table: the table that has just those."""
 
     def over(self, *inputs: Plan) -> Operator:
         """This operator with other inputs."""
@@ -262,6 +264,22 @@ def stops_early(operator: Operator) -> bool:
     if operator.kind in (Kind.SORT, Kind.SORT_PRESERVING_MERGE):
         return operator.message.integer(3) < 2**63
     return operator.message.has({Kind.FILTER: 11, Kind.HASH_JOIN: 12}.get(operator.kind, 0))
+
+
+def condition(filter_: Operator) -> Expression:
+    """What the rows of a filter pass."""
+    return filter_.message.repeated(2)[0]
+
+
+def rows_taken(operator: Operator) -> int | None:
+    """After how many rows a filter, limit or coalescing of partitions stops, if it does."""
+    message = operator.message
+    if operator.kind is Kind.GLOBAL_LIMIT:
+        return message.integer(2) + message.integer(3) if message.integer(3) < 2**63 else None
+    field = {Kind.FILTER: 11, Kind.COALESCE_PARTITIONS: 2, Kind.LOCAL_LIMIT: 2}.get(
+        operator.kind, 0
+    )
+    return message.integer(field) if message.has(field) else None
 
 
 def has_top_k(plan: Plan) -> bool:

@@ -117,16 +117,32 @@ def with_files(scan: Operator, paths: Sequence[str]) -> Operator:
     return replace(scan, message=scan.message.replace(1, config))
 
 
-def in_store(scan: Operator, store: str, path_of: Callable[[str], str]) -> Operator:
-    """A scan of the same files at other paths, in another object store."""
+def limit_of(scan: Operator) -> int | None:
+    """After how many rows a file scan stops, if it does."""
+    config = scan.message.message(1)
+    return config.message(5).integer(1) if config.has(5) else None
+
+
+def renamed(file: ScannedFile, path: str) -> ScannedFile:
+    """The same file at another path."""
+    return file._replace(path=path, message=file.message.replace(1, path))
+
+
+def with_prefix(scan: Operator, prefix: str) -> Operator:
+    """A scan of the same files, whose paths start with ``prefix``."""
     config = scan.message.message(1)
     groups = (
-        group.replace(1, *(file.replace(1, path_of(file.text(1))) for file in group.messages(1)))
+        group.replace(1, *(file.replace(1, prefix + file.text(1)) for file in group.messages(1)))
         for group in config.messages(1)
     )
-    return replace(
-        scan, message=scan.message.replace(1, config.replace(1, *groups).replace(8, store))
-    )
+    return replace(scan, message=scan.message.replace(1, config.replace(1, *groups)))
+
+
+def without_indexes(scan: Operator) -> Operator:
+    """A Parquet scan that reads neither page indexes nor Bloom filters."""
+    options = scan.message.message(4)
+    changed = options.replace(1, options.message(1).replace(1).replace(26))
+    return replace(scan, message=scan.message.replace(4, changed))
 
 
 def _unknown_statistics(schema: Message) -> Message:

@@ -4,25 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import count
-from typing import NamedTuple
+from itertools import count, groupby
+from typing import Final, NamedTuple
 
 from laminar.batch import task_sizes
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.task_sizes import consecutive, task_count
 from laminar.errors import QueryError
+from laminar.io.read.dataset import split_of
 from laminar.io.read.plan import estimated_bytes
+from laminar.query.inputs.tables import Table, shared_number, table_of
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Kind, Operator, Plan, Read
 from laminar.query.plan.stages import Stage
-from laminar.query.tables import Table, shared_number, table_of
 from laminar.query.tasks.groups import Group, Grouping, Measured, partitioned_reads
-from laminar.query.worker.feeds import Convert, Feed, Fetch, Link, OpenBucket, VerifyKeys
+from laminar.query.worker.downloads import Download
+from laminar.query.worker.feeds import Convert, Feed, Fetch, Link, VerifyKeys
 from laminar.query.worker.tasks import BoundPlan, Task
+
+SERIAL_ROWS_MAX: Final = 1 << 20
+"""Up to this limit, one task reads the first rows of an input."""
 
 
 class _Slot(NamedTuple):
@@ -45,6 +50,8 @@ class Binding:
     bytes_min: int
     """A task is not made smaller than this to occupy more cores."""
     width: Callable[[Plan], int]
+    numbers: Mapping[int, int]
+    """The numbers under which stages ran, if those are others."""
     _groups: dict[int, list[Group]] = field(default_factory=dict)
     """By the ``id`` of each largest operator whose inputs are co-partitioned."""
     _chosen: Callable[[Group], bool] = bool
@@ -154,9 +161,8 @@ class Binding:
 
         def fetch(tasks: range, partitions: range | None = None, merged: int = 1) -> Fetch:
             batch_bytes = 0 if by_row else self.memory.input_batch_bytes(merged)
-            return Fetch(
-                self._name(), Input(read.stage, tasks), partitions, read.schema, batch_bytes
-            )
+            source = Input(self.numbers.get(read.stage, read.stage), tasks)
+            return Fetch(self._name(), source, partitions, read.schema, batch_bytes)
 
         if groups is not None and read.distribution in ("hash", "range"):
             feeds = [fetch(it.sources.get(read.stage, every_task), it.partitions) for it in groups]
@@ -185,8 +191,10 @@ class Binding:
             self._count(size, task_sizes.SCAN_TASK_BYTES) if scans.leaf_partitions(leaf) > 1 else 1
         )
         by_group = groups if leaf.partitioned_by else None
-        if table.is_plain:
+        if table.is_in_place:
             scan, slots = self._scanned(leaf, table, tasks, by_group)
+        elif table.is_plain:
+            scan, slots = self._downloaded(leaf, table, tasks, by_group)
         else:
             scan, slots = self._converted(leaf, table, tasks, by_group)
         if by_group is None:
@@ -211,23 +219,49 @@ class Binding:
             parts = [[it for it in files if table.file(it.path).source in one] for one in names]
         else:
             parts = scans.divided_files(files, tasks, table.row_groups)
-        scan = scans.with_file_groups(leaf, parts)
-        if table.bucket:
-            self._shared.append(OpenBucket(table.files[0].source))
-            return scans.in_store(scan, table.bucket, table.object_key), [_Slot()] * len(parts)
         columns = tuple(scans.scanned_columns(leaf))
-        return scan, [_Slot(tuple(Link.of(table, it, columns) for it in part)) for part in parts]
+        return scans.with_file_groups(leaf, parts), [
+            _Slot(
+                tuple(Link(it.path, table.file(it.path).source, columns, it.offsets) for it in part)
+            )
+            for part in parts
+        ]
+
+    def _downloaded(
+        self, leaf: Operator, table: Table, tasks: int, groups: Sequence[Group] | None
+    ) -> tuple[Operator, list[_Slot]]:
+        files = {table.file(it.path).source: it for it in scans.files_of(leaf)}
+        if groups is not None:
+            parts = [replace(table, plan=it.plan).pieces for it in self._parts(table, groups)]
+        else:
+            runs = consecutive([piece.size_bytes for _, piece in table.pieces], tasks)
+            parts = [table.pieces[run.start : run.stop] for run in runs]
+        columns, feeds = tuple(scans.scanned_columns(leaf)), []
+        for part in parts:
+            splits = (
+                split_of(table.facts[name], [piece for _, piece in pieces])
+                for name, pieces in groupby(part, lambda it: it[0].source)
+            )
+            feeds.append(Download(tuple((self._name("parquet"), it) for it in splits), columns))
+        copies = [
+            [scans.renamed(files[it.source], name) for name, it in feed.files] for feed in feeds
+        ]
+        scan = scans.without_indexes(scans.with_file_groups(leaf, copies))
+        return scan, [_Slot((feed,)) for feed in feeds]
 
     def _converted(
         self, leaf: Operator, table: Table, tasks: int, groups: Sequence[Group] | None
     ) -> tuple[Operator, list[_Slot]]:
         splits, columns = table.plan.splits, tuple(scans.scanned_columns(leaf))
+        # Only one task may stop early: a part of a CSV file is confirmed by the one before it.
+        rows = scans.limit_of(leaf)
+        rows = rows if rows is not None and rows <= SERIAL_ROWS_MAX and groups is None else None
         if groups is not None:
             parts = self._parts(table, groups)
         else:
-            runs = consecutive([split.size_bytes for split in splits], tasks)
+            runs = consecutive([split.size_bytes for split in splits], tasks if rows is None else 1)
             parts = [table.only(splits[run.start : run.stop]) for run in runs]
-        feeds = [Convert(self._name(), part, columns) for part in parts]
+        feeds = [Convert(self._name(), part, columns, rows) for part in parts]
         return scans.with_files(leaf, [it.name for it in feeds]), [_Slot((it,)) for it in feeds]
 
     def _parts(self, table: Table, groups: Sequence[Group]) -> list[Table]:
@@ -249,8 +283,8 @@ class Binding:
     def _count(self, size_bytes: float, bytes_max: int) -> int:
         return task_count(size_bytes, bytes_max, self.cores, self.bytes_min)
 
-    def _name(self) -> str:
-        return f"{next(self._names)}.arrow"
+    def _name(self, extension: str = "arrow") -> str:
+        return f"{next(self._names)}.{extension}"
 
 
 _NO_GROUP = Group(range(0))

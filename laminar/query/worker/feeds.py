@@ -10,22 +10,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Lock
 from typing import NamedTuple, Protocol
-from urllib.parse import urlsplit
 
 import pyarrow as pa
 
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.partitioned_input import verified_keys
-from laminar.errors import InputError
-from laminar.io.read import checksums
-from laminar.io.read.sources import S3_REASONS, local_path
+from laminar.io.read.parquet import checksums
+from laminar.io.read.sources import local_path
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query.engine import Engine, with_types
+from laminar.query.inputs.tables import Table, write_arrow
 from laminar.query.memory import divided
-from laminar.query.plan.scans import ScannedFile
-from laminar.query.tables import Table, write_arrow
-from laminar.storage.cloud.clients import s3_settings
 
 
 @dataclass(slots=True)
@@ -116,10 +112,14 @@ class Convert:
     name: str
     table: Table
     columns: tuple[str, ...]
+    rows: int | None = None
+    """So many are enough."""
 
     def prepare(self, place: Place) -> None:
-        path, table = place.new_file(self.name), self.table
-        table.convert(place.engine, table.plan.splits, self.columns, path, place.attempt.checked)
+        path, splits = place.new_file(self.name), self.table.plan.splits
+        self.table.convert(
+            place.engine, splits, self.columns, path, place.attempt.checked, self.rows
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,39 +128,15 @@ class Link:
 
     path: str
     source: str
-    checksummed: tuple[str, ...] | None
-    """The columns to verify, if its pages have checksums, which DataFusion ignores."""
+    columns: tuple[str, ...]
+    """Those to verify if its pages have checksums, which DataFusion ignores."""
     offsets: range | None
-
-    @classmethod
-    def of(cls, table: Table, file: ScannedFile, columns: tuple[str, ...]) -> Link:
-        """For the part of ``file`` that a task scans."""
-        source = table.file(file.path).source
-        return cls(
-            file.path, source, columns if source in table.checksummed else None, file.offsets
-        )
 
     def prepare(self, place: Place) -> None:
         path = place.engine.folder / self.path
-        place.links.add(path, os.path.abspath(local_path(self.source) or self.source))
+        place.links.add(path, os.path.abspath(source := local_path(self.source) or self.source))
         place.kept.callback(place.links.remove, path)
-        if self.checksummed is not None:
-            checksums.verify(self.source, self.checksummed, self.offsets)
-
-
-@dataclass(frozen=True, slots=True)
-class OpenBucket:
-    """The S3 bucket of ``source``, with this worker's credentials."""
-
-    source: str
-
-    def prepare(self, place: Place) -> None:
-        from datafusion.object_store import AmazonS3
-
-        if (settings := s3_settings(self.source)) is None:
-            raise InputError(f"{self.source}: {S3_REASONS['ACCESS_DENIED']}")
-        bucket = urlsplit(self.source).netloc
-        place.engine.context.register_object_store("s3://", AmazonS3(bucket, **settings), bucket)
+        checksums.verify(source, self.columns, self.offsets)
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,10 +7,11 @@ from typing import Any
 
 import pyarrow as pa
 
-from laminar.io.read import checksums
+from laminar.io.read.parquet import checksums
+from laminar.io.read.sources import local_path
 from laminar.query.engine import Engine, with_types
+from laminar.query.inputs.tables import register_shared
 from laminar.query.job import QueryPlan
-from laminar.query.tables import register_shared
 
 
 def run_script(engine: Engine, plan: QueryPlan) -> Iterator[pa.RecordBatch]:
@@ -21,8 +22,8 @@ def run_script(engine: Engine, plan: QueryPlan) -> Iterator[pa.RecordBatch]:
         if table.is_plain:
             table.link(engine)
         table.register(engine, [table.plan.splits])
-        for name in table.checksummed if table.is_plain else ():
-            checksums.verify(name, table.schema.names)
+        for split in table.files if table.is_plain else ():
+            checksums.verify(local_path(split.source) or split.source, table.schema.names)
     for view in () if plan.logical else plan.script.views:
         engine.create_view(view)
     for number in range(len(plan.script.shared)):

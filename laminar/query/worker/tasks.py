@@ -26,7 +26,7 @@ from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
-from laminar.query.plan.operators import Kind, Operator, Plan, Read, SortKey
+from laminar.query.plan.operators import Operator, Plan, Read, SortKey
 from laminar.query.script import Session
 from laminar.query.worker import bloom
 from laminar.query.worker.digest import Digest
@@ -219,8 +219,8 @@ def _encoded(plan: Plan, engine: Engine, prefix: str) -> bytes:
             return scans.arrow_scan(engine.encoded_schema(node.schema), paths)
         if not isinstance(node, Operator):
             raise TypeError("a stage cannot contain an exchange")
-        if node.kind is Kind.ARROW_SCAN and all(groups := scans.file_groups(node)):
-            return scans.with_files(node, [prefix + name for [name] in groups])
+        if node.kind in ops.FILE_SCANS and "/" not in scans.first_path(node):  # it is no link
+            return scans.with_prefix(node, prefix)
         return node.over(*map(with_paths, node.inputs))
 
     return ops.encode(with_paths(plan))

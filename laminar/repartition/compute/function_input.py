@@ -17,7 +17,7 @@ from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.partitioned_input import verified_keys
 from laminar.errors import FunctionError, InputError, LaminarError
 from laminar.io.memory_budget import MIB
-from laminar.io.read.plan import Split
+from laminar.io.read.plan import Split, runs_of
 from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import conform, physical_schema, unpack_schema
 from laminar.partition.hash_names import HashName
@@ -158,8 +158,8 @@ class FunctionInput:
     def _from_files(self, splits: Iterable[Split]) -> Iterator[pa.RecordBatch]:
         # A reader of its own: an engine may still be reading ahead in the previous partition.
         with closing(SplitReader(self._spec, self._layout, None, self._pool.spill_dir)) as reader:
-            for split in splits:
-                yield from reader.batches(split)
+            for run in runs_of(splits):
+                yield from reader.batches(*run)
 
     def _hot_key(
         self, partition: int, batches: Iterable[pa.RecordBatch], rows: int, size: int

@@ -5,20 +5,23 @@ from __future__ import annotations
 import math
 from contextlib import closing
 from dataclasses import replace
-from functools import partial
 from itertools import chain
 from typing import Final
 
 import pyarrow as pa
 
+from laminar.batch.planner.input_schema import Stored
 from laminar.batch.planner.inputs import (
     InputCache,
     Partitioning,
     input_files,
+    naming_input,
+    output_texts,
     partitioning,
-    plan_input,
 )
+from laminar.batch.planner.planning import InputPlanner
 from laminar.batch.planner.replacing import replacement_notes
+from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.sizing import PARTITIONS_MAX
 from laminar.batch.spec import JobSpec
@@ -48,11 +51,15 @@ def plan_compute(
     """
 
     def planned(name: str, entry: str) -> Plan:
-        make = partial(plan_input, name, specs[name], cautious)
-        return cache.get(entry, specs[name], files[name], cautious, make)
+        planner = InputPlanner(
+            PlanRequest(specs[name], cautious), listed[name], Stored(texts=texts)
+        )
+        with naming_input(name):
+            return cache.get((entry, texts), specs[name], files[name], cautious, planner.plan)
 
-    specs = spec.input_specs
-    files = input_files(spec, specs)
+    specs, texts = spec.input_specs, output_texts(spec)
+    listed = input_files(spec, specs)
+    files = {name: it.files for name, it in listed.items()}
     plans = {name: planned(name, name) for name in specs}
     function = packed.load()  # fail before the shuffle if it does not load
     needed: dict[str, tuple[str, ...]] = {}

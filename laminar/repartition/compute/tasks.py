@@ -19,7 +19,7 @@ from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.results import write_files
 from laminar.errors import SpillError
 from laminar.io.memory_budget import divide
-from laminar.io.read.plan import Split
+from laminar.io.read.plan import Split, runs_of
 from laminar.partition.hash_names import HashName
 from laminar.repartition.compute.function import PackedFunction, Query
 from laminar.repartition.compute.function_input import FunctionInput, Share
@@ -77,12 +77,12 @@ class ReadWork:
         self, attempt: Attempt, source: FunctionInput, splits: Sequence[Split]
     ) -> Iterator[pa.RecordBatch]:
         with closing(source.split_reader()) as reader:
-            for split in splits:
-                for batch in source.held(reader.batches(split)):
+            for run in runs_of(splits):
+                for batch in source.held(reader.batches(*run)):
                     attempt.count(rows_read=len(batch), bytes_held=size_of(batch))
                     yield batch
                     del batch
-                attempt.count(bytes_read=split.size_bytes)
+                attempt.count(bytes_read=sum(split.size_bytes for split in run))
 
 
 @dataclass(slots=True)

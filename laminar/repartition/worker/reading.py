@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import pyarrow as pa
 
-from laminar.io.read.plan import Split
+from laminar.io.read.plan import Split, runs_of
 from laminar.repartition.heavy_hitters import HeavyHitters
 from laminar.repartition.protocol import Work
 from laminar.repartition.worker.collector import Collector
@@ -22,7 +22,8 @@ from laminar.repartition.worker.deliveries import (
 from laminar.repartition.worker.router import Router, Routes
 from laminar.shuffle.arrow.codec import size_of
 
-ReadSplit: TypeAlias = Callable[[Split], Iterator[pa.RecordBatch]]
+ReadSplit: TypeAlias = Callable[..., Iterator[pa.RecordBatch]]
+"""Reads one split, or a run of small ones."""
 
 Step: TypeAlias = list[tuple[int, Delivery | pa.RecordBatch]]
 """Receivers and what each gets. Rows for other workers are encoded."""
@@ -89,10 +90,11 @@ class ReadThread:
 
     def _batches(self, splits: Sequence[Split]) -> Iterator[pa.RecordBatch]:
         collector = self._new_collector()
-        for split in splits:
-            remaining = float(split.size_bytes)
-            for batch in self._read_split(split):
-                share = split.size_bytes * batch.num_rows / split.rows if split.rows else 0.0
+        for run in runs_of(splits):
+            remaining = size = float(sum(split.size_bytes for split in run))
+            rows = sum(split.rows or 0 for split in run) * all(split.rows for split in run)
+            for batch in self._read_split(*run):
+                share = size * batch.num_rows / rows if rows else 0.0
                 remaining -= share
                 self._totals.add(share, batch)
                 ready = collector.add(batch)

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 from laminar.errors import ConfigError
 from laminar.redaction import with_escaped_password, without_secrets
@@ -35,6 +35,21 @@ _S3_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 _CREDENTIALS_VALID: Final = timedelta(minutes=10)
 """``botocore`` never returns credentials that expire sooner."""
 
+CLIENTS_MAX: Final = 32
+WRITE_RETRIES: Final = 10
+_TIMEOUTS_S: Final[dict[str, Any]] = {"connect_timeout": 5, "request_timeout": 30}
+"""By default, a response that pauses for three seconds counts as lost."""
+
+_VARIABLES: Final = ("AWS_", "AZURE_", "GOOGLE_", "CLOUD_STORAGE_")
+_KNOWN_OPTIONS: Final = {"endpoint_override", "scheme", "region"}
+
+_ARROW_NAMES: Final = {
+    ENDPOINT: "endpoint_override",
+    "aws_access_key_id": "access_key",
+    "aws_secret_access_key": "secret_key",
+    "aws_session_token": "session_token",
+}
+
 _ICEBERG_NAMES: Final = {
     ENDPOINT: "s3.endpoint",
     "aws_region": "s3.region",
@@ -51,53 +66,76 @@ _ICEBERG_NAMES: Final = {
 }
 
 
-def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
+def arrow_filesystem(uri: str, *, retries: bool = True) -> tuple[pafs.FileSystem, str]:
     """Arrow's file system for ``uri``, and the path on it.
 
-    Temporary credentials are not refreshed: call it for each file, not once per job.
+    A process keeps one client for each store, until its credentials change: call this for each
+    file. Without ``retries``, an S3 client leaves them to :mod:`.retries`.
     """
-    import pyarrow.fs as pafs
-
     if _is_azure(uri):
         place = azure_place(uri)
-        return pafs.AzureFileSystem(**arrow_options(place)), f"{place.container}/{place.path}"
-    uri = _canonical(uri)
-    settings = aws_settings(uri)
-    if temporary := _temporary_credentials(uri):
-        parts = urlsplit(uri)
-        endpoint = settings.get(ENDPOINT)
-        filesystem = pafs.S3FileSystem(
-            access_key=temporary["aws_access_key_id"],
-            secret_key=temporary["aws_secret_access_key"],
-            session_token=temporary.get("aws_session_token"),
-            endpoint_override=endpoint,
-            region=settings.get("aws_region", "us-east-1") if endpoint else _region(parts.netloc),
-        )
-        return filesystem, parts.netloc + unquote(parts.path).rstrip("/")
-    if ENDPOINT in settings and "endpoint_override=" not in uri:
-        scheme, _, host = settings[ENDPOINT].rpartition("://")
-        uri += f"{'&' if '?' in uri else '?'}scheme={scheme or 'https'}&endpoint_override={host}"
+        options = tuple(arrow_options(place).items())
+        return _client("az", options, _context()), f"{place.container}/{place.path}"
+    scheme, _, rest = _canonical(uri).partition("://")
+    address, question, query = rest.partition("?")
+    host, _, key = address.partition("/")
+    bucket = host.rpartition("@")[2]
+    if scheme not in ("s3", "gs") or not bucket:
+        return _from_uri(f"{scheme}://{rest}")
+    path, root = f"{bucket}/{unquote(key)}".rstrip("/"), f"{scheme}://{host}{question}{query}"
+    settings = aws_settings(root) | _temporary_credentials(root)
+    if scheme == "s3" and dict(parse_qsl(query)).keys() <= _KNOWN_OPTIONS:
+        region = dict(parse_qsl(query)).get("region")
+        if ENDPOINT in settings:
+            region = settings.get("aws_region", "us-east-1")
+        given = {new: settings[old] for old, new in _ARROW_NAMES.items() if old in settings}
+        chosen = given | {"region": region or _region(bucket), "retries": retries}
+        return _client("s3", tuple(chosen.items()), _context()), path
+    if ENDPOINT in settings and "endpoint_override=" not in query:
+        protocol, _, server = settings[ENDPOINT].rpartition("://")
+        root += f"&scheme={protocol or 'https'}&endpoint_override={server}"
+    return _client(root, tuple(settings.items()), _context()), path
+
+
+def store_of(uri: str) -> object:
+    """Equal for URIs that one service answers."""
+    scheme, _, rest = uri.partition("://")
+    address, _, query = rest.partition("?")
+    return scheme, address.partition("/")[0], query, _context()
+
+
+def forget_clients() -> None:
+    """Make :func:`arrow_filesystem` resolve credentials anew."""
+    _client.cache_clear()
+
+
+@lru_cache(maxsize=CLIENTS_MAX)
+def _client(kind: str, settings: tuple[tuple[str, Any], ...], _context: object) -> pafs.FileSystem:
+    """``kind`` is a scheme, or a URI with options that only Arrow knows."""
+    import pyarrow.fs as pafs
+
+    options = dict(settings)
+    if kind == "az":
+        return pafs.AzureFileSystem(**options)
+    if kind != "s3":
+        return _from_uri(kind)[0]
+    strategy: Any = pafs.AwsDefaultS3RetryStrategy(WRITE_RETRIES if options.pop("retries") else 0)
+    return pafs.S3FileSystem(**options, retry_strategy=strategy, **_TIMEOUTS_S)
+
+
+def _from_uri(uri: str) -> tuple[pafs.FileSystem, str]:
+    import pyarrow.fs as pafs
+
     try:  # Arrow accepts only ASCII without spaces
         return pafs.FileSystem.from_uri(quote(uri, safe="%/:?@&=+$,;!*'()[]"))
     except ValueError as error:  # it quotes the URI, and a traceback would show it as the cause
         raise type(error)(without_secrets(str(error))) from None
 
 
-def s3_settings(uri: str) -> dict[str, Any] | None:
-    """Arguments of DataFusion's ``AmazonS3``; None without explicit credentials."""
-    settings = aws_settings(uri) | _temporary_credentials(uri)
-    names = ("access_key_id", "secret_access_key", "session_token")
-    source = settings if "aws_access_key_id" in settings else os.environ
-    found = {name: source.get(f"aws_{name}") or source.get(f"AWS_{name.upper()}") for name in names}
-    if not (found["access_key_id"] and found["secret_access_key"]):
-        return None
-    endpoint = settings.get(ENDPOINT)
-    region = settings.get("aws_region", "us-east-1") if endpoint else _region(urlsplit(uri).netloc)
-    return found | {
-        "endpoint": endpoint,
-        "region": region,
-        "allow_http": "aws_allow_http" in settings,
-    }
+def _context() -> object:
+    """What a client depends on besides its options. A fork must not share connections."""
+    names = [name for name in os.environ if name.startswith(_VARIABLES)]
+    return os.getpid(), tuple((name, os.environ.get(name)) for name in names)
 
 
 def open_obstore(uri: str) -> Any:

@@ -8,13 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from laminar.batch.planner.input_schema import Stored, settle
 from laminar.batch.planner.planning import (
     SPLIT_BYTES_MAX,
     SPLITS_TOGETHER,
     arrange,
-    divide,
+    divided,
     make_plan,
 )
+from laminar.batch.planner.request import PlanRequest
 from laminar.batch.spec import JobSpec
 from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyError
 from laminar.io.input_options import InputOptions
@@ -24,6 +26,11 @@ from laminar.io.read.plan import SPLITS_PER_READER
 from laminar.io.read.sources import SourceFile
 
 SCHEMA = pa.schema([("id", pa.int64()), ("text", pa.string())])
+
+
+def divide(job, files):
+    request = PlanRequest(job)
+    return divided(request, settle(request, files, Stored()), Stored())
 
 
 def facts(sizes, name="a.parquet", schema=SCHEMA, low=()):
@@ -132,7 +139,7 @@ def test_a_page_or_batch_above_the_memory_limit_is_refused_before_the_run(tmp_pa
 
 
 def test_a_condition_that_does_not_fit_inferred_types_names_them(tmp_path):
-    (tmp_path / "a.csv").write_text("id,amount\n1,7\n2,1.5\n")
+    (tmp_path / "a.csv").write_text("id,amount\n1,7\n2,007\n")
     given = {"inputs": (str(tmp_path / "a.csv"),), "by": ("id",), "out": tmp_path / "out"}
     with pytest.raises(ConfigError, match="'amount' is string: see --csv-types"):
         make_plan(JobSpec(**given, reading=InputOptions(where="amount > 2")))

@@ -63,7 +63,7 @@ def test_repeated_input_columns_are_refused_unless_others_are_selected(folder, c
     pq.write_table(pa.table([["Oslo"], [1], [2]], ["city", "x", "x"]), folder / "twice.parquet")
     command = ["sql", "select city from sales", "--input=sales=twice.parquet", "--explain"]
     assert main(command) == 1
-    assert "'sales' has 2 columns named 'x': --select" in capsys.readouterr().err
+    assert "'sales': it has 2 columns named 'x': --select" in capsys.readouterr().err
     assert main([*command, "--select=sales=city"]) == 0
 
 

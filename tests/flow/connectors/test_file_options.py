@@ -7,7 +7,7 @@ from deltalake import DeltaTable, write_deltalake
 
 from laminar import CsvOptions, flow
 from laminar.errors import InputError
-from laminar.flow.connectors.file_sources import as_first_run
+from laminar.flow.connectors.source_context import as_first_run
 
 pytestmark = pytest.mark.parametrize("make", [flow.files, flow.folder])
 

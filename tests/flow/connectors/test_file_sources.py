@@ -9,8 +9,9 @@ import pytest
 
 from laminar import flow
 from laminar.errors import InputError
-from laminar.flow.connectors import folder_watcher
-from laminar.flow.connectors.file_sources import as_first_run, lane_of
+from laminar.flow.connectors.source_context import as_first_run
+from laminar.flow.connectors.watching import watcher as folder_watcher
+from laminar.flow.connectors.watching.lanes import lane_of
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import pytest
 
 from laminar.errors import ColumnTypeError
 from laminar.io.read import footers, readers
-from laminar.io.read.text import json_blocks, text_samples
+from laminar.io.read.text import csv_pieces, json_blocks
 from tests.io.test_input_options import read
 
 
@@ -21,7 +21,7 @@ def with_block_sizes(monkeypatch, random):
     monkeypatch.setattr(footers, "SAMPLE_BYTES", random.choice([1, 1, 300, 1 << 20]))
     monkeypatch.setattr(readers, "TEXT_BLOCK_BYTES_MAX", random.choice([1, 400, 1 << 20]))
     piece_bytes = random.choice([500, 1 << 20])
-    for module in (json_blocks, text_samples):
+    for module in (json_blocks, csv_pieces):
         monkeypatch.setattr(module, "PIECE_BYTES", piece_bytes)
 
 

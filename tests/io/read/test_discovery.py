@@ -3,13 +3,19 @@ import os
 
 import pytest
 
-from laminar.io.read.discovery import find_sources, walk
+from laminar.errors import InputError
+from laminar.io.read.discovery import find_sources
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import Kinds
 
 
 def matching(pattern):
-    return [file.name for file in walk(pattern, Kinds())]
+    try:
+        return [file.name for file in find_sources([pattern])]
+    except InputError as error:
+        if "no input files found" not in str(error):
+            raise
+        return []
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.io.read.pages import Pages, page_header, pages_of
+from laminar.io.read.parquet.pages import Pages, page_header, pages_of
 
 
 @pytest.mark.parametrize("options", [{}, {"write_page_checksum": True}, {"compression": "none"}])

@@ -1,5 +1,7 @@
 import dataclasses
 import os
+import shutil
+from contextlib import closing
 
 import numpy as np
 import pyarrow as pa
@@ -143,8 +145,8 @@ def truncate(path, data):
 
 
 def replace(path, data):
-    """Replace with a file of the same size and mtime, as `cp -p` and rsync leave it."""
-    time = path.stat().st_mtime_ns
+    """With a file of the same size and the same end."""
+    time = path.stat().st_mtime_ns + 10**9
     path.rename(path.with_suffix(".old"))
     path.write_bytes(data)
     os.utime(path, ns=(time, time))
@@ -157,6 +159,17 @@ def overwrite(path, data):
         file.seek(-100, os.SEEK_END)
         file.write(data[-101:-1])
     os.utime(path, ns=(time, time))
+
+
+@pytest.mark.parametrize("suffix", ["parquet", "arrow", "csv"])
+def test_a_file_is_the_same_under_another_inode(orders, write, tmp_path, suffix):
+    """Two mounts of one bucket or volume number their inodes differently."""
+    path = write(orders, tmp_path / f"x.{suffix}")
+    facts = inspect(find_sources([str(path)])[0])
+    shutil.copy2(path.rename(tmp_path / "old"), path)
+    with closing(Reader(facts.schema, facts.schema, facts.row_bytes, SMALL)) as reader:
+        batches = [batch for split in arrange([facts], 1) for batch in reader.batches(split)]
+    assert sum(map(len, batches)) == len(orders)
 
 
 @pytest.mark.parametrize("change", [append, truncate, replace, overwrite])

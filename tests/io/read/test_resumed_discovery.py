@@ -8,7 +8,7 @@ from laminar import flow
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.spec import JobSpec
-from laminar.flow.connectors.file_sources import as_first_run
+from laminar.flow.connectors.source_context import as_first_run
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import Kinds
@@ -36,7 +36,7 @@ def test_resumed_jobs_keep_their_files(tmp_path, scheme, pattern, names):
     earlier = [f"{root}/{name}" for name in names]
     with as_first_run(dict.fromkeys(earlier), legacy=True):
         source, _ = flow.files(root + pattern).planned()
-    assert [piece.source for piece in source.pieces] == earlier
+    assert [piece.source for [piece] in source.pieces] == earlier
     spec = JobSpec(inputs=(root + pattern,), by=("n",), out=tmp_path / "out", workers=1)
     division = tuple((name, (0,), 4) for name in earlier)
     plan = make_plan(spec, resumed=PlanRequest(spec, division=division, rules=Rules.RELEASE_0_1))

@@ -7,6 +7,7 @@ from laminar.errors import InputError
 from laminar.io.read import listing
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.sources import Kinds, is_uri, locate, reason, with_access_of
+from laminar.storage.cloud import retries
 
 
 @pytest.fixture
@@ -150,8 +151,9 @@ def test_unresponsive_storage_times_out(monkeypatch):
         def get_file_info(self, path):
             released.wait(20)
 
-    monkeypatch.setattr(listing, "locate", lambda uri: (Unresponsive(), uri))
+    monkeypatch.setattr(listing, "locate", lambda uri, **_: (Unresponsive(), uri))
     monkeypatch.setattr(listing, "FIRST_ANSWER_S", 0.01)
+    monkeypatch.setattr(retries, "FIRST_PATIENCE_S", 0)
     with pytest.raises(InputError, match=r"s3://bucket/x\.csv: no response within 0\.01 s"):
         find_sources(["s3://bucket/x.csv"])
     released.set()

@@ -14,7 +14,7 @@ from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.spec import JobSpec
 from laminar.io.memory_budget import divide
 from laminar.io.output_options import OutputOptions
-from laminar.io.read.parquet_input import ParquetInput
+from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.write.part_files import part_files
 from laminar.repartition.protocol import Assignment
 from laminar.repartition.worker.file_sink import FileSink

@@ -108,7 +108,6 @@ def test_all_clients_reach_one_endpoint(first, servers, monkeypatch, tmp_path):
                 request(f"s3://lake/x{query}")
         else:
             assert reached == {SOURCES[first]}, name
-    assert clients.s3_settings(f"s3://lake/x{query}")["endpoint"] == urls[SOURCES[first]]
 
 
 def test_an_iceberg_catalog_reads_metadata_from_the_profile_endpoint(

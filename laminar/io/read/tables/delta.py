@@ -4,50 +4,98 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Hashable, Iterator
+from functools import partial
 from typing import Any
 from urllib.parse import unquote
 
 import deltalake
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from laminar.errors import InputError
 from laminar.io.dialects.delta import arrow_schema
 from laminar.io.location import below, is_uri
-from laminar.io.read.sources import FieldIdentity, SourceFile, plain_name, with_access_of
+from laminar.io.read.sources import (
+    FieldIdentity,
+    SourceFile,
+    local_path,
+    plain_name,
+    with_access_of,
+)
+from laminar.io.read.tables.delta_statistics import Statistics
 from laminar.io.read.tables.scan import pack_deleted
 from laminar.storage.cloud.clients import delta_options
 
 
-def delta_files(table: str) -> Iterator[SourceFile]:
-    """The files of the latest version of the table in a folder or at a URI."""
-    options = delta_options(table) if is_uri(table) else {"table_uri": os.path.abspath(table)}
-    opened: Any = deltalake.DeltaTable(**options)
-    schema = arrow_schema(opened.schema())
-    mode = opened.metadata().configuration.get("delta.columnMapping.mode", "none")
-    fields = () if mode == "none" else _identities(json.loads(opened.schema().to_json()), mode)
-    actions = pa.table(opened.get_add_actions(flatten=True))
-    if not actions.num_rows:
-        return
-    vectors = _deletion_vectors(opened)
-    partitions = opened.metadata().partition_columns
-    texts = [actions[f"partition.{it}"].cast(pa.string()) for it in partitions]
-    root = unquote(opened.table_uri).rstrip("/")
-    rows: Any = actions.select(["path", "size_bytes"]).to_pylist()
-    for row, *values in zip(rows, *texts, strict=True):
-        path = unquote(row["path"])
-        absolute = is_uri(path) or path.startswith(("file:", "/"))  # as in a shallow clone
-        yield SourceFile(
-            with_access_of(table, plain_name(path)) if absolute else below(table, path),
-            "parquet",
-            row["size_bytes"],
-            keys=tuple((name, it.as_py()) for name, it in zip(partitions, values, strict=True)),
-            schema=schema,
-            fields=fields,
-            deleted=vectors.pop(plain_name(path if absolute else f"{root}/{path}"), b""),
+class DeltaVersion:
+    """The latest version of the table in a folder or at a URI; see ``versions.TableVersion``."""
+
+    def __init__(self, table: str) -> None:
+        options = delta_options(table) if is_uri(table) else {"table_uri": os.path.abspath(table)}
+        self._name = table
+        self._table: Any = deltalake.DeltaTable(**options)
+        self.id, self.number = str(self._table.metadata().id), int(self._table.version())
+        place = local_path(table)
+        self.identity: Hashable = (
+            self.id,
+            os.path.realpath(place) if place else options["table_uri"],
         )
-    if vectors:
-        raise InputError(f"{table}: a deletion vector refers to the unknown file {min(vectors)}")
+        self.order: tuple[int, ...] = (self.number,)
+        self.label = f"version {self.number}"
+
+    def load(self, number: int) -> None:
+        """Make the files those of another version."""
+        self._table.load_as_version(number)
+        self.number = number
+
+    def files(self) -> list[SourceFile]:
+        """See ``TableVersion``."""
+        if files := [file for _, file in self.timed_files()]:
+            return files
+        keys = tuple((name, None) for name in self._table.metadata().partition_columns)
+        schema = arrow_schema(self._table.schema())
+        return [SourceFile(self._name, "parquet", 0, keys, schema, is_empty_table=True)]
+
+    def timed_files(self, names: Collection[str] | None = None) -> Iterator[tuple[int, SourceFile]]:
+        """All files, or those of these names, each with the time at which it was written."""
+        opened, table = self._table, self._name
+        schema, metadata = arrow_schema(opened.schema()), opened.metadata()
+        mode = metadata.configuration.get("delta.columnMapping.mode", "none")
+        fields = () if mode == "none" else _identities(json.loads(opened.schema().to_json()), mode)
+        actions = pa.table(opened.get_add_actions(flatten=False))
+        if not actions.num_rows:
+            return
+        statistics = Statistics(actions, {it.name: it.stored_names[0] for it in fields})
+        vectors, partitions = _deletion_vectors(opened), metadata.partition_columns
+        struct: Any = actions["partition"].combine_chunks() if partitions else None
+        texts = [pc.struct_field(struct, [it]).cast(pa.string()).to_pylist() for it in partitions]
+        root = unquote(opened.table_uri).rstrip("/")
+        columns: Any = [
+            actions[it].to_pylist() for it in ("path", "size_bytes", "modification_time")
+        ]
+        for row, (path, size, written, *values) in enumerate(zip(*columns, *texts, strict=True)):
+            name = file_name(table, path)
+            deleted = vectors.pop(file_name(root, path, is_plain=True), b"") if vectors else b""
+            if names is None or name in names:
+                keys = tuple(zip(partitions, values, strict=True))
+                known = partial(statistics.of, row)
+                file = SourceFile(
+                    name, "parquet", size, keys, schema, fields, deleted, statistics=known
+                )
+                yield written, file
+        if vectors:
+            raise InputError(
+                f"{table}: a deletion vector refers to the unknown file {min(vectors)}"
+            )
+
+
+def file_name(table: str, path: str, *, is_plain: bool = False) -> str:
+    """The input name of a path in the log. If ``is_plain``, ``table`` is not percent-encoded."""
+    path = unquote(path)
+    if is_uri(path) or path.startswith(("file:", "/")):  # as in a shallow clone
+        return plain_name(path) if is_plain else with_access_of(table, plain_name(path))
+    return plain_name(f"{table}/{path}") if is_plain else below(table, path)
 
 
 def _deletion_vectors(table: Any) -> dict[str, bytes]:

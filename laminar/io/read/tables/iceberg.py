@@ -1,4 +1,4 @@
-"""The data files of an Iceberg table, with position deletes and field ids, from ``pyiceberg``.
+"""The data files of an Iceberg table, with deletes, field ids and statistics, from ``pyiceberg``.
 
 Its own scan holds whole files in memory and cannot split them, so it is only used for planning.
 """
@@ -6,102 +6,179 @@ Its own scan holds whole files in memory and cannot split them, so it is only us
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from functools import lru_cache, partial
-from typing import Any, Final
+import struct
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import chain
+from typing import Any
 
-import numpy as np
 import pyarrow as pa
-import pyarrow.parquet as pq
 from pyiceberg.catalog import load_catalog
+from pyiceberg.conversions import from_bytes
 from pyiceberg.io import load_file_io
 from pyiceberg.io.pyarrow import schema_to_pyarrow
+from pyiceberg.manifest import DataFileContent
 from pyiceberg.table import StaticTable
-from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
-from pyiceberg.table.puffin import PuffinFile
+from pyiceberg.table.delete_file_index import DeleteFileIndex
 from pyiceberg.transforms import IdentityTransform
 from pyiceberg.types import ListType, MapType
 
 from laminar.errors import InputError
-from laminar.io.read.file_facts import READ_ERRORS, unreadable
+from laminar.io.nested import is_text
+from laminar.io.read.access.remote_file import side_by_side
 from laminar.io.read.sources import (
+    Deletes,
     FieldIdentity,
+    Ranges,
     SourceFile,
     local_path,
     plain_name,
     with_access_of,
 )
-from laminar.io.read.tables.scan import pack_deleted
+from laminar.io.read.tables.iceberg_deletes import DeleteFiles
+from laminar.io.read.where.bounds import ALL_NULL, is_ordered
 from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
 
-DELETE_FILES_CACHED: Final = 16
 
-
-def iceberg_files(name: str) -> Iterator[SourceFile]:
-    """The files of the current snapshot.
+class IcebergVersion:
+    """The current snapshot; see ``versions.TableVersion``.
 
     ``name`` is ``iceberg:CATALOG.NAMESPACE.TABLE``, a metadata file, or the folder of a table that
     has a version hint.
     """
-    table = _open(name)
-    columns, specs = table.schema(), table.specs()
-    schema = schema_to_pyarrow(columns, include_field_ids=False)
-    mapping = table.name_mapping()
-    fields = _identities(columns, dict(_mapped_names(mapping.root if mapping else ())))
-    names = {field.field_id: field.name for field in columns.fields}
-    defaults = {field.name: field.initial_default for field in columns.fields}
-    read_deletes = lru_cache(DELETE_FILES_CACHED)(partial(_deleted_positions, table.io))
-    for task in table.scan().plan_files():
-        file = task.file
-        if file.file_format.name != "PARQUET":
-            raise InputError(f"{file.file_path}: only Parquet files of Iceberg tables can be read")
-        deleted = np.zeros(file.record_count if task.delete_files else 0, np.bool_)
-        for deletes in map(read_deletes, task.delete_files):
-            if file.file_path in deletes:
-                deleted[deletes[file.file_path].to_numpy()] = True
-        constants = defaults | {
-            names[part.source_id]: file.partition[index]
-            for index, part in enumerate(specs[file.spec_id].fields)
-            if isinstance(part.transform, IdentityTransform) and part.source_id in names
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self.table = _open(name)
+        metadata = self.table.metadata
+        self.identity: Hashable = metadata.table_uuid, metadata.location
+        # Only a catalog knows that its version was committed.
+        is_committed = name.startswith("iceberg:")
+        self.order: tuple[int, ...] = (
+            is_committed,
+            metadata.last_sequence_number or 0,
+            metadata.last_updated_ms,
+        )
+        self.label = self.table.metadata_location.rpartition("/")[2]
+        self._schema = schema_to_pyarrow(self.table.schema(), include_field_ids=False)
+        self._columns = {field.name: field for field in self.table.schema().fields}
+
+    def files(self) -> list[SourceFile]:
+        """See ``TableVersion``."""
+        snapshot, io = self.table.current_snapshot(), self.table.io
+        files = self.files_of(entries_of(snapshot.manifests(io), io)) if snapshot else []
+        return files or [
+            SourceFile(self._name, "parquet", 0, (), self._schema, is_empty_table=True)
+        ]
+
+    def files_of(self, entries: Sequence[Any]) -> list[SourceFile]:
+        """The data files among the entries of manifests, with the deletes among them."""
+        mapping, specs = self.table.name_mapping(), self.table.specs()
+        fields = _identities(
+            self.table.schema(), dict(_mapped_names(mapping.root if mapping else ()))
+        )
+        names = {field.field_id: name for name, field in self._columns.items()}
+        defaults = {name: field.initial_default for name, field in self._columns.items()}
+        index, reader = _DeleteIndex(entries, specs), DeleteFiles(self._name, self._all_columns())
+        files = []
+        for entry in (it for it in entries if it.data_file.content == DataFileContent.DATA):
+            file, deletes = entry.data_file, index.of(entry)
+            if file.file_format.name != "PARQUET":
+                raise InputError(
+                    f"{file.file_path}: only Parquet files of Iceberg tables can be read"
+                )
+            identities = {
+                names[part.source_id]: file.partition[place]
+                for place, part in enumerate(specs[file.spec_id].fields)
+                if isinstance(part.transform, IdentityTransform) and part.source_id in names
+            }
+            paths, load = (
+                tuple(sorted(it.file_path for it in deletes)),
+                partial(reader.deleted, file, deletes),
+            )
+            files.append(
+                SourceFile(
+                    with_access_of(self._name, plain_name(file.file_path)),
+                    "parquet",
+                    file.file_size_in_bytes,
+                    keys=(),
+                    schema=self._schema,
+                    fields=fields,
+                    fills=tuple(it for it in (defaults | identities).items() if it[1] is not None),
+                    deletes=Deletes(paths, load) if deletes else None,
+                    statistics=partial(self._ranges, file, identities),
+                )
+            )
+        return files
+
+    def _all_columns(self) -> dict[int, pa.Field[Any]]:
+        """A delete file may name a column that was dropped since."""
+        schemas = (*self.table.schemas().values(), self.table.schema())
+        fields = {field.field_id: field for schema in schemas for field in schema.fields}
+        return {
+            number: pa.field(it.name, schema_to_pyarrow(it.field_type, include_field_ids=False))
+            for number, it in fields.items()
+            if it.field_type.is_primitive
         }
-        yield SourceFile(
-            with_access_of(name, plain_name(file.file_path)),
-            "parquet",
-            file.file_size_in_bytes,
-            keys=(),
-            schema=schema,
-            fields=fields,
-            deleted=pack_deleted(deleted) if deleted.any() else b"",
-            fills=tuple(constant for constant in constants.items() if constant[1] is not None),
-        )
+
+    def _ranges(self, file: Any, identities: Mapping[str, Any], columns: Collection[str]) -> Ranges:
+        found = {}
+        for name in filter(self._columns.__contains__, columns):
+            field, kind = self._columns[name], self._schema.field(name).type
+            kind = pa.string() if is_text(kind) else kind
+            if not is_ordered(kind):
+                continue
+            if name in identities:
+                value = pa.scalar(identities[name], kind)
+                found[name] = (value, value, False) if value.is_valid else ALL_NULL
+                continue
+            low, high = (_bound(it, field, kind) for it in (file.lower_bounds, file.upper_bounds))
+            found[name] = low, high, (file.null_value_counts or {}).get(field.field_id) != 0
+        return found
 
 
-def _deleted_positions(io: Any, file: Any) -> dict[str, Any]:
-    """The row positions that a delete file lists, by the path of the data file."""
-    with io.new_input(file.file_path).open() as stream:
-        content = stream.read()
-    if file.file_format.name == "PUFFIN":
-        vectors = deletion_vectors_from_puffin_file(PuffinFile(content))
-        return {vector.referenced_data_file: vector.to_vector() for vector in vectors}
-    source: Any = pa.BufferReader(content)
-    if file.file_format.name == "PARQUET":
-        opened = pq.ParquetFile(
-            source, read_dictionary=["file_path"], page_checksum_verification=True
-        )
-        try:
-            rows = opened.read(["file_path", "pos"])
-        except READ_ERRORS as error:
-            raise unreadable(file.file_path, "Parquet", error) from error
-    elif file.file_format.name == "ORC":
-        from pyarrow import orc
+class _DeleteIndex:
+    """PyIceberg's own knows only deletes by position."""
 
-        rows = orc.read_table(source, ["file_path", "pos"])
-    else:
-        raise InputError(f"{file.file_path}: {file.file_format.name} delete files cannot be read")
-    paths: Any = rows.unify_dictionaries().group_by("file_path").aggregate([("pos", "list")])
-    lists = (positions.values for positions in paths["pos_list"])
-    return dict(zip(paths["file_path"].to_pylist(), lists, strict=True))
+    def __init__(self, entries: Iterable[Any], specs: Mapping[int, Any]) -> None:
+        self._positions = DeleteFileIndex()
+        self._equalities: dict[object, list[Any]] = {}
+        """By partition; those for all partitions are under None."""
+        for entry in entries:
+            file = entry.data_file
+            if file.content == DataFileContent.POSITION_DELETES:
+                self._positions.add_delete_file(entry, file.partition)
+            elif file.content == DataFileContent.EQUALITY_DELETES:
+                is_global = all(str(it.transform) == "void" for it in specs[file.spec_id].fields)
+                place = None if is_global else (file.spec_id, file.partition)
+                self._equalities.setdefault(place, []).append(entry)
+
+    def of(self, entry: Any) -> list[Any]:
+        file, number = entry.data_file, entry.sequence_number or 0
+        places = (None, (file.spec_id, file.partition)) if self._equalities else ()
+        candidates = chain.from_iterable(self._equalities.get(it, ()) for it in places)
+        return [
+            *self._positions.for_data_file(number, file, file.partition),
+            *(it.data_file for it in candidates if it.sequence_number > number),
+        ]
+
+
+def entries_of(manifests: Iterable[Any], io: Any, *, with_removed: bool = False) -> list[Any]:
+    """The entries of manifests, which are read side by side."""
+    read = side_by_side(lambda it: it.fetch_manifest_entry(io, not with_removed), manifests)
+    return list(chain.from_iterable(read))
+
+
+def _bound(bounds: Mapping[int, bytes] | None, field: Any, kind: pa.DataType) -> Any:
+    """None if it is missing, or is from before a date became a timestamp."""
+    raw = (bounds or {}).get(field.field_id)
+    if raw is None or (pa.types.is_timestamp(kind) and len(raw) != 8):
+        return None
+    try:
+        return pa.scalar(from_bytes(field.field_type, raw), kind)
+    except (ValueError, OverflowError, struct.error):
+        return None
 
 
 def _open(name: str) -> Any:

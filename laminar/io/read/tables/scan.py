@@ -28,7 +28,7 @@ def pack_deleted(deleted: Any) -> bytes:
 def scan_of(source: SourceFile, stored: pa.Schema) -> TableScan | None:
     """What a reader must apply to a file with the schema ``stored``; None if nothing."""
     renames = dict(_renames(source.name, stored, source.fields, "")) if source.fields else {}
-    if source.schema is not None and not source.fields and source.rules.current:
+    if source.schema is not None and not source.fields and source.rules.since_0_3:
         # Delta matches names in any letter case; a converted table's files may differ in it.
         own = spellings_of(stored) if stored != source.schema else {}
         spellings = {

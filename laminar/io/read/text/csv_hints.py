@@ -76,7 +76,7 @@ def _option_for(name: str, text: Any, types: Types | None) -> str | None:
     compute: Any = pc
     if types is None or types[0] != pa.string():
         return None
-    if ANY_NUMBER in types:
+    if ANY_NUMBER in types:  # by the rules of an earlier release
         return f"--csv-types {_for_shell(name)}=double"
     values = text[:SAMPLE_ROWS].drop_null()
     if not len(values):

@@ -6,9 +6,11 @@ Invariant: whether a record is accepted depends on that record alone, never on t
 from __future__ import annotations
 
 import re
+import sys
+from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from itertools import count, islice
 from typing import Any, Final
 
@@ -17,7 +19,8 @@ import pyarrow.csv as pacsv
 
 from laminar.errors import InputError
 from laminar.io.input_options import CsvOptions
-from laminar.io.read.sources import locate
+from laminar.io.location import is_uri
+from laminar.io.read.text.csv_pieces import WHOLE, bytes_of, lines_before
 from laminar.io.read.text.csv_syntax import LINE_END, Syntax, count_lines
 from laminar.io.read.text.csv_types import ColumnTypes
 from laminar.io.read.text.records import EmptyFileError, Record, TextFile, bisect, encoding_fault
@@ -39,11 +42,17 @@ class CsvReader:
     """Reads one file. Raises :class:`~laminar.errors.InputError` with the line of a fault."""
 
     def __init__(
-        self, file: TextFile, options: CsvOptions, renames: Mapping[str, str] | None = None
+        self,
+        file: TextFile,
+        options: CsvOptions,
+        renames: Mapping[str, str] | None = None,
+        exact: Mapping[str, pa.DataType] | None = None,
     ) -> None:
-        self._file, self._options = file, options
-        self._types = ColumnTypes(options, file.rules)
-        self._delimiter = options.delimiter or ("\t" if _TABS.search(locate(file.name)[1]) else ",")
+        self._file = self._whole = file
+        self._options = options
+        self.types = ColumnTypes(options, file.rules, exact)
+        path = file.name.partition("?")[0] if is_uri(file.name) else file.name
+        self._delimiter = options.delimiter or ("\t" if _TABS.search(path) else ",")
         self._dialect = partial(Syntax, self._delimiter, options, lenient=file.rules.legacy)
         self._syntax = self._dialect(trim=bool(options.trim))
         self._nulls = [*options.nulls, *([""] if options.strict_nulls or not options.nulls else [])]
@@ -54,10 +63,12 @@ class CsvReader:
         names = list(options.names) or self._read_header()
         self.names = [renames.get(name, name) for name in names] if renames else names
 
-    def batches(self, wanted: Collection[str] | None = None) -> Iterator[pa.RecordBatch]:
-        """The rows in order, with at least the ``wanted`` columns.
+    def batches(
+        self, wanted: Collection[str] | None = None, piece: int = WHOLE
+    ) -> Iterator[pa.RecordBatch]:
+        """The rows of a piece in order, with at least the ``wanted`` columns.
 
-        Columns are text unless ``options.types`` names them. A field is null if it is one of
+        Columns are text unless their types are given. A field is null if it is one of
         ``options.nulls`` or, without those, empty.
         """
         names = self.names
@@ -65,7 +76,7 @@ class CsvReader:
         # Planning listed the bad rows by reading all columns.
         everything = len(set(names)) < len(names) or self._file.on_bad_row is not None
         parse = partial(self._parse, [] if everything else chosen)
-        for block in self._blocks(self._file, self._syntax):
+        for block in self._blocks_of(piece):
             self._block, self._rejected = block, set()
             try:
                 batches = [parse(block.text)]
@@ -74,6 +85,10 @@ class CsvReader:
                 batches = list(bisect(records, parse, self._reject_value))
             if batches:
                 yield from pa.Table.from_batches(batches).combine_chunks().to_batches()
+
+    def check(self, piece: int) -> None:
+        """Raise unless a piece consists of whole records."""
+        deque(self._blocks_of(piece), 0)
 
     def lines(self) -> Iterator[int]:
         """The line on which each row of the latest batch starts."""
@@ -104,7 +119,7 @@ class CsvReader:
             self._syntax = syntax if padded else self._syntax
             what = "fields" if padded else "column names"
             self.notes = (f"spaces around CSV {what} were removed (--no-csv-trim keeps them)",)
-        unique = _numbered(names) if file.rules.current else names
+        unique = _numbered(names) if file.rules.since_0_3 else names
         if changes := [f"{a!r} to {b!r}" for a, b in zip(names, unique, strict=True) if a != b]:
             listed = ", ".join(changes[:8]) + (", …" if len(changes) > 8 else "")
             self.notes += (f"repeated CSV column names are renamed: {listed}",)
@@ -134,18 +149,32 @@ class CsvReader:
                     f"use --csv-skip {record.line - 1}"
                 )
 
-    def _blocks(self, file: TextFile, syntax: Syntax) -> Iterator[Record]:
+    def _blocks_of(self, piece: int) -> Iterator[Record]:
+        self._file = self._whole
+        if piece == WHOLE:
+            return self._blocks(self._file, self._syntax)
+        part = bytes_of(self._file, piece, self._syntax, len(self.names))
+        before = cache(partial(lines_before, self._whole, part.start))
+        self._file = replace(self._whole, lines_before=before)
+        return self._blocks(self._file, self._syntax, part, has_header=piece == 1)
+
+    def _blocks(
+        self, file: TextFile, syntax: Syntax, part: range | None = None, *, has_header: bool = True
+    ) -> Iterator[Record]:
         """Runs of valid records. After a quoting fault, reading continues on the next line."""
         held, line, ended, after_return = b"", 1, False, False
-        with file.open(self._options.encoding) as stream:
+        skip_lines, left = self._skip_lines * has_header, sys.maxsize if part is None else len(part)
+        with file.open(self._options.encoding) if part is None else file.raw() as stream:
+            if part is not None:
+                stream.seek(part.start)
             while not ended:
-                data = self._read(stream, file.read_size(len(held)))
-                ended = not data
+                data = self._read(stream, min(left, file.read_size(len(held))))
+                ended, left = not data, left - len(data)
                 if after_return and not held:  # the previous block ended within a CRLF
                     data = data.removeprefix(b"\n")
                 held += b"\n" if ended and held and held[-1] not in b"\r\n" else data
                 after_return, start = held.endswith(b"\r"), 0
-                while line <= self._skip_lines and (skipped := LINE_END.search(held, start)):
+                while line <= skip_lines and (skipped := LINE_END.search(held, start)):
                     start, line = skipped.end(), line + 1
                 held, start = held[start:], 0
                 while start < len(held):
@@ -158,6 +187,8 @@ class CsvReader:
                         break
                     start, line = start + bad, line + 1
                 held = held[start:]
+        if part is not None and line <= skip_lines:
+            raise file.error(line, "the file cannot be divided above its header")
 
     def _bad_line(
         self, file: TextFile, syntax: Syntax, held: Record, start: int, *, ended: bool
@@ -213,9 +244,7 @@ class CsvReader:
             ),
         )
         arrays = [
-            self._types.declared(
-                name, one.chunk(0) if one.num_chunks == 1 else one.combine_chunks()
-            )
+            self.types.declared(name, one.chunk(0) if one.num_chunks == 1 else one.combine_chunks())
             for name, one in zip(table.column_names, table.columns, strict=True)
         ]
         return pa.RecordBatch.from_arrays(arrays, names=table.column_names)
@@ -225,7 +254,8 @@ class CsvReader:
         found, expected = self._syntax.width(record.text), len(self.names)
         if found != expected and record.text.strip(b" \t\r\n\x1a"):
             cause = f"expected {expected} columns, found {found}"
-            if found > expected and record.line <= self._skip_lines + TITLE_LINES_MAX:
+            line = self._file.lines_before() + record.line
+            if found > expected and line <= self._skip_lines + TITLE_LINES_MAX:
                 cause += f"; if this line is the header, use --csv-skip {record.line - 1}"
             self._file.reject(record, cause)
         return found == expected

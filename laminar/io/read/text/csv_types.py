@@ -1,12 +1,12 @@
 """Type inference for CSV columns.
 
-Invariant: a column gets a type only if every value round-trips to the exact text in the file.
-Anything else that looks like a number or a date (``00123``, ``1E5``, ``+1``, an id of 20 digits)
-stays text. Values are formatted as most tools print them: a whole float is ``7.0``. Prices like
-``12.50`` are decimals with a scale of two, not floats. A column may also use an unambiguous
-alternative format (:data:`OTHER_FORMS`), or spreadsheet spellings like ``TRUE``, ``1,234.50``,
-``2026/01/05`` and ``1.5E+03`` (:func:`_respelled`). Whether a value has a type depends on that
-value alone, so types do not depend on the order of rows or on the block size.
+Invariant: a column gets a type only if no value changes. What may be a code rather than a number
+(``00123``, ``1E5``, ``+1``, an id of 20 digits) stays text. The first choice is a type whose values
+print as the text in the file: prices like ``12.50`` are decimals with a scale of two. Numbers in
+mixed notations are floats (:data:`ANY_NUMBER`). A column may also use an unambiguous alternative
+format (:data:`OTHER_FORMS`), or spreadsheet spellings like ``TRUE``, ``1,234.50``, ``2026/01/05``
+and ``1.5E+03`` (:func:`_respelled`). Whether a value has a type depends on that value alone, so
+types do not depend on the order of rows or on the block size.
 
 An empty field is null in a typed column, and an empty string in a text column. Options can override
 these rules: see :class:`ColumnTypes`.
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import datetime
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
@@ -24,8 +24,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import ConfigError
+from laminar.io.exact import doubles, plain_digits, text_as
 from laminar.io.input_options import CsvOptions
 from laminar.io.read.plan import Rules
+from laminar.io.read.text.csv_values import usual_values
 
 Types: TypeAlias = tuple[pa.DataType, ...]
 """The types that fit all values seen so far, best first. Text always fits, and comes last."""
@@ -44,15 +46,15 @@ INFERRED: Final[Types] = (
 ANY_NUMBER: Final = pa.list_(pa.float64())
 """Placeholder for numbers that a float holds, in any notation: ``7`` beside ``1.50``.
 
-No column has this type. It ranks after text, so it is chosen only if a file of another format
-declares the column as float; see :func:`counterparts`.
+A column for which it is chosen is ``double``. Up to release 0.3 it ranks after text, so it is
+chosen only if a file of another format declares the column as float; see :func:`counterparts`.
 """
 
 DATE_ORDERS: Final[dict[str, pa.DataType]] = {
     order: pa.struct([(order, pa.date32())]) for order in ("dmy", "mdy")
 }
-"""Stand for dates like ``05/01/2026``. They come after text, like ``ANY_NUMBER``: such a column
-holds dates only if exactly one order fits all of its values."""
+"""Stand for dates like ``05/01/2026``. They come after text: such a column holds dates only if
+exactly one order fits all of its values."""
 
 OTHER_FORMS: Final[dict[pa.DataType, tuple[str, str]]] = {
     pa.date32(): (r"^(\d\d)\.(\d\d)\.(\d{4})$", r"\3-\2-\1"),
@@ -108,6 +110,9 @@ _GROUPED: Final = r"^-?[1-9]\d{0,2}(,\d{3})+\.\d+$"
 _YEAR_FIRST: Final = r"^(\d{4})/(\d\d?)/(\d\d?)( |$)"
 _YEAR_LAST: Final = r"^(\d\d?)[-/.](\d\d?)[-/.](\d{4})( |$)"
 _NUMBER: Final = r"^-?(0|[1-9]\d*)(\.\d+)?$"
+_NO_NUMBER: Final = r"^\d+E\d+$|^\d\d+e\d+$|[iI]|^-?(n|NA|Nan)|^-N"
+"""Codes like ``12E3``, and the words that DuckDB and polars do not both read as numbers."""
+
 _ZEROS: Final = r"(\.\d*?)0+$"
 """Trailing zeros after a decimal point."""
 
@@ -136,11 +141,19 @@ def type_named(name: str, option: str = "--csv-types") -> pa.DataType:
 class ColumnTypes:
     """Applies the CSV options to columns of text."""
 
-    def __init__(self, options: CsvOptions, rules: Rules = Rules.CURRENT) -> None:
+    def __init__(
+        self,
+        options: CsvOptions,
+        rules: Rules = Rules.CURRENT,
+        exact: Mapping[str, pa.DataType] | None = None,
+    ) -> None:
+        """The values of the columns ``exact`` must have those types without any change."""
         self._options = options
         self._rules = rules
         self._keeps_nulls = bool(options.nulls) or options.strict_nulls
+        self._exact = exact or {}
         self._given = {column: type_named(name) for column, name in options.types.items()}
+        self._given |= self._exact
 
     def fitting(self, name: str, text: Any, among: Types | None = None) -> Types | None:
         """See :func:`fitting`."""
@@ -151,7 +164,7 @@ class ColumnTypes:
         return fitting(self._plain(text), among, self._rules)
 
     def declared(self, name: str, text: Any) -> Any:
-        """Convert a column if ``--csv-types`` names it. Raises ``pyarrow.ArrowInvalid``."""
+        """Convert a column if its type is given. Raises ``pyarrow.ArrowInvalid``."""
         return self.typed(name, text, self._given[name]) if name in self._given else text
 
     def typed(self, name: str, text: Any, kind: pa.DataType) -> Any | None:
@@ -166,12 +179,13 @@ class ColumnTypes:
         if name not in self._given:
             return typed(self._plain(text), kind, self._rules)
         plain = self._plain(text)
+        convert: Any = text_as if name in self._exact else pa.Array.cast
         try:
             with suppress(pa.ArrowInvalid):
-                return plain.cast(kind)
+                return convert(plain, kind)
             if kind == pa.date32():
                 plain = pc.replace_substring_regex(plain, *OTHER_FORMS[kind])
-            return _respelled(plain, kind).cast(kind)
+            return convert(_respelled(plain, kind), kind)
         except pa.ArrowInvalid as error:
             message = _WITH_POINT.sub(lambda it: it[0].translate(_AS_IN_THE_FILE), str(error))
             raise pa.ArrowInvalid(f"cannot convert column {name!r} to {kind}: {message}") from error
@@ -207,7 +221,8 @@ def fitting(text: Any, among: Types | None = None, rules: Rules = Rules.CURRENT)
         longest = pc.max(pc.binary_length(text)).as_py()
         typeable = longest <= TYPED_BYTES_MAX
         among = (*INFERRED, *_decimals(text)) if typeable else ()
-        among = (*among, pa.string(), *([ANY_NUMBER, *DATE_ORDERS.values()] if typeable else []))
+        last = (ANY_NUMBER, pa.string()) if rules.since_0_4 else (pa.string(), ANY_NUMBER)
+        among = (*among, *last, *DATE_ORDERS.values()) if typeable else (pa.string(),)
     first = text.drop_null().slice(0, 1)  # Arrow takes microseconds to refuse each of many values
     start = first[0].as_py()[:TYPED_BYTES_MAX]
     among = tuple(kind for kind in among if _may_start(kind, start))
@@ -219,7 +234,7 @@ def _may_start(kind: pa.DataType, value: str) -> bool:
     """A cheap first test. Arrow compiles a pattern in each call, which dominates for tiny files."""
     if pa.types.is_temporal(kind) or pa.types.is_struct(kind):
         return re.match(r"\d+[-/.]\d+[-/.]", value) is not None
-    return kind in (pa.string(), pa.bool_()) or re.match(r"-?\d", value) is not None
+    return kind in (pa.string(), pa.bool_()) or re.match(r"-?[\d.]|NaN", value) is not None
 
 
 def typed(text: Any, kind: pa.DataType, rules: Rules = Rules.CURRENT) -> Any | None:
@@ -230,13 +245,17 @@ def typed(text: Any, kind: pa.DataType, rules: Rules = Rules.CURRENT) -> Any | N
     if pa.types.is_string(kind):
         return text.fill_null("") if text.null_count else text
     if kind == ANY_NUMBER:
-        return _float(text)
+        return _any_number(text) if rules.since_0_4 else _float(text)
     if kind in DATE_ORDERS.values():
         return (
             _kept(_iso_dates(text, kind.field(0).name), pa.date32()) if not rules.legacy else None
         )
+    if (values := usual_values(text, kind)) is not None and (
+        rules.since_0_3 or not pa.types.is_timestamp(kind)
+    ):
+        return values
     values = _kept(text, kind)
-    if values is None and rules.current and pa.types.is_temporal(kind):
+    if values is None and rules.since_0_3 and pa.types.is_temporal(kind):
         like = pa.timestamp("us") if pa.types.is_timestamp(kind) else pa.date32()
         standard = pc.replace_substring_regex(_respelled(text, kind), *OTHER_FORMS[like])
         return _kept(standard, kind, mixed=True)
@@ -307,8 +326,22 @@ def _kept(text: Any, kind: pa.DataType, *, mixed: bool = False) -> Any | None:
     return values if is_kept else None
 
 
+def _any_number(text: Any) -> Any | None:
+    """Numbers as floats, if none loses a digit or looks like a code."""
+    if (pc.max(pc.binary_length(text)).as_py() or 0) > TYPED_BYTES_MAX:
+        return None
+    if plain_digits(text) is None:
+        text = _respelled(text, pa.float64())
+        if pc.match_substring_regex(text, _NO_NUMBER).true_count:
+            return None
+    try:
+        return doubles(text)
+    except pa.ArrowInvalid:
+        return None
+
+
 def _float(text: Any) -> Any | None:
-    """Numbers as floats, if none loses a digit."""
+    """What :func:`_any_number` is up to release 0.3, which allows no exponent."""
     compute: Any = pc
     if not compute.all(compute.match_substring_regex(text, _NUMBER), min_count=0).as_py():
         return None
@@ -350,7 +383,7 @@ def best(types: Types | None) -> pa.DataType:
     return orders[0] if types[0] == pa.string() and len(orders) == 1 else types[0]
 
 
-def counterparts(kind: Any) -> Types | None:
+def counterparts(kind: Any, rules: Rules = Rules.CURRENT) -> Types | None:
     """The types allowed for a CSV column that has type ``kind`` in a file of another format.
 
     Widths and units may differ: the common schema uses the wider ones.
@@ -358,8 +391,10 @@ def counterparts(kind: Any) -> Types | None:
     if pa.types.is_null(kind):
         return None
     if pa.types.is_integer(kind) and kind != pa.uint64():
-        kind = pa.int64()
-    elif pa.types.is_floating(kind):
+        return (
+            (pa.int64(), ANY_NUMBER, pa.string()) if rules.since_0_4 else (pa.int64(), pa.string())
+        )
+    if pa.types.is_floating(kind):
         return (ANY_NUMBER, pa.float64())
     elif pa.types.is_timestamp(kind):
         zone = kind.tz and "UTC"

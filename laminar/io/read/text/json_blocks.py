@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import numpy as np
 
-from laminar.io.read.sources import COMPRESSED, locate
 from laminar.io.read.text.records import UTF16_MARKS, Record, TextFile
 
 PIECE_BYTES: Final = 16 << 20
@@ -55,10 +54,9 @@ class Block:
 
 def is_divisible(file: TextFile) -> bool:
     """Whether a range of the file can be read on its own."""
-    filesystem, path = locate(file.name)
-    if path.lower().endswith(COMPRESSED):
+    if file.compression:
         return False
-    with filesystem.open_input_file(path) as raw:
+    with file.raw() as raw:
         head = raw.read(HEAD_BYTES).removeprefix(codecs.BOM_UTF8)
     return not head.startswith(UTF16_MARKS) and not _DOCUMENT.match(head)
 
@@ -71,8 +69,7 @@ def blocks_of(file: TextFile, piece: int | None = None) -> Iterator[Block]:
         with file.open() as stream:
             yield from _objects(file, stream) if document else _lines(file, stream, None)
         return
-    filesystem, path = locate(file.name)
-    with filesystem.open_input_file(path) as raw:
+    with file.raw() as raw:
         if piece:
             raw.seek(piece * PIECE_BYTES - 1)
         elif raw.read(len(codecs.BOM_UTF8)) != codecs.BOM_UTF8:
@@ -88,9 +85,8 @@ def lines_before(file: TextFile, piece: int | None) -> int:
     """How many lines start before a piece. This reads them, so it is meant for error messages."""
     if not piece:
         return 0
-    filesystem, path = locate(file.name)
     lines, end = 1, piece * PIECE_BYTES - 1
-    with filesystem.open_input_file(path) as raw:
+    with file.raw() as raw:
         while data := raw.read(min(file.block_bytes, end - raw.tell())):
             lines += data.count(b"\n")
     return lines

@@ -1,7 +1,6 @@
 """JSON numbers that a double would change.
 
-Invariant: such a number is read as a decimal, or a note names its field, or it is refused. A double
-keeps a number if it prints as that number: in its shortest form, or with as many digits.
+Invariant: such a number is read as a decimal, or a note names its field, or it is refused.
 """
 
 from __future__ import annotations
@@ -18,10 +17,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.io.exact import FLOAT_INTEGER_MAX, double_keeps, significant_digits
 from laminar.io.nested import FieldPath, child_arrays, children, walk
 from laminar.io.read.text.json_parser import VERBATIM, Number, objects_in
 
-FLOAT_INTEGER_MAX: Final = 2**53
 DECIMAL_DIGITS: Final = 38
 DOUBLE_DIGITS: Final = 17
 """This many digits identify any double. It keeps every number of up to 15."""
@@ -161,12 +160,11 @@ def _loss(number: str) -> Loss:
         return Loss.NONE
     if is_integer(number):
         return Loss.NONE if Decimal(number) == double else Loss.DIGITS
-    mantissa, _, _ = number.lower().partition("e")
-    count = len(mantissa.replace(".", "").strip("-0"))
-    if not count or not double or math.isinf(double):
-        return Loss.DIGITS if count else Loss.NONE
-    if Decimal(number) in (Decimal(f"{double:.{count - 1}e}"), Decimal(repr(double))):
+    if double_keeps(number):
         return Loss.NONE
+    if not double or math.isinf(double):
+        return Loss.DIGITS
+    count = significant_digits(number)
     is_printed = "e" in number.lower() or _digits(number).places > AMOUNT_PLACES_MAX
     return Loss.LAST_DIGIT if count <= DOUBLE_DIGITS and is_printed else Loss.DIGITS
 

@@ -1,7 +1,7 @@
 """JSON reader: one object per row.
 
-Strings stay text, even if they look like dates. Numbers are 64-bit integers or floats, unless
-that would round them: see :mod:`.json_numbers`.
+Strings stay text, even if they look like dates, unless a type is given. Numbers are 64-bit
+integers or floats, unless that would round them: see :mod:`.json_numbers`.
 
 Arrow parses whole blocks. A block that it cannot be trusted with, or
 refuses, is checked line by line, so whether a line is accepted never depends on the block size.
@@ -10,9 +10,11 @@ refuses, is checked line by line, so whether a line is accepted never depends on
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import accumulate, chain, groupby
+from operator import itemgetter
 from typing import Any, TypeVar
 
 import numpy as np
@@ -20,7 +22,7 @@ import pyarrow as pa
 
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io.nested import FieldPath
-from laminar.io.read.text import json_fields, json_numbers, json_parser
+from laminar.io.read.text import json_fields, json_numbers, json_parser, json_types
 from laminar.io.read.text.json_blocks import TOO_DEEP, Block, blocks_of, is_too_deep, lines_before
 from laminar.io.read.text.json_fields import CELLS_MAX, SPARSE_FIELDS_ACCEPTED, TooManyFieldsError
 from laminar.io.read.text.records import Record, TextFile, bisect, encoding_fault
@@ -37,10 +39,21 @@ class JsonReader:
     """Reads a file, or one piece of it. Values outside the ``wanted`` columns may have any type."""
 
     def __init__(
-        self, file: TextFile, piece: int | None, wanted: Collection[str] | None, schema: pa.Schema
+        self,
+        file: TextFile,
+        piece: int | None,
+        wanted: Collection[str] | None,
+        schema: pa.Schema,
+        exact: Mapping[str, pa.DataType] | None = None,
     ) -> None:
-        self.schema = pa.schema([field.with_type(_plain(field.type)) for field in schema])
+        """The values of the columns ``exact`` are converted to those types."""
+        self.schema = json_types.as_parsed(schema)
         """The fields seen so far, which may include some that are not wanted."""
+        self.votes: json_types.Votes = Counter()
+        """Counted if bad rows are skipped."""
+        self._exact = exact or {}
+        self._exact_schema = json_types.as_parsed(pa.schema(list(self._exact.items())))
+        self._kinds: Mapping[FieldPath, str] = {}
         self.precision = json_numbers.Precision()
         self.has_many_fields = False
         """Whether the fields of the whole file had to be checked against the memory limit."""
@@ -50,11 +63,19 @@ class JsonReader:
         self._drops_unwanted = False
         """Whether unwanted fields are removed before parsing, because there are too many."""
 
-    def infer(self, *, measure: bool = False) -> Iterator[tuple[int, int]]:
-        """Extend ``schema`` and ``precision`` block by block; yields the rows and bytes of each."""
-        widen = partial(self._widen, measure=measure)
+    def infer(
+        self, *, measure: bool = False, kinds: Mapping[FieldPath, str] | None = None
+    ) -> Iterator[tuple[int, int]]:
+        """Extend ``schema`` and ``precision`` block by block; yields the rows and bytes of each.
+
+        A row is bad if a field is not of its kind in ``kinds``, or else in the earlier rows.
+        """
+        widen, self._kinds = partial(self._widen, measure=measure), kinds or {}
         for block in blocks_of(self._file, self._piece):
-            yield sum(self._parsed(block, widen, int, None, self._reject)), len(block.text)
+            runs = self._parsed(block, widen, itemgetter(0), None, self._reject_kind)
+            for _, votes in runs:
+                self.votes.update(votes)
+            yield sum(rows for rows, _ in runs), len(block.text)
 
     def batches(
         self, rounded: Mapping[FieldPath, int] | None = None, ignored: Collection[str] = ()
@@ -65,7 +86,7 @@ class JsonReader:
         with a number that a double changes by more than its field may be ``rounded``.
         """
         read, self._ignored = self.schema, ignored
-        if not self._file.rules.current:
+        if not self._file.rules.since_0_3:
             rounded = dict.fromkeys(json_numbers.float_paths(read), json_numbers.Loss.DIGITS)
         parse = partial(self._conforming, read, rounded or {})
         blocks = blocks_of(self._file, self._piece)
@@ -131,18 +152,27 @@ class JsonReader:
         for row, text in json_parser.objects_in(line.decode(), json_parser.VERBATIM):
             kept = {key: row[key] for key in row if self._is_wanted(key)}
             kept = kept if kind is None else _empty_as_null(kept, kind)
-            texts.append(text if kept == row else json_parser.encoded(kept))
+            is_same = kept == row
+            for name in self._exact.keys() & kept.keys():
+                value = json_types.coerced(kept[name], self._exact[name])
+                is_same &= (value, type(value)) == (kept[name], type(kept[name]))
+                kept[name] = value
+            texts.append(text if is_same else json_parser.encoded(kept))
         return "\n".join(texts).encode() + b"\n"
 
-    def _widen(self, text: bytes, *, measure: bool) -> int:
-        """Add the fields and numbers of ``text`` to what is known, and count its rows."""
-        rows = 0
+    def _widen(self, text: bytes, *, measure: bool) -> tuple[int, json_types.Votes]:
+        """Add the fields and numbers of ``text`` to what is known; count its rows and values."""
+        rows, votes = 0, json_types.Votes()
+        if self._exact:
+            json_types.converted(json_parser.parse(text, self._exact_schema, "ignore"), self._exact)
         for part, table in self._discover(text, None):
             rows += table.num_rows
-            if self._file.rules.current:
-                wanted = table.select(list(filter(self._is_wanted, table.column_names)))
+            wanted = table.select(list(filter(self._is_wanted, table.column_names)))
+            if self._file.rules.since_0_3:
                 self.precision.observe(part, wanted, measure=measure)
-        return rows
+            if self._file.on_bad_row is not None and self._file.rules.since_0_4:
+                votes.update(json_types.votes_in(wanted))
+        return rows, votes
 
     def _discover(self, text: bytes, given: pa.Schema | None) -> Iterator[tuple[bytes, pa.Table]]:
         """Parse lines that may have fields beyond ``schema`` in bounded memory, and extend it."""
@@ -171,6 +201,13 @@ class JsonReader:
             return None
 
     def _extend(self, found: pa.Schema, text: bytes) -> None:
+        if odd := json_types.odd_field(found, self._kinds):
+            raise ValueError(odd)
+        if self._exact:
+            given = self._exact_schema
+            found = pa.schema(
+                given.field(it.name) if it.name in self._exact else it for it in found
+            )
         schema = pa.unify_schemas([self.schema, found], promote_options="permissive")
         if schema != self.schema:
             paths = json_fields.paths_of(schema)
@@ -179,7 +216,7 @@ class JsonReader:
             self.schema, self._fields = schema, len(paths)
 
     def _check_fields(self, text: bytes, known: Collection[FieldPath]) -> None:
-        if self._file.rules.current and not self.has_many_fields:
+        if self._file.rules.since_0_3 and not self.has_many_fields:
             counts = json_fields.FieldCounts(set(known))
             counts.add(text)
             self._widest = max(self._widest, counts.widest)
@@ -213,7 +250,7 @@ class JsonReader:
             table = json_parser.parse_with_python(text, schema, "ignore")
         for path, lost in json_numbers.losses(text, table, rounded):
             raise _InexactError(path, lost.number)
-        return table
+        return json_types.converted(table, self._exact)
 
     def _is_wanted(self, name: str) -> bool:
         return name not in self._ignored and (self._wanted is None or name in self._wanted)
@@ -237,6 +274,12 @@ class JsonReader:
         self._file.reject(
             Record(lines_before(self._file, self._piece) + record.line, record.text), cause
         )
+
+    def _reject_kind(self, record: Record, cause: str) -> None:
+        self._reject(record, cause)
+        if self._file.rules.since_0_4:
+            votes = json_types.votes_in_text(record.text).items()
+            self.votes.update({it: count for it, count in votes if self._is_wanted(it[0][0])})
 
     def _reject_type(self, record: Record, cause: str) -> None:
         if self._file.on_bad_row is None:
@@ -304,13 +347,4 @@ def replace_types(kind: Any, matches: Callable[[Any], bool], other: pa.DataType)
         return pa.list_(replace_types(kind.value_type, matches, other))
     if pa.types.is_struct(kind):
         return pa.struct([it.with_type(replace_types(it.type, matches, other)) for it in kind])
-    return kind
-
-
-def _plain(kind: Any) -> Any:
-    """The type to parse JSON values as, if other files have a dictionary or another string type."""
-    if pa.types.is_dictionary(kind):
-        kind = kind.value_type
-    if pa.types.is_string_view(kind) or pa.types.is_large_string(kind):
-        return pa.string()
     return kind

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import os
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
@@ -10,6 +11,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.io.location import is_uri
 from laminar.io.memory_budget import (
     MIB,
     RECORD_BYTES_MAX,
@@ -17,11 +19,14 @@ from laminar.io.memory_budget import (
     RECORD_COPIES,
     STREAM_LIMIT_BYTES,
 )
+from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.plan import Rules
-from laminar.io.read.sources import locate, reason
+from laminar.io.read.sources import reason
 
 UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 CAUSE_CHARACTERS_MAX: Final = 300
+
+_CODECS: Final[dict[str, Any]] = {".gz": "gzip", ".zst": "zstd", ".bz2": "bz2", ".lz4": "lz4"}
 
 T = TypeVar("T")
 
@@ -51,18 +56,38 @@ class TextFile:
     """Called with the size of an incomplete record before more of it is read. May block."""
     memory_limit_bytes: int = STREAM_LIMIT_BYTES
     """Limits the JSON fields that are inferred."""
+    opened: InputFile | None = None
+    """Saves the requests that open a remote file again."""
+    lines_before: Callable[[], int] = int
+    """Those that precede line 1, if only a part of the file is read."""
+
+    @property
+    def compression(self) -> str | None:
+        """The codec that the file's extension indicates."""
+        path = self.name.partition("?")[0] if is_uri(self.name) else self.name
+        return _CODECS.get(os.path.splitext(path)[1].lower())
+
+    def raw(self) -> Any:
+        """The bytes as they are stored, as a ``pyarrow.NativeFile``."""
+        return (self.opened or InputFile(self.name)).open()
 
     def open(self, encoding: str = "utf-8") -> Any:
         """A decompressed UTF-8 stream without a byte order mark."""
-        filesystem, path = locate(self.name)
-        with filesystem.open_input_stream(path, compression="detect") as stream:
+        with self._stream() as stream:
             mark = stream.read(len(codecs.BOM_UTF8))
-        stream = filesystem.open_input_stream(path, compression="detect")
+        stream = self._stream()
         if mark == codecs.BOM_UTF8:
             stream.read(len(mark))
             return stream
         encoding = "utf-16" if mark.startswith(UTF16_MARKS) else codecs.lookup(encoding).name
         return pa.transcoding_input_stream(stream, encoding, "utf-8")
+
+    def _stream(self) -> Any:
+        if self.compression is None:
+            return self.raw()
+        # A codec reads little at a time, and each read of a remote file is a request.
+        arrow: Any = pa
+        return arrow.input_stream(arrow.input_stream(self.raw(), None, MIB), self.compression)
 
     def read_size(self, held_bytes: int) -> int:
         """How much to read after an incomplete record: doubles it, up to the limit."""
@@ -78,7 +103,7 @@ class TextFile:
 
     def error(self, line: int, cause: str) -> InputError:
         """An error that names the file and line."""
-        return InputError(f"{self.name}: line {line:,}: {cause}")
+        return InputError(f"{self.name}: line {self.lines_before() + line:,}: {cause}")
 
     @property
     def too_long(self) -> str:

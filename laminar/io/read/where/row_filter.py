@@ -15,14 +15,14 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError
-from laminar.io.hive import Keys
+from laminar.io.read.where.bounds import Known
 from laminar.io.read.where.polars_dialect import (
     NANOSECOND_YEARS,
     has_nanoseconds,
     polars_columns,
     polars_mask,
 )
-from laminar.io.read.where.pruning import Pruner, Ranges
+from laminar.io.read.where.pruning import Pruner
 from laminar.io.read.where.sql import (
     COMPARISONS,
     Engine,
@@ -88,7 +88,7 @@ class RowFilter:
             raise InputError(f"{name}: {_option(self._where)}: {error} ({remedy})") from error
         return batch if mask.true_count == batch.num_rows else filter_rows(batch, mask)
 
-    def possible(self, pieces: Sequence[tuple[Ranges, Keys]]) -> set[int]:
+    def possible(self, pieces: Sequence[Known]) -> set[int]:
         """The indices of the pieces whose statistics and partition values allow a match."""
         if self._bound is not None and pieces:
             engine, tree = self._bound
@@ -128,6 +128,16 @@ class RowFilter:
         except SqlError:
             return False
         return True
+
+
+def likely_matches(where: str, schema: pa.Schema, pieces: Sequence[Known]) -> set[int]:
+    """A guess at :meth:`RowFilter.possible` from the types of only some columns."""
+    fields = [it for it in schema if it.name in columns_in(where)]
+    if known := pa.schema([(it.name, _plain_type(it.type)) for it in fields]):
+        with suppress(SqlError):
+            engine = Engine(time_zone(known))
+            return Pruner(engine, known, pieces).possible(engine.parse(where))
+    return set(range(len(pieces)))
 
 
 @lru_cache(maxsize=8)

@@ -19,7 +19,7 @@ from laminar.query.corrections.algebra.expressions import (
 )
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.engine import Engine, reason_of
-from laminar.query.tables import Table
+from laminar.query.inputs.tables import Table
 from laminar.shuffle.arrow.codec import empty_batch
 
 _CONDITIONS: Final = (*COMPARISONS, "AND", "OR", "NOT", "IN", "IS NULL", "IS NOT NULL", "BOOLEAN")

@@ -17,7 +17,7 @@ from laminar.query.corrections.binding.scalars import bind
 from laminar.query.corrections.binding.scopes import Bound, Entry, Scope, find
 from laminar.query.corrections.binding.syntax import Node, name_of, names_of, refuse, variant
 from laminar.query.corrections.faults import Fault, UncheckedError
-from laminar.query.tables import FILE_COLUMN, Table
+from laminar.query.inputs.tables import FILE_COLUMN, Table
 
 _KINDS: Final[dict[str, JoinKind]] = {
     **dict.fromkeys(("Join", "Inner", "CrossJoin"), "inner"),

@@ -1,5 +1,6 @@
 """Tables that pyiceberg wrote; those with delete files are in ``tests/interop``."""
 
+import zlib
 from types import SimpleNamespace
 
 import pyarrow as pa
@@ -7,12 +8,12 @@ import pyarrow.parquet as pq
 import pytest
 from pyarrow import orc
 from pyiceberg.catalog import load_catalog
-from pyiceberg.io import load_file_io
-from pyiceberg.manifest import FileFormat
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.types import LongType, StringType
 
 from laminar.errors import InputError
 from laminar.io.read.tables import iceberg
+from laminar.io.read.tables.iceberg_deletes import DeleteFiles
 from tests.io.test_input_options import read
 
 POINT = pa.struct({"x": pa.int64(), "y": pa.int64()})
@@ -83,6 +84,15 @@ def test_path_of_a_catalog_table_with_ambiguous_versions_is_refused(table, tmp_p
                 read(f"{scheme}{path}")
 
 
+def deleted_positions(path, kind, name):
+    deletes = DataFile.from_args(
+        content=DataFileContent.POSITION_DELETES, file_path=str(path), file_format=FileFormat[kind]
+    )
+    data = SimpleNamespace(file_path=name, record_count=8)
+    packed = DeleteFiles("table", {}).deleted(data, [deletes], None)
+    return [it for it in range(8) if zlib.decompress(packed)[0] << it & 128]
+
+
 @pytest.mark.parametrize("kind", ["PARQUET", "ORC"])
 def test_position_deletes_are_grouped_by_data_file(tmp_path, kind):
     deletes = pa.table({"file_path": [*"aabbc"], "pos": [0, 7, 1, 2, 5]})
@@ -91,9 +101,7 @@ def test_position_deletes_are_grouped_by_data_file(tmp_path, kind):
         orc.write_table(deletes, path)
     else:
         pq.write_table(deletes, path, row_group_size=3)
-    file = SimpleNamespace(file_path=path, file_format=FileFormat[kind])
-    found = iceberg._deleted_positions(load_file_io(), file)
-    positions = {name: sorted(it.to_numpy()) for name, it in found.items()}
+    positions = {name: deleted_positions(path, kind, name) for name in "abc"}
     assert positions == {"a": [0, 7], "b": [1, 2], "c": [5]}
 
 
@@ -136,6 +144,5 @@ def test_damaged_delete_file_is_refused(tmp_path):
     deletes = pa.table({"file_path": ["a"], "pos": [0x5A5A5A]})
     pq.write_table(deletes, path, write_page_checksum=True, compression="none")
     path.write_bytes(path.read_bytes().replace(b"ZZZ", b"ZZY", 1))
-    file = SimpleNamespace(file_path=str(path), file_format=FileFormat.PARQUET)
     with pytest.raises(InputError, match="deletes: the file is damaged"):
-        iceberg._deleted_positions(load_file_io(), file)
+        deleted_positions(path, "PARQUET", "a")

@@ -64,7 +64,6 @@ def test_a_column_left_as_text_gets_a_note_with_the_conversion_option(tmp_path):
     line = f"{tmp_path}/a.csv: line"
     assert plan.notes == (
         f"'price', 'tax' stayed text: convert with --csv-decimal-comma ({line} 2 has '1.234,56')",
-        f"'rate' stayed text: convert with --csv-types 'rate'=double ({line} 3 has '1.5')",
         f"'size' stayed text: convert with --csv-null NA ({line} 2 has 'NA')",
     )
     others = ("id", "price", "tax", "size", "zip", "name", "day")
@@ -137,7 +136,7 @@ def test_csv_files_with_missing_columns_are_merged_by_name(tmp_path):
     (tmp_path / "b.csv").write_text("name,id\nb,2\n")
     (tmp_path / "c.csv").write_text("x,id\n3,3\n")
     table, _ = read(tmp_path, union_by_name=True)
-    assert rows_of(table) == [(1, "2.5", None), (2, None, "b"), (3, "3", None)]
+    assert rows_of(table) == [(1, 2.5, None), (2, None, "b"), (3, 3.0, None)]
     only, _ = read(tmp_path, select=("id",), where="id > 1")
     assert rows_of(only) == [(2,), (3,)]
     (tmp_path / "a.csv").write_text("x,id\n\n,1\n")  # an empty line is no row

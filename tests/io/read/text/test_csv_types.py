@@ -22,19 +22,19 @@ TEXT = pa.string()
         (["9223372036854775808"], TEXT),
         (["12345678901234567890"], TEXT),
         (["1", "00123"], TEXT),
-        (["-0"], TEXT),
+        (["-0"], ANY_NUMBER),
         (["+1"], TEXT),
         ([" 1"], TEXT),
         (["1 "], TEXT),
         (["0x1F"], TEXT),
         (["1_000"], TEXT),
         (["1.5", "7.0", "-0.0", "0.30000000000000004", None], FLOAT),
-        (["1.5", "7"], TEXT),
+        (["1.5", "7"], ANY_NUMBER),
         (["1E5"], TEXT),
-        (["1e5"], TEXT),
+        (["1e5"], ANY_NUMBER),
         (["nan"], TEXT),
         (["inf"], TEXT),
-        (["0.1", "0.10"], TEXT),
+        (["0.1", "0.10"], ANY_NUMBER),
         (["0.04", "0.10", "-7.00"], pa.decimal128(18, 2)),
         (["0.10000000000000000001"], TEXT),
         (["true", "false"], pa.bool_()),
@@ -124,7 +124,7 @@ def test_files_get_a_common_type_that_fits_all():
         "z": TEXT,
     }
     assert settle([("x", None), ("x", a), ("x", b)]) == {"x": pa.decimal128(18, 2)}
-    assert settle([("x", a), ("x", c), ("x", b)]) == {"x": TEXT}
+    assert settle([("x", a), ("x", c), ("x", b)]) == {"x": ANY_NUMBER}
 
 
 def printed(value):

@@ -2,6 +2,7 @@
 
 import struct
 from decimal import Decimal
+from itertools import takewhile
 from random import Random
 
 import pyarrow as pa
@@ -80,8 +81,7 @@ def test_column_that_is_double_in_another_file_is_rounded_with_a_note(amounts):
     assert "'v' is double, which rounds 99999999999999.99 to 99999999999999.98" in plan.notes[0]
 
 
-def test_watched_folder_keeps_one_type_for_all_files(amounts, caplog):
+def test_watched_folder_keeps_all_digits(amounts):
     source, _ = flow.folder(amounts).planned()
-    *_, batch = next(source.read(dict.fromkeys(source.splits())))
-    assert batch.schema.field("v").type == pa.float64()
-    assert "'v' is double, which rounds" in caplog.text
+    items = takewhile(bool, source.read(dict.fromkeys(source.splits())))
+    assert pa.Table.from_batches(batch for *_, batch in items)["v"].equals(read(amounts)[0]["v"])

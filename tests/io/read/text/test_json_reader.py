@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io.read import footers
-from laminar.io.read.text import json_blocks, text_samples
+from laminar.io.read.text import json_blocks
 from laminar.io.read.text.json_blocks import blocks_of
 from laminar.io.read.text.records import TextFile
 from tests.io.test_input_options import read, rows_of
@@ -36,7 +36,6 @@ def test_pieces_have_every_line_once(tmp_path_factory, lines, end, piece_bytes, 
 
 def test_files_are_read_in_pieces_with_unchanged_values(tmp_path, monkeypatch):
     monkeypatch.setattr(json_blocks, "PIECE_BYTES", 1_000)
-    monkeypatch.setattr(text_samples, "PIECE_BYTES", 1_000)
     rows = [
         {"id": i, "at": "2026-01-14T10:00:00Z", "zip": "01067", "x": {"y": [i / 2, None]}}
         for i in range(300)
@@ -113,7 +112,6 @@ def test_large_floats_and_integers_in_separate_columns_are_accepted(tmp_path):
 @pytest.mark.parametrize("piece_bytes", [7, 20, 21, 33])
 def test_error_in_a_later_piece_names_the_line_of_the_file(tmp_path, monkeypatch, piece_bytes):
     monkeypatch.setattr(json_blocks, "PIECE_BYTES", piece_bytes)
-    monkeypatch.setattr(text_samples, "PIECE_BYTES", piece_bytes)
     monkeypatch.setattr(footers, "SAMPLE_BYTES", 10)
     (tmp_path / "x.jsonl").write_text('{"id": 1}\n' * 10 + '\n{"id": "a"}\n')
     for whole in (False, True):

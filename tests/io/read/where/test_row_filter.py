@@ -12,7 +12,7 @@ import pytest
 
 from laminar import run_shuffle
 from laminar.errors import ConfigError, InputError
-from laminar.io.read.where.pruning import ranges_of
+from laminar.io.read.where.bounds import ranges_of
 from laminar.io.read.where.row_filter import RowFilter
 from laminar.io.schema import conform, physical_schema
 
@@ -126,7 +126,8 @@ def test_filtered_rows_equal_duckdb(table, tmp_path, where):
         ("utc < '2024-01-02'", {0}),
         ("country = 'us'", set()),
         ("share > 1000", set(range(20))),  # NaN is larger, and in no statistics
-        ("i = 3 or amount = 3", set(range(20))),
+        ("i = 3 or amount = 3", {0, 12}),
+        ("i = 3 or share = 3", set(range(20))),
         ("day is null", set(range(20))),
     ],
 )

@@ -15,8 +15,8 @@ from laminar.errors import ColumnTypeError, InputError
 from laminar.io.dialects import categories, int96, logical_types, spark
 from laminar.io.dialects.pandas import range_index
 from laminar.io.nested import leaf_arrays, leaves
-from laminar.io.read.decoding import direct_schema, short_decimals, with_stored_schema
-from laminar.io.read.pages import page_header
+from laminar.io.read.parquet.decoding import direct_schema, short_decimals, with_stored_schema
+from laminar.io.read.parquet.pages import page_header
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
 
 DIRECT_ROWS_MIN: Final = 4096
@@ -48,6 +48,14 @@ class ParquetInput:
         """The columns that may have nanoseconds."""
         index = range_index(self.schema_arrow)
         self._index = index if index and len(index.values) == self.metadata.num_rows else None
+
+    @property
+    def is_standard(self) -> bool:
+        """Whether it has no INT96, legacy calendar or range index, on which readers differ."""
+        is_julian = any(self._calendars.values()) or spark.JULIAN in (
+            self.schema_arrow.metadata or {}
+        )
+        return not (self._int96 or is_julian or self._index)
 
     def decode_directly(self, decimal_columns: Collection[str]) -> None:
         """Decode views as plain strings and ``decimal_columns`` in 64 bits, which saves a cast."""

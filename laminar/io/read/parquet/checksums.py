@@ -6,7 +6,7 @@ A checksum is the CRC-32 of a page as it is stored, so nothing is decompressed.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 
 from laminar.io.dialects import thrift
 from laminar.io.read.file_facts import READ_ERRORS, damaged, unreadable
-from laminar.io.read.sources import locate
+from laminar.io.read.parquet.footer import chunk_ranges, chunk_start
 
 FIRST_PAGE: Final = len(b"PAR1")
 HEADER_READS_BYTES: Final = (1 << 10, 64 << 10, 16 << 20)
@@ -24,43 +24,45 @@ READ_BYTES: Final = 1 << 20
 _STORED_SIZE, _CHECKSUM = 3, 4
 
 
-def has_checksums(file: pa.NativeFile) -> bool:
-    """Whether the first page of a Parquet file has a checksum; writers set all or none."""
-    header = _header(file, FIRST_PAGE)
-    return header is not None and _CHECKSUM in header[0]
-
-
-def verify(name: str, columns: Collection[str], offsets: range | None = None) -> None:
+def verify(path: str, columns: Collection[str], offsets: range | None = None) -> None:
     """Check the pages of ``columns``, in the row groups that start at one of ``offsets``.
 
-    Raises :class:`~laminar.errors.InputError` if the file is damaged.
+    Raises :class:`~laminar.errors.InputError` if the local file is damaged.
     """
-    filesystem, path = locate(name)
-    prefixes = tuple(f"{column}." for column in columns)
     try:
-        with filesystem.open_input_file(path) as file:
+        with pa.OSFile(path, "rb") as file:
+            if not _has_checksums(file, FIRST_PAGE):
+                return
             metadata = pq.read_metadata(file)
             is_intact = all(
                 _is_intact(file, chunk)
                 for group in map(metadata.row_group, range(metadata.num_row_groups))
-                if group.num_rows and (offsets is None or _start(group.column(0)) in offsets)
-                for chunk in map(group.column, range(group.num_columns))
-                if f"{chunk.path_in_schema}.".startswith(prefixes)
+                if group.num_rows and (offsets is None or chunk_start(group.column(0)) in offsets)
+                for chunk in chunk_ranges(group, columns)
             )
     except READ_ERRORS as error:
-        raise unreadable(name, "Parquet", error) from error
+        raise unreadable(path, "Parquet", error) from error
     if not is_intact:
-        raise damaged(name)
+        raise damaged(path)
 
 
-def _start(chunk: Any) -> int:
-    return int(min(chunk.dictionary_page_offset or chunk.data_page_offset, chunk.data_page_offset))
+def verify_chunks(path: str, name: str, chunks: Sequence[range]) -> None:
+    """Like :func:`verify`, for a copy of the file ``name`` that has only these column chunks."""
+    with pa.OSFile(path, "rb") as file:
+        is_checked = chunks and _has_checksums(file, chunks[0].start)
+        if is_checked and not all(_is_intact(file, chunk) for chunk in chunks):
+            raise damaged(name)
 
 
-def _is_intact(file: Any, chunk: Any) -> bool:
-    position = _start(chunk)
-    chunk_end = position + chunk.total_compressed_size
-    while position < chunk_end:
+def _has_checksums(file: pa.NativeFile, page: int) -> bool:
+    """Writers set all or none."""
+    header = _header(file, page)
+    return header is not None and _CHECKSUM in header[0]
+
+
+def _is_intact(file: Any, chunk: range) -> bool:
+    position = chunk.start
+    while position < chunk.stop:
         if (header := _header(file, position)) is None:
             return False
         fields, start = header

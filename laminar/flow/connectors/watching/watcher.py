@@ -14,10 +14,11 @@ from typing import Final
 
 from laminar.errors import InputError
 from laminar.io.naming import DELTA_LOG, natural_key
-from laminar.io.read.discovery import find_sources, is_hidden, is_in_table, walk
+from laminar.io.read.discovery import UNREAD_LOGS, is_hidden, is_in_table, plain_file
 from laminar.io.read.plan import SourceFormat
 from laminar.io.read.sources import Kinds, SourceFile
 
+NOTES_MAX: Final = 100
 RECHECKS_PER_POLL: Final = 64
 SETTLE_S: Final = 2.0
 """Timestamps can be this coarse: a directory may change again and keep its modification time."""
@@ -31,6 +32,8 @@ class _Directory:
     inodes: dict[str, int] = field(default_factory=dict)
     """The inode of each of its files, by path."""
     children: list[str] = field(default_factory=list)
+    is_table: bool = False
+    """Whether it is the root of a table, or inside one. Its files then follow from the log."""
 
 
 class FolderWatcher:
@@ -44,16 +47,30 @@ class FolderWatcher:
         """The stamp of each known file, by path."""
         self._links: dict[str, str] = {}
         """The targets of files that are reached through a link."""
-        self._table_files: dict[str, SourceFile] = {}
         self._rechecks: list[str] = []
+        self._format = input_format
+        self._skipped = Kinds(input_format)
+        """What there is no note on yet."""
+        self._noted: set[str] = set()
+        """The extensions and names that need no further note."""
 
     def __contains__(self, name: str) -> bool:
         return self._root + name in self._stamps
 
     def file(self, name: str) -> SourceFile:
         """Describe a file that :meth:`poll` has reported."""
-        path = self._root + name
-        return self._table_files.get(path) or find_sources([path], self._kinds)[0]
+        return plain_file(self._root + name, self._kinds)
+
+    @property
+    def tables(self) -> list[str]:
+        """The directories that are, or are in, a table; ``.`` for the root."""
+        paths = (path for path, it in self._directories.items() if it.is_table)
+        return sorted(path.removeprefix(self._root) or "." for path in paths)
+
+    def take_notes(self) -> tuple[str, ...]:
+        """Those that a shuffle has on files that it skips, once for each kind of file."""
+        skipped, self._skipped = self._skipped, Kinds(self._format)
+        return skipped.notes
 
     def poll(self) -> list[str]:
         """The files that are new or modified: oldest first, then in natural order."""
@@ -98,24 +115,34 @@ class FolderWatcher:
     def _list(self, path: str, directory: _Directory) -> dict[str, int]:
         with os.scandir(path) as listing:
             entries = {entry.name: entry for entry in listing}
-        if DELTA_LOG in entries or is_in_table(path):
-            # The files of a table follow from its log, which discovery reads or refuses.
-            files = {file.name: file for file in walk(path.rstrip("/"), self._kinds)}
-            self._table_files |= files
-            directory.children, directory.settled = [], False
-            return dict.fromkeys(files, 0)
+        directory.is_table = DELTA_LOG in entries or is_in_table(path)
+        if directory.is_table:
+            directory.children = []
+            return {}
         visible = [entry for name, entry in entries.items() if not is_hidden(name)]
         directory.children = [entry.path for entry in visible if entry.is_dir()]
+        self._skipped.commit_logs.update(filter(self._is_new, UNREAD_LOGS.intersection(entries)))
+        for entry in visible:
+            is_unknown = not (
+                entry.path in directory.inodes or entry.is_dir() or self._kinds.of(entry.name)
+            )
+            if is_unknown and self._is_new(os.path.splitext(entry.name)[1].lower()):
+                self._skipped.accepts(entry.name)
         return {
             entry.path: entry.inode()
             for entry in visible
             if not entry.is_dir() and (entry.path in directory.inodes or self._kinds.of(entry.name))
         }
 
+    def _is_new(self, kind: str) -> bool:
+        is_new = kind not in self._noted and len(self._noted) < NOTES_MAX
+        self._noted.update([kind] * is_new)
+        return is_new
+
     def _update(self, directory: _Directory, inodes: dict[str, int]) -> list[str]:
         """Record a listing, and return the paths that are new or were replaced."""
         for path in directory.inodes.keys() - inodes.keys():
-            for known in (self._stamps, self._links, self._table_files):
+            for known in (self._stamps, self._links):
                 known.pop(path, None)
         new = [path for path, _ in inodes.items() - directory.inodes.items()]
         self._stamps |= dict.fromkeys(new)
@@ -129,6 +156,10 @@ class FolderWatcher:
         if own == path:
             return False
         if own in self._stamps or own in self._links.values():
+            if self._is_new("link"):
+                self._skipped.other_notes.add(
+                    f"links to files that are read are skipped, such as {path}"
+                )
             return True
         self._links[path] = own
         return False

@@ -1,48 +1,48 @@
 """The inputs of a query as DataFusion tables.
 
-A table is a folder in the engine's store. For plain Parquet it has links to the files, which
-DataFusion scans itself. Other inputs are read by Laminar and handed over as Arrow IPC files.
+A table is a folder in the engine's store. For plain Parquet it has links to the files, or copies of
+their parts, which DataFusion scans itself. Other inputs are read by Laminar and handed over as
+Arrow IPC files.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from dataclasses import dataclass, replace
-from functools import cached_property, partial
-from itertools import compress, count
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from itertools import count, groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 import pyarrow.types as pat
 
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.spec import JobSpec
 from laminar.errors import InputError, SpillError
 from laminar.io import hive
-from laminar.io.dialects import int96, spark
 from laminar.io.location import display_name
 from laminar.io.naming import partition_of
-from laminar.io.nested import leaves, map_fields
-from laminar.io.read import checksums
-from laminar.io.read.file_facts import fixed_bytes
-from laminar.io.read.inspection import INSPECTION_THREADS
-from laminar.io.read.plan import Plan, Split, estimated_bytes
-from laminar.io.read.sources import local_path, locate
+from laminar.io.nested import is_text, leaves, map_fields
+from laminar.io.read.access.input_file import check_unchanged
+from laminar.io.read.dataset import split_of
+from laminar.io.read.file_facts import FileFacts, Piece, fixed_bytes
+from laminar.io.read.parquet.facts import group_ranges
+from laminar.io.read.plan import Plan, Split, estimated_bytes, runs_of
+from laminar.io.read.readers import reading
+from laminar.io.read.sources import Ranges, local_path
 from laminar.io.schema import conform, physical_schema, selected, unpack_schema
 from laminar.query.engine import Engine
 from laminar.query.memory import divided
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.script import shared_name
-from laminar.storage.cloud.clients import s3_settings
 
 _PLAIN_TYPES: Final = (
     *(pat.is_boolean, pat.is_integer, pat.is_float32, pat.is_float64, pat.is_decimal128),
@@ -55,8 +55,6 @@ _NO_ORDER: Final[list[list[str]]] = [[]]
 FILE_COLUMN: Final = "file of the row"
 _SHARED: Final = "shared"
 
-_S3: Final = ("s3", "s3a")
-_PLAIN_OBJECT: Final = re.compile(r"s3a?://([\w.-]+)(?:/\w[\w.=-]*)+", re.ASCII)
 _PLAIN_FOLDER: Final = re.compile(r"\w+=[\w.-]+", re.ASCII)
 
 _numbers = count()
@@ -71,33 +69,33 @@ class Table:
     name: str
     spec: JobSpec
     plan: Plan
+    files: tuple[Split, ...]
+    """One split of each file."""
+    facts: Mapping[str, FileFacts]
+    """By file; empty on a worker."""
+    from_folders: frozenset[str]
+    """See :attr:`.FileFacts.from_folders`."""
     is_plain: bool = False
     """Whether DataFusion's Parquet scan gives the values that Laminar's reader gives."""
-    checksummed: frozenset[str] = frozenset()
-    """The files of a plain table that have page checksums, which DataFusion ignores."""
     has_file_column: bool = False
     """Whether its scans have a last column :data:`FILE_COLUMN`, for ``input_file_name()``."""
     time_zone: str | None = None
     """Replaces the zones of its timestamps."""
 
+    _ranges: dict[tuple[str, str], list[Ranges]] = field(default_factory=dict)
+    """The statistics of each row group, by file and column."""
+
     @classmethod
-    def of(cls, name: str, spec: JobSpec, plan: Plan) -> Table:
-        """Inspect the files. Raises :class:`~laminar.errors.InputError`."""
+    def of(cls, name: str, spec: JobSpec, plan: Plan, facts: Sequence[FileFacts]) -> Table:
+        """Raises :class:`~laminar.errors.InputError`."""
         plan = replace(plan, layout=replace(plan.layout, dictionary_columns=()))
-        table = cls(next(_numbers), name, spec, plan)
+        files = tuple({split.source: split for split in plan.splits}.values())
+        by_name = {fact.source.name: fact for fact in reversed(facts)}
+        table = cls(next(_numbers), name, spec, plan, files, by_name, facts[0].from_folders)
         for column, times in Counter(table.schema.names).items():
             if times > 1:
-                raise InputError(
-                    f"input {name!r} has {times} columns named {column!r}: --select other columns"
-                )
-        if not table._has_plain_files():
-            return table
-        names = [split.source for split in table.files]
-        with ThreadPoolExecutor(INSPECTION_THREADS) as pool:
-            checksummed = frozenset(compress(names, pool.map(_has_checksums, names)))
-        if not all(map(local_path, checksummed)):
-            return table  # Laminar's reader verifies them without a second download
-        return replace(table, is_plain=True, checksummed=checksummed)
+                raise InputError(f"it has {times} columns named {column!r}: --select other columns")
+        return replace(table, is_plain=table._has_plain_files())
 
     @cached_property
     def schema(self) -> pa.Schema:
@@ -139,12 +137,42 @@ class Table:
     @cached_property
     def row_group_bytes(self) -> int:
         """About the largest stored size of a row group of a plain table."""
-        return max(split.size_bytes // max(1, len(split.pieces)) for split in self.plan.splits)
+        sizes = (split.size_bytes // max(1, len(split.pieces)) for split in self.plan.splits)
+        return max(sizes, default=0)
+
+    @property
+    def is_in_place(self) -> bool:
+        """Whether DataFusion scans the files themselves, because they are plain and local."""
+        return self.is_plain and local_path(self.files[0].source) is not None
 
     @cached_property
-    def files(self) -> list[Split]:
-        """One split of each file."""
-        return list({split.source: split for split in self.plan.splits}.values())
+    def pieces(self) -> list[tuple[Split, Piece]]:
+        """Each row group or range of text, with the split that has it."""
+        known = {
+            name: {it.index: it for it in self.facts[name].pieces}
+            for name in {it.source for it in self.files}
+        }
+        return [(it, known[it.source][index]) for it in self.plan.splits for index in it.pieces]
+
+    def with_pieces(self, pieces: Sequence[tuple[Split, Piece]]) -> Table:
+        """Another table with only some of :attr:`pieces`."""
+        splits = tuple(
+            split_of(self.facts[split.source], [piece for _, piece in own])
+            for split, own in groupby(pieces, itemgetter(0))
+        )
+        return replace(self, number=next(_numbers), plan=replace(self.plan, splits=splits))
+
+    def ranges(self, split: Split, piece: Piece, columns: Collection[str]) -> Ranges:
+        """The statistics of a piece: those of its row group, or else those in the table's log."""
+        name, facts = split.source, self.facts[split.source]
+        if split.format != "parquet":
+            return {}
+        if missing := [it for it in columns if (name, it) not in self._ranges]:
+            with reading(split):
+                groups = group_ranges(facts, missing)
+            self._ranges.update(((name, it), groups) for it in missing)
+        found = (self._ranges[name, it][piece.index] for it in columns)
+        return {it: known[it] for it, known in zip(columns, found, strict=True) if it in known}
 
     def partitions(self) -> dict[int, list[Split]]:
         """The splits by the partition in the names of their files; empty for any other number."""
@@ -158,16 +186,10 @@ class Table:
         """Its path in the engine's store."""
         return f"tables/{self.number}"
 
-    @property
-    def bucket(self) -> str | None:
-        """The URL of the S3 bucket that holds a plain table."""
-        parts = urlsplit(self.files[0].source) if self.is_plain else None
-        return f"s3://{parts.netloc}" if parts and parts.scheme in _S3 else None
-
     def link(self, engine: Engine) -> None:
         """Make the files of a plain table appear in the engine's store.
 
-        Of a file in S3 that is only the footer, at the end of a sparse file: enough for planning.
+        Of a remote file that is only the footer, at the end of a sparse file: enough for planning.
         """
         for number, split in enumerate(self.files):
             folders = (f"{name}={value}" for name, value in split.constants)
@@ -176,12 +198,10 @@ class Table:
             if local := local_path(split.source):
                 path.symlink_to(os.path.abspath(local))
                 continue
-            filesystem, key = locate(split.source)
-            with filesystem.open_input_file(key) as remote, path.open("wb") as file:
-                end = remote.seek(remote.size() - 8)
-                start = end - int.from_bytes(remote.read(4), "little")
-                file.seek(remote.seek(start))
-                file.write(remote.read())
+            facts = self.facts[split.source]
+            with path.open("wb") as file:
+                file.seek(int(split.fingerprint.partition(" ")[0]) - len(facts.footer))
+                file.write(facts.footer)
 
     def file(self, path: str) -> Split:
         """The file that a scan of a plain table names."""
@@ -195,15 +215,27 @@ class Table:
     def _row_groups(self) -> Counter[str]:
         return Counter(split.source for split in self.plan.splits for _ in split.pieces)
 
-    def object_key(self, path: str) -> str:
-        """The key in :attr:`bucket` of :meth:`file`."""
-        return urlsplit(self.file(path).source).path.removeprefix("/")
-
     def only(self, splits: Sequence[Split]) -> Table:
         """What a task needs to read ``splits``."""
         plan = replace(self.plan, splits=tuple(splits), notes=())
         spec = replace(self.spec, inputs=self.spec.inputs[:1]).with_inputs(())
-        return replace(self, spec=spec, plan=plan, checksummed=frozenset())
+        return replace(self.for_worker(), spec=spec, plan=plan, files=())
+
+    def for_worker(self) -> Table:
+        """Without what only planning needs."""
+        return replace(self, facts={}, _ranges={})
+
+    def scanned_schema(self, engine: Engine) -> pa.Schema:
+        """The types that DataFusion sees. Views are faster to scan and compare."""
+        if not (self.is_plain and engine.memory.has_room_for_views):
+            return self.schema
+        folders = dict(self.files[0].constants)
+        return pa.schema(
+            it.with_type(pa.string_view())
+            if pat.is_string(it.type) and it.name not in folders
+            else it
+            for it in self.schema
+        )
 
     def register(self, engine: Engine, parts: Sequence[Sequence[Split]]) -> None:
         """Make the table known to the planner; if it is not plain, with a file for each part."""
@@ -211,12 +243,7 @@ class Table:
         private = f'"{self.private_name}"'
         if self.is_plain:
             folders = [name for name, _ in self.files[0].constants]
-            views = engine.memory.has_room_for_views  # they are faster to scan and compare
-            stored = pa.schema(
-                field.with_type(pa.string_view()) if views and pat.is_string(field.type) else field
-                for field in self.schema
-                if field.name not in folders
-            )
+            stored = pa.schema(it for it in self.scanned_schema(engine) if it.name not in folders)
             keys = [(name, self.schema.field(name).type) for name in folders]
             context.register_parquet(private, url, keys, schema=stored, file_sort_order=_NO_ORDER)
         else:
@@ -238,8 +265,12 @@ class Table:
         columns: Sequence[str],
         path: Path,
         checked: Callable[[Any], Iterable[Any]] = iter,
+        rows: int | None = None,
     ) -> None:
-        """Write the rows of ``splits`` as Arrow IPC. Other columns only keep their positions."""
+        """Write the rows of ``splits`` as Arrow IPC, or at least so many ``rows`` of them.
+
+        Other columns only keep their positions.
+        """
         stored = [name for name in columns if name != FILE_COLUMN]
         wanted = selected(self.schema, stored or self.schema.names[:1])
         schema = self._with_file_column(
@@ -250,16 +281,22 @@ class Table:
         )
 
         def batches() -> Iterator[pa.RecordBatch]:
-            layout = self.plan.layout
+            layout, left = self.plan.layout, math.inf if rows is None else rows
+            runs = zip(splits) if self.has_file_column or rows is not None else runs_of(splits)
             with closing(SplitReader(self.spec, layout, wanted.names, path.parent)) as reader:
-                for split in splits:
-                    name = split.source if local_path(split.source) else display_name(split.source)
-                    for batch in reader.batches(split):
+                for run in runs:
+                    name = (
+                        run[0].source if local_path(run[0].source) else display_name(run[0].source)
+                    )
+                    for batch in reader.batches(*run):
                         read = dict(zip(wanted.names, conform(batch, wanted).columns, strict=True))
                         if self.has_file_column:
                             read[FILE_COLUMN] = pa.repeat(name, len(batch))
                         arrays = [read.get(it, pa.nulls(len(batch))) for it in schema.names]
                         yield pa.RecordBatch.from_arrays(arrays, schema=schema)
+                        if (left := left - len(batch)) <= 0:
+                            check_unchanged(run[0])
+                            return
 
         size = engine.memory.batch_bytes
         write_arrow(
@@ -284,6 +321,7 @@ class Table:
             return False
         folders = [name for name, _ in files[0].constants]
         stored = [field for field in self.schema if field.name not in folders]
+        own = {id(it): it for it in (self.facts[split.source].stored_schema for split in files)}
         return (
             bool(stored)
             and names[len(stored) :] == folders
@@ -291,14 +329,17 @@ class Table:
             and all(
                 self._is_plain_folder(*key) for key in {k for it in files for k in it.constants}
             )
-            and _is_reachable([split.source for split in files])
-            and _all_in_threads(partial(_is_plain_file, fields=stored), files)
+            and len({local_path(split.source) is None for split in files}) == 1
+            and not any(
+                it.scan and (it.scan.deleted or it.scan.renames or it.scan.fills) for it in files
+            )
+            and all(_is_plain_file(it, stored, folders) for it in own.values())
         )
 
 
 def table_of(scan: ops.Operator, tables: Mapping[int, Table]) -> Table | None:
     """The input that a file scan reads; None for shared rows, or if all of its files are pruned."""
-    number = _number_of(scan, "tables")
+    number = _number_of(scan, "tables") if scan.table is None else scan.table
     return None if number is None else tables[number]
 
 
@@ -327,53 +368,43 @@ def register_shared(
 
 def write_arrow(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> None:
     """Write the input of a task. Raises :class:`~laminar.errors.SpillError`."""
+    with (
+        writing_to(path),
+        pa.OSFile(str(path), "wb") as file,
+        pa.ipc.new_file(file, schema) as writer,
+    ):
+        for batch in batches:
+            writer.write_batch(batch)
+
+
+@contextmanager
+def writing_to(path: Path) -> Iterator[None]:
+    """Raise the errors of writing a task's input as :class:`~laminar.errors.SpillError`."""
     try:
-        with pa.OSFile(str(path), "wb") as file, pa.ipc.new_file(file, schema) as writer:
-            for batch in batches:
-                writer.write_batch(batch)
+        yield
     except OSError as error:
         raise SpillError(
             f"cannot write to {path.parent}: {error}; set TMPDIR to a larger disk, or add workers"
         ) from error
 
 
-def _is_reachable(sources: Sequence[str]) -> bool:
-    """Whether the files are local, or in one bucket that DataFusion can open as Arrow does."""
-    if all(map(local_path, sources)):
-        return True
-    buckets = {match and match[1] for match in map(_PLAIN_OBJECT.fullmatch, sources)}
-    return len(buckets) == 1 and None not in buckets and s3_settings(sources[0]) is not None
-
-
-def _all_in_threads(test: Callable[[Split], bool], files: Sequence[Split]) -> bool:
-    with ThreadPoolExecutor(INSPECTION_THREADS) as pool:
-        return all(pool.map(test, files))
-
-
-def _has_checksums(name: str) -> bool:
-    filesystem, path = locate(name)
-    with filesystem.open_input_file(path) as file:
-        return checksums.has_checksums(file)
-
-
-def _is_plain_file(split: Split, fields: Sequence[pa.Field[Any]]) -> bool:
-    if split.format != "parquet":
+def _is_plain_file(
+    schema: pa.Schema | None, fields: Sequence[pa.Field[Any]], folders: Collection[str]
+) -> bool:
+    if schema is None:
         return False
-    if split.scan and (split.scan.deleted or split.scan.renames or split.scan.fills):
-        return False
-    filesystem, path = locate(split.source)
-    with filesystem.open_input_file(path) as raw, pq.ParquetFile(raw) as file:
-        if int96.leaf_numbers(file.metadata) or spark.JULIAN in (file.metadata.metadata or {}):
-            return False
-        if any(spark.calendars(file.schema_arrow, frozenset()).values()):
-            return False
-        stored = _decoded(file.schema_arrow)
+    stored = _decoded(schema)
     types = dict(zip(stored.names, stored.types, strict=True))
     return (
         len(types) == len(stored)
-        and types.keys().isdisjoint(name for name, _ in split.constants)
-        and all(types.get(field.name) == field.type for field in fields)
+        and types.keys().isdisjoint(folders)
+        and all(it.name in types and _is_stored_as(it.type, types[it.name]) for it in fields)
     )
+
+
+def _is_stored_as(wanted: pa.DataType, stored: pa.DataType) -> bool:
+    """The tables of PyIceberg have large strings, whatever their files have."""
+    return wanted == stored or (is_text(wanted) and is_text(stored))
 
 
 def _decoded(schema: pa.Schema) -> pa.Schema:

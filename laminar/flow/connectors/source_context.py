@@ -1,0 +1,109 @@
+"""What the runtime tells a file source about its job.
+
+These are context variables, not arguments, so that they also reach a file source to which a user's
+source delegates.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from laminar.checkpoint.inspection import records
+from laminar.checkpoint.log import StoreLog
+from laminar.checkpoint.records import Checkpoint
+from laminar.errors import AlreadyExistsError
+from laminar.io.read.plan import Rules
+from laminar.state.snapshot import Json
+from laminar.storage.store import Store
+
+RULES_KEY: Final = "input rules"
+
+
+class Outputs(NamedTuple):
+    """Where the rows of a source go."""
+
+    are_files: bool = False
+    """Whether they reach a file or table sink with the types that the source gives them."""
+    table: pa.Schema | None = None
+    """The columns of that table."""
+    texts: frozenset[str] = frozenset()
+    """The text columns of the tables that the job writes to."""
+
+
+class FirstRun(NamedTuple):
+    """What the source recorded when its job first started, and the rules of that release."""
+
+    facts: Json = None
+    rules: Rules = Rules.CURRENT
+    outputs: Outputs = Outputs()
+
+
+FIRST_RUN: Final[ContextVar[FirstRun]] = ContextVar("first_run", default=FirstRun())  # noqa: B039
+
+
+@contextmanager
+def as_first_run(facts: Json, *, legacy: bool, outputs: Outputs = Outputs()) -> Iterator[None]:  # noqa: B008
+    """Plan file sources by the rules of the run that recorded ``facts``.
+
+    A ``legacy`` job was started by release 0.1; its positions and keys depend on that release's
+    file order and types.
+    """
+    text = json.dumps(facts)  # a user's source may have nested the facts in its own
+    recorded = (it for it in Rules if facts is None or f'"{RULES_KEY}": {it.value}' in text)
+    rules = Rules.RELEASE_0_1 if legacy else max(recorded, default=Rules.RELEASE_0_2)
+    token = FIRST_RUN.set(FirstRun(facts, rules, outputs))
+    try:
+        yield
+    finally:
+        FIRST_RUN.reset(token)
+
+
+def sources_prefix(job: str) -> str:
+    """Starts the names of the objects that the sources of a job keep in its store."""
+    return f"{job}/sources/"
+
+
+@dataclass(frozen=True, slots=True)
+class SourceContext:
+    """Where one worker reads a source during one epoch. Its methods block."""
+
+    store: Store
+    job: str
+    source: str
+    restored: Mapping[str, Json]
+    """The entries of all its splits in the restored checkpoint, including other workers'."""
+
+    @property
+    def prefix(self) -> str:
+        """Objects whose names start with this belong to the source."""
+        return f"{sources_prefix(self.job)}{self.source}/"
+
+    def agreed(self, name: str, value: bytes) -> bytes:
+        """The value that the first worker has proposed under this name, in any run."""
+        with suppress(AlreadyExistsError):
+            self.store.create(self.prefix + name, value)
+        return self.store.read(self.prefix + name).to_pybytes()
+
+    def retained_positions(self) -> list[str] | None:
+        """Those of each checkpoint that can be restored, as JSON; None if one is unreadable."""
+        found = [record for _, record in records(StoreLog(self.store, self.job))]
+        if any(isinstance(record, str) for record in found):
+            return None
+        return [
+            json.dumps(
+                [it for key, it in record.positions.items() if key.startswith(f"{self.source}/")]
+            )
+            for record in found
+            if isinstance(record, Checkpoint)
+        ]
+
+
+READING: Final[ContextVar[SourceContext | None]] = ContextVar("reading", default=None)
+"""Set while a job reads a source."""

@@ -1,0 +1,1 @@
+"""``flow.folder``: finds new files and table commits, and remembers what it has read."""

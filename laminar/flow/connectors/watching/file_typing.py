@@ -1,0 +1,174 @@
+"""Inspects each new file of a watched folder, and gives it the types of the earlier ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from laminar.errors import InputError
+from laminar.flow.connectors.piece_reader import check_columns, inspect_whole, notes_of
+from laminar.flow.connectors.source_context import Outputs
+from laminar.flow.connectors.sources import START_OVER
+from laminar.flow.connectors.watching.kept_types import KeptTypes, extended, holds
+from laminar.io.dialects.variant import unshredded
+from laminar.io.hive import keys_of, recorded_types
+from laminar.io.input_options import InputOptions
+from laminar.io.location import below
+from laminar.io.nested import Field, is_text
+from laminar.io.read.dataset import unify
+from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.inspection import inspect_all
+from laminar.io.read.letter_case import with_common_names
+from laminar.io.read.parquet.siblings import Siblings
+from laminar.io.read.reconcile import reconcile
+from laminar.io.read.sources import SourceFile
+from laminar.io.read.text.csv_types import DATE_ORDERS
+from laminar.io.read.text.records import EmptyFileError
+from laminar.io.schema import selected, without
+
+SAMPLED_FILES_MAX: Final = 256
+SAMPLED_BYTES_MAX: Final = 256 << 20
+"""The type of a new column is inferred from so many of the files that wait to be read."""
+
+_REMEDY: Final = (
+    "the job keeps the types of its first files: correct or remove this one, or declare the "
+    f"column's type and {START_OVER}"
+)
+
+
+class Typed(NamedTuple):
+    """A file, the schema in which its rows are emitted, and notes."""
+
+    facts: FileFacts
+    schema: pa.Schema
+    notes: tuple[str, ...]
+
+
+@dataclass(slots=True)
+class FileTyping:
+    """A file whose values do not fit the kept types is refused if it would reach a file sink.
+
+    Otherwise the job's own steps may convert it, so it keeps its types, with a note.
+    """
+
+    options: InputOptions
+    columns: Sequence[str] | None
+    text_keys: Sequence[str]
+    outputs: Outputs
+    kept: KeptTypes
+    _siblings: Siblings
+
+    def of(self, name: str, file: SourceFile, waiting: Callable[[], Iterable[SourceFile]]) -> Typed:
+        """Raises :class:`~laminar.errors.InputError`, which may be an ``EmptyFileError``."""
+        table = self.outputs.table.names if self.outputs.table else ()
+        while True:
+            facts = self._fitted(name, file)
+            check_columns(self.columns, facts.schema, file.name)
+            own = unshredded(selected(facts.schema, self.options.select))
+            if file.schema is not None:
+                return Typed(facts, own, notes_of([facts], own))
+            if extended(self.kept.schema, own, table) == self.kept.schema:
+                return self._conformed(facts, own)
+            if not self.kept.refresh():
+                others = self._common(file, waiting()) if file.rules.since_0_4 else own
+                self.kept.propose(extended(extended(self.kept.schema, others, table), own, table))
+
+    def _fitted(self, name: str, file: SourceFile) -> FileFacts:
+        report = self.options.bad_rows and below(self.options.bad_rows, f"{name}.jsonl")
+        try:
+            return self._inspected([file], report, write=True, is_exact=True)[0]
+        except EmptyFileError:
+            raise
+        except InputError as error:
+            [facts] = self._inspected([file], report, write=True, is_exact=False)
+            if self.outputs.are_files:
+                raise InputError(
+                    f"{error}; {_REMEDY}" if not self.outputs.table else str(error)
+                ) from error
+            return facts
+
+    def _common(self, file: SourceFile, waiting: Iterable[SourceFile]) -> pa.Schema:
+        """The types that a shuffle would give these files; none if it would refuse them."""
+        others = [it for it in waiting if it.name != file.name]
+        sizes = accumulate(it.size_bytes * (it.format in ("csv", "json")) for it in others)
+        files = [
+            file,
+            *(it for it, size in zip(others, sizes, strict=True) if size <= SAMPLED_BYTES_MAX),
+        ]
+        with suppress(InputError):  # the worker that reads a faulty file reports it
+            facts = self._inspected(files, self.options.bad_rows, write=False, is_exact=True)
+            return unshredded(reconcile(facts, self.options.select, union_by_name=True)[0])
+        return pa.schema([])
+
+    def _inspected(
+        self, files: Sequence[SourceFile], report: str | None, *, write: bool, is_exact: bool
+    ) -> list[FileFacts]:
+        options, rules, stored = self.options, files[0].rules, self._stored()
+        if not rules.since_0_4:
+            stored = pa.schema([])
+        inspect = partial(
+            inspect_whole, options, stored=stored if is_exact else None, siblings=self._siblings
+        )
+        facts = [
+            _comparable(it)
+            for it in inspect_all(files, inspect, report, write=write, write_empty=False)
+        ]
+        first = facts[0]
+        keys = {key for key, _ in keys_of(first.source.name) if first.source.keys is None}
+        if {it.lower() for it in first.schema.names if it not in stored.names} & {
+            it.lower() for it in stored.names
+        }:
+            model = replace(first, schema=without(stored, keys))
+            facts = with_common_names([*facts, model], (), stored.names)[:-1]
+        folders = keys.difference(first.schema.names, dict(first.source.outer_keys))
+        folders -= recorded_types(first.schema).keys() if rules.since_0_3 else set()
+        texts = {*self.text_keys, *(it.name for it in stored if is_text(it.type))}
+        types = dict.fromkeys(folders & texts, "text") | dict(options.folder_types)
+        inferred = without(stored, keys)  # a folder such as zip=007 must not become a number
+        return unify(facts, inferred, types, self.columns or (), texts=self.outputs.texts)
+
+    def _stored(self) -> pa.Schema:
+        table = self.outputs.table or pa.schema([])
+        return pa.schema([*table, *without(self.kept.schema, table.names)])
+
+    def _conformed(self, facts: FileFacts, own: pa.Schema) -> Typed:
+        """A job of an earlier release keeps the types of each file, and only gets the notes."""
+        converts, notes = facts.source.rules.since_0_4, list(notes_of([facts], own))
+        fields: list[Field] = []
+        for kept in self.kept.schema:
+            if (position := own.get_field_index(kept.name)) < 0:
+                if converts and kept.name not in own.names and self.options.select is None:
+                    notes.append(
+                        f"column {kept.name!r} is null, because only earlier files have it"
+                    )
+                    fields.append(kept)
+                continue
+            fields.append(field := own.field(position))
+            if field.type == kept.type or all(map(pa.types.is_dictionary, (field.type, kept.type))):
+                continue
+            change = f"column {kept.name!r} is {field.type}, but {kept.type} in earlier files"
+            if converts and holds(kept.type, field.type, by_value=self.outputs.are_files):
+                fields[-1] = field.with_type(kept.type)
+            elif converts and self.outputs.are_files:
+                raise InputError(f"{facts.source.name}: {change}; {_REMEDY}")
+            else:
+                notes.append(f"{change}: declare its type, or cast it")
+        others = [it for it in own if it.name not in {field.name for field in fields}]
+        schema = pa.schema([*fields, *others]).with_metadata(own.metadata) if converts else own
+        return Typed(facts, schema, tuple(notes))
+
+
+def _comparable(facts: FileFacts) -> FileFacts:
+    """Without what would depend on the values that one file happens to have."""
+    orders = DATE_ORDERS.values()
+    fitting = tuple(of and tuple(it for it in of if it not in orders) for of in facts.fitting)
+    precision = (
+        facts.precision if facts.source.rules.since_0_4 else replace(facts.precision, digits={})
+    )
+    return replace(facts, fitting=fitting, precision=precision)

@@ -1,0 +1,88 @@
+"""The types of a watched folder's columns, which the first files decide for all workers and runs.
+
+They are a chain of objects in the store. A worker that meets a new column adds a link, unless
+another one was first. So a column's type never changes, and needs no checkpoint to be agreed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+import pyarrow as pa
+
+from laminar.flow.connectors.source_context import SourceContext
+from laminar.io.exact import may_fit
+from laminar.io.nested import Field, children, is_list, map_children, storage
+from laminar.io.schema import pack_schema, unpack_schema
+from laminar.io.schema_union import wider
+
+
+class KeptTypes:
+    """Those of one folder, whose objects start with ``prefix``. Methods block."""
+
+    def __init__(self, context: SourceContext | None, prefix: str) -> None:
+        self._context, self._prefix = context, f"{prefix}types/"
+        self._links = 0
+        self.schema = pa.schema([])
+        self.refresh()
+
+    def refresh(self) -> bool:
+        """Learn what other workers have added; returns whether there was anything."""
+        if (context := self._context) is None:
+            return False
+        names = context.store.names(context.prefix + self._prefix)
+        if is_new := len(names) > self._links:
+            self.schema = unpack_schema(context.store.read(names[-1]).to_pybytes().decode())
+            self._links = len(names)
+        return is_new
+
+    def propose(self, schema: pa.Schema) -> None:
+        """Make ``schema`` the next link, or else learn the one that is."""
+        if self._context is not None:
+            name = f"{self._prefix}{self._links:09}"
+            schema = unpack_schema(
+                self._context.agreed(name, pack_schema(schema).encode()).decode()
+            )
+        self.schema, self._links = schema, self._links + 1
+
+
+def extended(kept: pa.Schema, found: pa.Schema, ignored: Collection[str] = ()) -> pa.Schema:
+    """``kept`` with the fields of ``found`` that it lacks or has only nulls for, at every depth."""
+    own = [it for it in found if it.name not in ignored and found.names.count(it.name) == 1]
+    return pa.schema(_extended(pa.struct(kept), pa.struct(own)))
+
+
+def _extended(kept: Any, found: Any) -> Any:
+    if pa.types.is_null(kept):
+        return found
+    if not (kept.id == found.id or (is_list(kept) and is_list(found))):
+        return kept
+    theirs = children(found)
+
+    def child(name: str, field: Field) -> Field:
+        return (
+            field.with_type(_extended(field.type, theirs[name].type)) if name in theirs else field
+        )
+
+    merged = map_children(kept, child)
+    if not pa.types.is_struct(kept):
+        return merged
+    return pa.struct(
+        [*merged, *(it.with_nullable(True) for it in found if it.name not in children(kept))]
+    )
+
+
+def holds(kept: Any, found: Any, *, by_value: bool) -> bool:
+    """Whether all values of type ``found`` fit ``kept``; with ``by_value``, whether some do."""
+    if pa.types.is_dictionary(kept):
+        kept = storage(kept)
+    if wider(kept, found) == kept:
+        return True
+    ours, theirs = children(kept), children(found)
+    if ours and theirs and (kept.id == found.id or (is_list(kept) and is_list(found))):
+        return all(
+            name in ours and holds(ours[name].type, it.type, by_value=by_value)
+            for name, it in theirs.items()
+        )
+    return by_value and may_fit(storage(found), kept)

@@ -1,0 +1,120 @@
+"""What each split of a watched folder has read, and its position in a checkpoint.
+
+Every checkpoint repeats all positions, so a position lists only the latest files. Earlier ones are
+in segments: immutable objects in the store, which it names. A new segment absorbs those that are
+not much larger, so their number grows with the logarithm of the number of files.
+
+Invariant: a segment is deleted only if no retained checkpoint names it, and each names a later one.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+import zlib
+from collections import ChainMap
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from laminar.errors import CorruptObjectError
+from laminar.flow.connectors.piece_reader import LANES
+from laminar.flow.connectors.source_context import SourceContext
+from laminar.io.read.plan import without_inode
+from laminar.state.snapshot import Json
+
+_SEGMENT: Final = re.compile(r"\b(\d+)-(\d+)-([0-9a-f]{8})([0-9a-f]{4})\b")
+"""The lane, a number that increases, the checksum, and a random part."""
+
+
+def lane_of(name: str) -> str:
+    """The split that reads the file of this name."""
+    return str(zlib.crc32(name.encode()) % LANES)
+
+
+class Lane:
+    """One split. Names are relative to the folder."""
+
+    def __init__(self, name: str, position: Json, segments: Segments | None) -> None:
+        at = position or {}
+        self.name = name
+        self._store = segments
+        self._names: list[str] = list(at.get("segments", ()))
+        """Oldest first."""
+        stored = [segments.read(it) for it in reversed(self._names)] if segments else []
+        self.done: ChainMap[str, Json] = ChainMap(dict(at.get("done", {})), *stored)
+        """The size, time and hash of each completed file, until it is moved away."""
+        self.begun: dict[str, Json] = dict(at.get("begun", {}))
+        """The fingerprint of each partly read file, and the piece and row to continue at."""
+        if "file" in at:  # up to release 0.3
+            self.begun[at["file"]] = {**at, "of": without_inode(at["of"])}
+            del self.begun[at["file"]]["done"]
+        self.tables: dict[str, Json] = dict(at.get("tables", {}))
+        """The cursor in each table; see :mod:`.tables`."""
+
+    @property
+    def position(self) -> Json:
+        """A copy of the current state."""
+        parts = {
+            "segments": self._names.copy(),
+            "begun": self.begun.copy(),
+            "tables": self.tables.copy(),
+        }
+        return {"done": dict(self.done.maps[0])} | {key: it for key, it in parts.items() if it}
+
+    def compact(self, exists: Callable[[str], bool], listed_max: int) -> bool:
+        """Forget the latest files that were moved away; returns whether a segment was written."""
+        latest, *older = self.done.maps
+        entries = {name: it for name, it in latest.items() if exists(name)}
+        if self._store is None or len(entries) <= listed_max:
+            self.done.maps[0] = entries
+            return False
+        number = int(self._names[-1].split("-")[1]) + 1 if self._names else 0
+        while older and len(older[0]) <= 2 * len(entries):
+            entries = {name: it for name, it in older.pop(0).items() if exists(name)} | entries
+            self._names.pop()
+        self._names.append(self._store.write(self.name, number, entries))
+        self.done.maps[:] = [{}, entries, *older]
+        return True
+
+
+class Segments:
+    """Those of one folder, whose objects start with ``prefix``. Methods block."""
+
+    def __init__(self, context: SourceContext, prefix: str) -> None:
+        self._context, self._prefix = context, f"{context.prefix}{prefix}read/"
+        self.written = 0
+        """Since the last sweep."""
+
+    def read(self, name: str) -> dict[str, Json]:
+        """Raises :class:`~laminar.errors.StoreError`."""
+        data = self._context.store.read(self._prefix + name).to_pybytes()
+        if not name.rpartition("-")[2].startswith(f"{zlib.crc32(data):08x}"):
+            raise CorruptObjectError(f"{self._prefix}{name} is truncated or corrupt: restore it")
+        return dict(json.loads(zlib.decompress(data)))
+
+    def write(self, lane: str, number: int, entries: dict[str, Json]) -> str:
+        """Returns its name. A worker of an earlier epoch may write the same number."""
+        data = zlib.compress(json.dumps(entries).encode(), 1)
+        name = f"{lane}-{number}-{zlib.crc32(data):08x}{secrets.token_hex(2)}"
+        self._context.store.create(self._prefix + name, data)
+        self.written += 1
+        return name
+
+    def sweep(self, lanes: Iterable[str]) -> None:
+        """Delete the segments of these lanes that no checkpoint will need."""
+        self.written, store = 0, self._context.store
+        if not (retained := self._context.retained_positions()):
+            return
+        named = [list(_SEGMENT.finditer(positions)) for positions in retained]
+        kept = {it[0] for found in named for it in found}
+        limits = {
+            lane: min(
+                max((int(it[2]) for it in found if it[1] == lane), default=0) for found in named
+            )
+            for lane in lanes
+        }
+        for name in store.names(self._prefix):
+            it = _SEGMENT.fullmatch(name.removeprefix(self._prefix))
+            if it and it[0] not in kept and int(it[2]) < limits.get(it[1], 0):
+                store.delete(name)

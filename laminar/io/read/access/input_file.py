@@ -1,0 +1,127 @@
+"""An open input file, local or remote, and the fingerprint that identifies its content."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import pyarrow as pa
+import xxhash
+
+from laminar.errors import InputError
+from laminar.io.read.access.remote_file import Cursor, RemoteFile, changed
+from laminar.io.read.plan import Rules, Split
+from laminar.io.read.sources import local_path, locate, reason
+from laminar.storage.cloud.retries import with_retries
+
+TAIL_BYTES: Final = 64 << 10
+"""The end of a file, which has the footer of most Parquet and Arrow files."""
+
+
+class InputFile:
+    """It holds no descriptor. Its methods raise ``OSError``."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.path = local_path(name)
+        self.remote: RemoteFile | None = None
+        self._tail: bytes | None = None
+        self._status: os.stat_result | None = None
+        if self.path is None:
+            self.remote = RemoteFile(name)
+            self.size = self.remote.size
+        else:
+            self._status = os.stat(self.path)
+            self.size = self._status.st_size
+
+    @property
+    def tail(self) -> bytes:
+        """The last :data:`TAIL_BYTES`."""
+        if self._tail is None:  # cached_property would let one thread read at a time
+            self._tail = self.last(TAIL_BYTES)
+        return self._tail
+
+    @tail.setter
+    def tail(self, data: bytes) -> None:
+        self._tail = data
+
+    def last(self, size: int) -> bytes:
+        """So many bytes before the end, or all."""
+        start = max(0, self.size - size)
+        if self.remote:
+            return self.remote.keep(size, start)
+        descriptor = os.open(self.path or "", os.O_RDONLY)
+        try:
+            return os.pread(descriptor, self.size - start, start)
+        finally:
+            os.close(descriptor)
+
+    def open(self) -> Any:
+        """A ``pyarrow.NativeFile`` with a position of its own."""
+        if self.remote:
+            cursor: Any = Cursor(self.remote)
+            return pa.PythonFile(cursor, "r")
+        return pa.OSFile(self.path or "", "rb")
+
+    def fingerprint(self, rules: Rules = Rules.CURRENT) -> str:
+        """A token that changes when the file is replaced or modified.
+
+        It has an object's entity tag, or else the size, the time and a hash of the tail, because
+        times are coarse. It has no inode number: mounts of one bucket do not agree on those.
+        """
+        if self.remote and self.remote.tag and rules.since_0_4:
+            return f"{self.size} tag {self.remote.tag}"
+        modified_ns = self._status.st_mtime_ns if self._status else _modified_ns(self.name)
+        if rules.since_0_4:
+            return f"{self.size} {modified_ns} {xxhash.xxh3_64_hexdigest(self.tail)}"
+        tail = hashlib.blake2b(self.tail, digest_size=8).hexdigest()
+        return f"{self.size} {modified_ns} None {tail}"
+
+    def check(self, split: Split) -> None:
+        """Raise :class:`~laminar.errors.InputError` unless it was opened as it was planned."""
+        if self.fingerprint(split.rules) != split.fingerprint.partition(" scan ")[0]:
+            raise changed(self.name)
+
+
+def fingerprint(name: str, rules: Rules = Rules.CURRENT) -> str:
+    """See :meth:`InputFile.fingerprint`."""
+    return InputFile(name).fingerprint(rules)
+
+
+def check_unchanged(split: Split) -> None:
+    """Raise :class:`~laminar.errors.InputError` if the file has changed since planning."""
+    with _still_there(split):
+        InputFile(split.source).check(split)
+
+
+def whole_file(split: Split) -> bytes:
+    """The bytes of a file. Raises what :func:`check_unchanged` raises."""
+    with _still_there(split):
+        file = InputFile(split.source)
+        if file.size != int(split.fingerprint.partition(" ")[0]):
+            raise changed(split.source)
+        data, after = file.last(file.size), InputFile(split.source)
+        after.tail = data[-TAIL_BYTES:]
+        after.check(split)
+    return data
+
+
+@contextmanager
+def _still_there(split: Split) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, EOFError) as error:
+        raise InputError(
+            f"{split.source}: became unreadable during the run: {reason(error)}"
+        ) from error
+
+
+def _modified_ns(name: str) -> int | None:
+    def request() -> int | None:
+        filesystem, path = locate(name, retries=False)
+        return filesystem.get_file_info(path).mtime_ns
+
+    return with_retries(name, request)

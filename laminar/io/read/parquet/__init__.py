@@ -1,0 +1,1 @@
+"""The Parquet reader: footers, pages and row groups."""

@@ -1,0 +1,227 @@
+"""Inspects a Parquet file: its schema, row groups and encodings."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+import pyarrow as pa
+
+from laminar.io.hive import keys_of
+from laminar.io.memory_budget import PAGES_BYTES_MIN
+from laminar.io.nested import storage
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.file_facts import FileFacts, Piece, Unit, fixed_bytes, row_bytes_of
+from laminar.io.read.parquet.decoding import short_decimals
+from laminar.io.read.parquet.footer import footer_of, parsed, selectable
+from laminar.io.read.parquet.pages import HEADER_BYTES, page_header, pages_of
+from laminar.io.read.parquet.parquet_input import ParquetInput
+from laminar.io.read.sources import Ranges, SourceFile
+from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
+from laminar.io.read.where.bounds import holds_only, ranges_of
+
+SAMPLED_ROW_GROUPS: Final = 32
+"""Encodings are looked up in this many row groups of a file, spread over it."""
+
+DICTIONARY_BYTES_MAX: Final = 16 << 10
+"""A column whose dictionary page is larger is not held as dictionary indices."""
+
+DICTIONARY_SHARE_MAX: Final = 0.25
+"""Nor is one whose dictionary is more than this share of its data."""
+
+INDEX_BYTES_MAX: Final = 4
+"""Upper bound on the size of a dictionary index."""
+
+PAGE_HEADER_BYTES_MAX: Final = 16 << 10
+"""Page headers can be this large because they hold minimum and maximum values."""
+
+INSPECTION_BUFFER_BYTES: Final = 1 << 20
+
+
+def inspect_parquet(
+    source: SourceFile,
+    opened: InputFile,
+    footer: bytes,
+    wanted: Collection[str] | None,
+    compared: Collection[str],
+    *,
+    sample: bool,
+) -> FileFacts:
+    """See :func:`~laminar.io.read.footers.inspect`."""
+    legacy, buffering = source.rules.legacy, {"buffer_size": INSPECTION_BUFFER_BYTES}
+    with opened.open() as raw:
+        file = ParquetInput(source.name, raw, parsed(footer), pre_buffer=False, **buffering)
+        metadata, schema = file.metadata, file.schema_arrow
+        scan = scan_of(source, schema)
+        stored = stored_names(scan, schema)
+        ranged = {stored[name]: name for name in compared if name in stored}
+        pieces = _parquet_pieces(metadata, source.size_bytes, ranged)
+        if scan is not None:
+            live_rows = Scanner(scan, metadata).live_rows
+            pieces = tuple(dataclasses.replace(it, rows=live_rows(it.index)) for it in pieces)
+        step = max(1, metadata.num_row_groups // SAMPLED_ROW_GROUPS)
+        groups = [metadata.row_group(i) for i in range(0, metadata.num_row_groups, step)]
+        read = set(schema.names)
+        if wanted is not None and selectable(schema.names):
+            lower = {name.lower() for name in wanted}  # files may differ in letter case
+            read = {stored[name] for name in stored if name.lower() in lower}
+        return FileFacts(
+            source,
+            file.legacy_schema() if legacy else file.schema(read, sample=sample),
+            pieces,
+            _parquet_row_bytes(pa.schema([one for one in schema if one.name in read]), groups)
+            + _repeated_bytes(opened, groups, read),
+            _low_cardinality(schema, groups).difference(scan.renames if scan else ()),
+            _largest_page(opened, metadata, read),
+            categories={} if legacy else file.categories(read),
+            as_folders=_as_folders(source, schema, metadata),
+            scan=scan,
+            short_decimals=frozenset() if scan else short_decimals(schema, metadata),
+            row_groups=metadata.num_row_groups,
+            stored_schema=schema if file.is_standard else None,
+        )
+
+
+def group_ranges(facts: FileFacts, columns: Collection[str]) -> list[Ranges]:
+    """The statistics of each row group; where it has none, those in the log of the file's table."""
+    source = facts.source
+    metadata = parsed(facts.footer or footer_of(InputFile(source.name)))
+    stored = stored_names(facts.scan, metadata.schema.to_arrow_schema())
+    names = {stored[name]: name for name in columns if name in stored}
+    logged = source.statistics(columns) if source.statistics else {}
+    return [
+        {**logged, **{names[name]: known for name, known in ranges_of(group, names).items()}}
+        for group in map(metadata.row_group, range(metadata.num_row_groups))
+    ]
+
+
+def _as_folders(source: SourceFile, schema: pa.Schema, metadata: Any) -> frozenset[str]:
+    keys = dict(keys_of(source.name) if source.keys is None else ())
+    return frozenset(
+        field.name
+        for field in (schema if keys else ())
+        if field.name in keys
+        if all(
+            holds_only(group, field.name, storage(field.type), keys[field.name])
+            for group in map(metadata.row_group, range(metadata.num_row_groups))
+            if group.num_rows
+        )
+    )
+
+
+def _largest_page(opened: InputFile, metadata: Any, read: Collection[str]) -> Unit:
+    """The largest page of the columns ``read``, among chunks that may exceed the page budget."""
+    largest = Unit()
+    with opened.open() as file:
+        for index in range(metadata.num_row_groups):
+            group = metadata.row_group(index)
+            if group.total_byte_size * 3 <= PAGES_BYTES_MIN:
+                continue
+            for column in range(group.num_columns):
+                chunk = group.column(column)
+                if chunk.total_uncompressed_size * 3 > PAGES_BYTES_MIN and _is_of(chunk, read):
+                    size = pages_of(file, chunk).peak_bytes
+                    if size > largest.size_bytes:
+                        largest = Unit(f"a page of column {chunk.path_in_schema!r}", size)
+    return largest
+
+
+def _is_of(chunk: Any, columns: Collection[str]) -> bool:
+    path: str = chunk.path_in_schema
+    return path in columns or path.partition(".")[0] in columns
+
+
+def _parquet_pieces(
+    metadata: Any, file_bytes: int, compared: Mapping[str, str]
+) -> tuple[Piece, ...]:
+    groups = [metadata.row_group(index) for index in range(metadata.num_row_groups)]
+    total = sum(group.total_byte_size for group in groups) or 1
+    return tuple(
+        Piece(
+            index,
+            group.num_rows,
+            file_bytes * group.total_byte_size // total,
+            {compared[name]: known for name, known in ranges_of(group, compared).items()},
+        )
+        for index, group in enumerate(groups)
+        if group.num_rows > 0
+    )
+
+
+def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:
+    """Flat text columns whose every (sampled) chunk is a small dictionary and indices.
+
+    Writers fall back to plain encoding when a dictionary exceeds about a megabyte, so a small
+    dictionary page means that the whole chunk is dictionary-encoded.
+    """
+    text = {
+        field.name
+        for field in schema
+        if pa.types.is_string(field.type) or pa.types.is_string_view(field.type)
+        if schema.names.count(field.name) == 1
+    }
+    if not groups:
+        return frozenset()
+    for group in groups:
+        for index in range(group.num_columns):
+            chunk = group.column(index)
+            name = chunk.path_in_schema
+            if name in text and not _is_small_dictionary(chunk):
+                text.discard(name)
+    seen = {groups[0].column(i).path_in_schema for i in range(groups[0].num_columns)}
+    return frozenset(text & seen)
+
+
+def _is_small_dictionary(chunk: Any) -> bool:
+    if chunk.physical_type != "BYTE_ARRAY" or not chunk.has_dictionary_page:
+        return False
+    dictionary_bytes = chunk.data_page_offset - chunk.dictionary_page_offset
+    share = dictionary_bytes / max(1, chunk.total_compressed_size)
+    small = 0 < dictionary_bytes <= DICTIONARY_BYTES_MAX
+    return bool(small and (share <= DICTIONARY_SHARE_MAX or dictionary_bytes <= 1024))
+
+
+def _parquet_row_bytes(schema: pa.Schema, groups: list[Any]) -> float:
+    rows = sum(group.num_rows for group in groups)
+    if rows == 0:
+        return row_bytes_of(schema)
+    fixed = sum(fixed_bytes(field.type) or 0 for field in schema)
+    variable = 0
+    for group in groups:
+        for index in range(group.num_columns):
+            chunk = group.column(index)
+            top = chunk.path_in_schema.partition(".")[0]
+            position = schema.get_field_index(top)
+            if position >= 0 and fixed_bytes(schema.field(position).type) is None:
+                variable += chunk.total_uncompressed_size + 8 * chunk.num_values
+    return float(fixed + variable / rows)
+
+
+def _repeated_bytes(opened: InputFile, groups: list[Any], read: Collection[str]) -> float:
+    """Estimate the decoded bytes per row of dictionary-encoded text columns.
+
+    A long dictionary value takes a few bits per row in the file, but its full length in memory. The
+    lengths are taken from the first row group's dictionaries.
+    """
+    chunks = [groups[0].column(i) for i in range(groups[0].num_columns)] if groups else []
+    repeated = [chunk for chunk in chunks if _is_all_indices(chunk) and _is_of(chunk, read)]
+    size = 0.0
+    if repeated:
+        if opened.remote:
+            offsets = (chunk.dictionary_page_offset for chunk in repeated)
+            opened.remote.prefetch(range(it, it + HEADER_BYTES) for it in offsets)
+        with opened.open() as file:
+            for chunk in repeated:
+                header = page_header(file, chunk.dictionary_page_offset)
+                size += header.size_bytes / max(1, header.values)
+    return size
+
+
+def _is_all_indices(chunk: Any) -> bool:
+    """Whether a text chunk consists of a dictionary and little more than its indices."""
+    if chunk.physical_type != "BYTE_ARRAY" or not chunk.has_dictionary_page:
+        return False
+    dictionary_bytes = chunk.data_page_offset - chunk.dictionary_page_offset
+    indices_bytes = chunk.total_compressed_size - dictionary_bytes
+    return bool(indices_bytes <= INDEX_BYTES_MAX * chunk.num_values + PAGE_HEADER_BYTES_MAX)

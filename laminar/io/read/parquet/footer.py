@@ -1,0 +1,50 @@
+"""The footer of a Parquet file: its bytes, and where it places the column chunks."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from laminar.io.read.access.input_file import InputFile
+
+MAGIC: Final = b"PAR1"
+TRAILER_BYTES: Final = 8
+"""The size of the footer, and the magic."""
+
+
+def footer_of(file: InputFile) -> bytes:
+    """The footer with its trailer. Of another kind of file, bytes that :func:`parsed` refuses."""
+    tail = file.tail
+    size = int.from_bytes(tail[-TRAILER_BYTES:-4], "little") + TRAILER_BYTES
+    if not tail.endswith(MAGIC) or size > file.size:
+        return tail
+    return tail[-size:] if size <= len(tail) else file.last(size)
+
+
+def parsed(footer: bytes) -> Any:
+    """Arrow's ``FileMetaData``. Raises ``pyarrow.ArrowInvalid`` or ``OSError``."""
+    return pq.read_metadata(pa.BufferReader(footer))
+
+
+def chunk_start(chunk: Any) -> int:
+    """The offset of the first page of a column chunk."""
+    offsets = (chunk.dictionary_page_offset, chunk.data_page_offset)
+    return int(min(filter(None, offsets), default=0))
+
+
+def chunk_ranges(group: Any, columns: Collection[str]) -> list[range]:
+    """The bytes of some top-level columns in a row group."""
+    prefixes = tuple(f"{column}." for column in columns)
+    return [
+        range(chunk_start(chunk), chunk_start(chunk) + chunk.total_compressed_size)
+        for chunk in map(group.column, range(group.num_columns))
+        if f"{chunk.path_in_schema}.".startswith(prefixes)
+    ]
+
+
+def selectable(names: Sequence[str]) -> bool:
+    """Whether Parquet columns can be selected by name: Arrow treats a dot as a nested path."""
+    return len(set(names)) == len(names) and not any("." in name for name in names)

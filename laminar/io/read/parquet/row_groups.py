@@ -1,0 +1,157 @@
+"""Reads the row groups of Parquet files in batches of bounded size."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.parquet.footer import chunk_ranges, footer_of, parsed, selectable
+from laminar.io.read.parquet.pages import pages_of
+from laminar.io.read.parquet.parquet_input import ParquetInput
+from laminar.io.read.plan import Split
+from laminar.io.read.tables.scan import Scanner, stored_names
+from laminar.partition.gather import is_view
+from laminar.shuffle.buffer.spill import Spill
+
+READ_BUFFER_BYTES_MIN, READ_BUFFER_BYTES_MAX = 16 << 10, 256 << 10
+"""Column chunks are read through a buffer instead of whole; all columns share the largest."""
+
+REMOTE_BUFFER_BYTES_MAX: Final = 4 << 20
+"""Each read of a remote file is a round trip, so row groups are prefetched whole if the budget
+allows, and otherwise read through a larger buffer."""
+
+
+class RowGroupReader:
+    """Reads the columns ``held`` of the schema ``logical``. Keeps the last file open."""
+
+    def __init__(
+        self,
+        logical: pa.Schema,
+        held: pa.Schema,
+        dictionary_columns: Sequence[str],
+        budget: Budget,
+        folder: Path | None,
+    ) -> None:
+        self._logical, self._held = logical, held
+        self._dictionary_columns = dictionary_columns
+        self._budget = budget
+        self._folder = folder
+        self._open: tuple[InputFile, ParquetInput] | None = None
+
+    def batches(self, split: Split, row_bytes: float) -> Iterator[pa.RecordBatch]:
+        """The rows of a split, in the file's types, if each takes about ``row_bytes``."""
+        source, file = self._opened(split)
+        scanner = split.scan and Scanner(split.scan, file.metadata)
+        stored = stored_names(split.scan, file.schema_arrow)
+        stored = {name: stored[name] for name in stored if name not in split.shadowed}
+        fields = [it.with_name(stored[it.name]) for it in self._logical if it.name in stored]
+        target = pa.schema(fields).with_metadata(self._logical.metadata)
+        columns = file.schema_arrow.names
+        if selectable(columns):
+            wanted = set(self._held.names)
+            columns = [stored[name] for name in stored if name in wanted]
+        for group in split.pieces:  # one at a time: dictionaries differ between row groups
+            metadata = file.metadata.row_group(group)
+            if metadata.total_byte_size > PAGES_BYTES_MIN:
+                pa.default_memory_pool().release_unused()  # free the previous group's pages
+            if source.remote:
+                chunks = chunk_ranges(metadata, columns)
+                fits = sum(map(len, chunks)) <= self._budget.ahead_bytes
+                source.remote.prefetch(chunks if fits else ())
+            bundles = self._bundles(source, metadata, columns)
+            if len(bundles) > 1:
+                batches = self._by_bundle(file, group, bundles, target, row_bytes)
+            else:
+                names = bundles[0] if len(bundles[0]) < len(file.schema_arrow) else None
+                batches = file.batches(group, self._budget.batch_rows(row_bytes), names, target)
+            batches = file.indexed(batches, group)
+            yield from scanner.rows(group, batches, self._logical) if scanner else batches
+
+    def close(self) -> None:
+        """Close the file that is kept open between splits."""
+        if self._open is not None:
+            self._open[1].close()
+            self._open = None
+
+    def _bundles(self, source: InputFile, group: Any, names: list[str]) -> list[list[str]]:
+        """Columns that can be read together: their pages are in memory at the same time."""
+        limit = self._budget.pages_bytes
+        if group.total_byte_size <= limit or not selectable(names):
+            return [names]
+        sizes = dict.fromkeys(names, 0)
+        with source.open() as raw:
+            for chunk in map(group.column, range(group.num_columns)):
+                if (column := chunk.path_in_schema.partition(".")[0]) in sizes:
+                    sizes[column] += pages_of(raw, chunk).held_bytes
+        bundles: list[list[str]] = [[]]
+        held = 0
+        for column, size in sizes.items():
+            if bundles[-1] and held + size > limit:
+                bundles.append([])
+                held = 0
+            bundles[-1].append(column)
+            held += size
+        return bundles
+
+    def _by_bundle(
+        self,
+        file: ParquetInput,
+        group: int,
+        bundles: list[list[str]],
+        target: pa.Schema,
+        row_bytes: float,
+    ) -> Iterator[pa.RecordBatch]:
+        """The rows of a group whose pages do not fit into memory together.
+
+        Each bundle of columns is decoded into a spill file in turn, which is then read by rows.
+        """
+        spill, rows = Spill(self._folder), self._budget.batch_rows(row_bytes / len(bundles))
+        for names in bundles:
+            spill.append(file.batches(group, rows, names, target))
+        mapped, tables = spill.read()
+        spill.close()
+        columns: dict[str, Any] = {}
+        for table in tables:
+            columns.update(zip(table.column_names, table.columns, strict=True))
+        whole = pa.table(columns)
+        rows = self._budget.batch_rows(row_bytes)
+        for start in range(0, whole.num_rows, rows):
+            yield from whole.slice(start, rows).combine_chunks().to_batches()
+            mapped.release()
+
+    def _opened(self, split: Split) -> tuple[InputFile, ParquetInput]:
+        if self._open is None or self._open[0].name != split.source:
+            self.close()
+            source = InputFile(split.source)
+            source.check(split)
+            shared = self._budget.pages_bytes // (4 * len(self._logical))
+            most = REMOTE_BUFFER_BYTES_MAX if source.remote else READ_BUFFER_BYTES_MAX
+            file = ParquetInput(
+                split.source,
+                source.open(),
+                metadata=parsed(footer_of(source)),
+                read_dictionary=self._dictionary_columns or None,
+                buffer_size=max(READ_BUFFER_BYTES_MIN, min(most, shared)),
+                pre_buffer=False,
+            )
+            if not any(map(is_view, self._held.types)):
+                file.decode_directly(
+                    [it.name for it in self._held if pa.types.is_decimal64(it.type)]
+                )
+            self._open = source, file
+        return self._open
+
+
+def simple_rows(data: bytes, wanted: Collection[str] | None) -> list[pa.RecordBatch]:
+    """The rows of a file that ``Split.is_simple``, with at least the ``wanted`` columns."""
+    source: Any = pa.BufferReader(data)
+    file = pq.ParquetFile(source, page_checksum_verification=True, pre_buffer=False)
+    names = file.schema_arrow.names if wanted is not None else []
+    columns = [it for it in names if it in wanted] if wanted and selectable(names) else None
+    return file.read(columns, use_threads=False).to_batches()

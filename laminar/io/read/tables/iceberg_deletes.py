@@ -1,0 +1,131 @@
+"""The rows of an Iceberg data file that delete files remove, by position or by value."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+from pyiceberg.manifest import DataFileContent
+from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
+from pyiceberg.table.puffin import PuffinFile
+
+from laminar.errors import InputError
+from laminar.io.cast import cast
+from laminar.io.dialects.metadata import FIELD_ID
+from laminar.io.nested import storage, tag
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.file_facts import READ_ERRORS, unreadable
+from laminar.io.read.sources import SourceFile, plain_name, with_access_of
+from laminar.io.read.tables.scan import pack_deleted
+
+FILES_CACHED: Final = 16
+KEY_ROWS: Final = 1 << 20
+
+
+class DeleteFiles:
+    """Reads those of ``table``. ``columns`` are the top-level columns it has ever had, by id."""
+
+    def __init__(self, table: str, columns: Mapping[int, pa.Field[Any]]) -> None:
+        self._table, self._columns = table, columns
+        self._content = lru_cache(FILES_CACHED)(self._read)
+
+    def deleted(self, data: Any, deletes: Sequence[Any], source: SourceFile) -> bytes:
+        """See :attr:`.SourceFile.deleted`. ``data`` and ``deletes`` are from the manifests."""
+        deleted = np.zeros(data.record_count, np.bool_)
+        keys: dict[tuple[int, ...], list[pa.Table]] = {}
+        for file in deletes:
+            content = self._content(file)
+            if file.content == DataFileContent.EQUALITY_DELETES:
+                keys.setdefault(tuple(file.equality_ids), []).append(content)
+            elif data.file_path in content:
+                deleted[content[data.file_path].to_numpy()] = True
+        for ids, tables in keys.items():
+            deleted[self._matching(source, ids, pa.concat_tables(tables))] = True
+        return pack_deleted(deleted) if deleted.any() else b""
+
+    def _read(self, file: Any) -> Any:
+        name, kind = with_access_of(self._table, plain_name(file.file_path)), file.file_format.name
+        try:
+            opened = InputFile(name)
+            if file.content != DataFileContent.EQUALITY_DELETES:
+                return _positions(name, kind, opened.last(opened.size))
+            if kind != "PARQUET":
+                raise InputError(f"{name}: {kind} delete files cannot be read")
+            if unknown := set(file.equality_ids) - self._columns.keys():
+                raise InputError(
+                    f"{name} deletes rows by the nested field with id {min(unknown)}, which is not "
+                    "supported: compact the table"
+                )
+            return pa.concat_tables(self._keys(opened, file.equality_ids, None))
+        except InputError:
+            raise
+        except READ_ERRORS as error:
+            raise unreadable(name, kind.title(), error) from error
+
+    def _matching(self, source: SourceFile, ids: Sequence[int], deletes: pa.Table) -> Any:
+        """The positions of the rows with one of these keys. Null equals null."""
+        import polars as pl
+
+        wanted, found, start = pl.DataFrame(deletes), [], 0
+        for keys in self._keys(InputFile(source.name), ids, source):
+            rows = pl.DataFrame(keys).with_row_index("position", start)
+            joined = rows.join(wanted, on=keys.column_names, how="semi", nulls_equal=True)
+            found.append(joined["position"].to_numpy())
+            start += len(keys)
+        return np.concatenate(found)
+
+    def _keys(
+        self, file: InputFile, ids: Sequence[int], data: SourceFile | None
+    ) -> Iterator[pa.Table]:
+        """The columns ``ids``, which are named by those numbers, in the table's types."""
+        kinds = {str(it): storage(self._columns[it].type) for it in ids}
+        yield pa.schema(kinds).empty_table()
+        with pq.ParquetFile(file.open(), page_checksum_verification=True, pre_buffer=False) as rows:
+            mapped = {
+                name: str(it.id) for it in (data.fields if data else ()) for name in it.stored_names
+            }
+            numbers = {
+                (tag(it, FIELD_ID) or b"").decode() or mapped.get(it.name): it.name
+                for it in rows.schema_arrow
+            }
+            stored = {number: numbers[number] for number in kinds if number in numbers}
+            if data is None and len(stored) < len(kinds):
+                raise InputError(f"{file.name} lacks a column by which it deletes rows")
+            fills = dict(data.fills if data else ())
+            for batch in rows.iter_batches(KEY_ROWS, columns=[*stored.values()], use_threads=False):
+                yield pa.table(
+                    {
+                        number: cast(batch[stored[number]], kind)
+                        if number in stored
+                        else pa.repeat(
+                            pa.scalar(fills.get(self._columns[int(number)].name), kind), len(batch)
+                        )
+                        for number, kind in kinds.items()
+                    }
+                )
+
+
+def _positions(name: str, kind: str, content: bytes) -> dict[str, Any]:
+    """The row positions that a delete file lists, by the path of the data file."""
+    if kind == "PUFFIN":
+        vectors = deletion_vectors_from_puffin_file(PuffinFile(content))
+        return {vector.referenced_data_file: vector.to_vector() for vector in vectors}
+    source: Any = pa.BufferReader(content)
+    if kind == "PARQUET":
+        file = pq.ParquetFile(
+            source, read_dictionary=["file_path"], page_checksum_verification=True
+        )
+        rows = file.read(["file_path", "pos"])
+    elif kind == "ORC":
+        from pyarrow import orc
+
+        rows = orc.read_table(source, ["file_path", "pos"])
+    else:
+        raise InputError(f"{name}: {kind} delete files cannot be read")
+    paths: Any = rows.unify_dictionaries().group_by("file_path").aggregate([("pos", "list")])
+    lists = (positions.values for positions in paths["pos_list"])
+    return dict(zip(paths["file_path"].to_pylist(), lists, strict=True))

@@ -1,0 +1,175 @@
+"""The commits of an Iceberg table: the ancestors of its current snapshot.
+
+A version is the table's id, and a snapshot's id, sequence number and row count. The last two tell
+whether snapshots that have expired since only appended rows.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable
+from functools import partial
+from typing import Any
+
+from pyiceberg.manifest import DataFileContent, ManifestEntryStatus
+
+from laminar.io.naming import natural_key
+from laminar.io.read.sources import SourceFile, plain_name
+from laminar.io.read.tables.iceberg import IcebergVersion, entries_of
+from laminar.io.read.tables.versions import Commit, HistoryError, Version
+
+_REMOVALS = ("deleted-data-files", "added-delete-files")
+
+
+class IcebergLog:
+    """See :class:`~.versions.TableLog`."""
+
+    def __init__(self, table: str, part: str) -> None:
+        self._name, self._part = table, part and os.path.join(os.path.realpath(part), "")
+        self._opened = IcebergVersion(table)
+        self._table = self._opened.table
+        self._snapshots = {it.snapshot_id: it for it in self._table.snapshots()}
+        self.latest = self._version(self._table.current_snapshot())
+
+    def is_current(self) -> bool:
+        """See ``TableLog``. A metadata file never changes."""
+        return not self._name.startswith("iceberg:")
+
+    def snapshot(self, version: Version) -> list[SourceFile]:
+        """See ``TableLog``."""
+        self._check(version)
+        if version[1] is None:
+            return []
+        if version[1] not in self._snapshots:
+            return self._files(self._surviving(version, self._following(version)[0])[0])
+        return self._files(self._entries(self._snapshots[version[1]]))
+
+    def commits(self, after: Version) -> list[Commit]:
+        """See ``TableLog``."""
+        self._check(after)
+        commits = []
+        for snapshot in self._following(after):
+            is_next = snapshot.parent_snapshot_id == after[1] and after[1] is not None
+            version, order = (
+                self._version(snapshot),
+                (snapshot.sequence_number or 0, snapshot.timestamp_ms),
+            )
+            if (
+                is_next
+                or snapshot.sequence_number == after[2] + 1
+                or self._is_first(after, snapshot)
+            ):
+                commits.append(Commit(version, order, *self._effect(snapshot)))
+            else:
+                added = self._surviving(after, snapshot)[1]
+                commits.append(Commit(version, order, partial(self._files, added)))
+            after = version
+        return commits
+
+    def last_adding(self, names: Collection[str]) -> Version:
+        """See ``TableLog``."""
+        real = set(map(os.path.realpath, names))
+        for snapshot in reversed(self._following(self._version(None))) if names else ():
+            files = (plain_name(it.data_file.file_path) for it in self._own(snapshot))
+            if not real.isdisjoint(map(os.path.realpath, files)):
+                return self._version(snapshot)
+        return self.latest
+
+    def _version(self, snapshot: Any) -> Version:
+        table = str(self._table.metadata.table_uuid)
+        if snapshot is None:
+            return [table, None, 0, 0]
+        rows = snapshot.summary and snapshot.summary["total-records"]
+        return [table, snapshot.snapshot_id, snapshot.sequence_number or 0, rows and int(rows)]
+
+    def _check(self, version: Version) -> None:
+        if version[0] != self.latest[0]:
+            raise HistoryError("it was replaced by another table")
+
+    def _following(self, version: Version) -> list[Any]:
+        """The snapshots after a version that have not expired, oldest first."""
+        found, snapshot = [], self._table.current_snapshot()
+        while snapshot is not None and snapshot.snapshot_id != version[1]:
+            if version[2] and snapshot.sequence_number <= version[2]:
+                raise HistoryError("it was rolled back to before rows that were read")
+            found.append(snapshot)
+            if version[1] is not None and snapshot.parent_snapshot_id == version[1]:
+                return found[::-1]
+            snapshot = self._snapshots.get(snapshot.parent_snapshot_id) or self._before(
+                snapshot, version
+            )
+        is_unreached = snapshot is None and version[1] is not None
+        if is_unreached and (not found or version[1] in self._snapshots):
+            raise HistoryError("it was rolled back to before rows that were read")
+        return found[::-1]
+
+    def _before(self, snapshot: Any, version: Version) -> Any:
+        """The likely ancestor of a snapshot whose parent has expired; its files confirm that."""
+        numbers = range(version[2], snapshot.sequence_number or 0)
+        earlier = (it for it in self._snapshots.values() if (it.sequence_number or 0) in numbers)
+        return max(earlier, key=lambda it: it.sequence_number, default=None)
+
+    def _is_first(self, version: Version, snapshot: Any) -> bool:
+        """Format 1 has no sequence numbers."""
+        summary = snapshot.summary
+        is_whole = (
+            summary is not None and summary["total-data-files"] == summary["added-data-files"]
+        )
+        return version[1] is None and is_whole and summary.operation.value == "append"
+
+    def _surviving(self, version: Version, snapshot: Any) -> tuple[list[Any], list[Any]]:
+        """Its entries up to ``version`` and after it, if rows were only appended."""
+        old: list[Any] = []
+        new: list[Any] = []
+        for entry in self._entries(snapshot):
+            number = entry.file_sequence_number or entry.sequence_number or 0
+            (old if number <= version[2] and version[1] is not None else new).append(entry)
+        rows = sum(it.data_file.record_count for it in old if _is_data(it))
+        is_known = version[1] is None or bool(version[2])
+        if not (
+            is_known and rows == version[3] and (version[1] is None or all(map(_is_data, new)))
+        ):
+            raise HistoryError("snapshots that were not read yet have expired")
+        return old, new
+
+    def _effect(self, snapshot: Any) -> tuple[Any, str]:
+        summary = snapshot.summary
+        operation = summary.operation.value if summary else "overwrite"
+        if operation == "replace":
+            return tuple, ""
+        is_change = operation != "append" and (
+            any(int((summary and summary[it]) or 0) for it in _REMOVALS)
+            or not all(
+                it.status == ManifestEntryStatus.ADDED and _is_data(it)
+                for it in self._own(snapshot)
+            )
+        )
+        change = f"snapshot {snapshot.snapshot_id} ({operation})" * is_change
+        return lambda: self._files(self._own(snapshot)), change
+
+    def _entries(self, snapshot: Any) -> list[Any]:
+        return entries_of(snapshot.manifests(self._table.io), self._table.io)
+
+    def _own(self, snapshot: Any) -> list[Any]:
+        """The files that a snapshot adds or removes."""
+        io, own = self._table.io, snapshot.snapshot_id
+        manifests = [it for it in snapshot.manifests(io) if it.added_snapshot_id in (own, None)]
+        entries = entries_of(manifests, io, with_removed=True)
+        return [
+            it
+            for it in entries
+            if it.snapshot_id == own and it.status != ManifestEntryStatus.EXISTING
+        ]
+
+    def _files(self, entries: Iterable[Any]) -> list[SourceFile]:
+        ordered = sorted(
+            entries, key=lambda it: (it.sequence_number or 0, natural_key(it.data_file.file_path))
+        )
+        files = self._opened.files_of(ordered)
+        return [
+            it for it in files if not self._part or os.path.realpath(it.name).startswith(self._part)
+        ]
+
+
+def _is_data(entry: Any) -> bool:
+    return bool(entry.data_file.content == DataFileContent.DATA)

@@ -1,0 +1,125 @@
+"""The types of JSON fields that inference alone does not decide: given ones, and disputed ones."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from decimal import Decimal
+from typing import Any, Final, TypeAlias
+
+import pyarrow as pa
+
+from laminar.io import exact
+from laminar.io.cast import cast
+from laminar.io.nested import Field, FieldPath, child_arrays, children, is_text, map_fields, walk
+from laminar.io.read.text.json_parser import VERBATIM, Number, objects_in
+
+Votes: TypeAlias = Counter[tuple[FieldPath, str]]
+"""How many values of each kind a field has."""
+
+_KINDS: Final = {Number: "number", bool: "boolean", dict: "object", list: "array", str: "string"}
+"""In the order in which they win a tie: "n/a" is more often the odd value than 1.5 is."""
+
+_NUMBER: Final = re.compile(r"-?(0|[1-9]\d*)(\.\d+)?([eE][-+]?\d{1,3})?", re.ASCII)
+
+
+def as_parsed(schema: pa.Schema) -> pa.Schema:
+    """The types in which the parser reads values without changing them."""
+
+    def parsed(_: FieldPath, field: Field) -> Field:
+        kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
+        if is_text(kind) or exact.is_moment(kind):
+            return field.with_type(pa.string())
+        return field.with_type(pa.float64() if kind == pa.float32() else kind)
+
+    return map_fields(schema.remove_metadata(), parsed)
+
+
+def converted(table: pa.Table, given: Mapping[str, pa.DataType]) -> pa.Table:
+    """A parsed table with the ``given`` types. Raises ``pyarrow.ArrowInvalid``."""
+    for position, name in enumerate(table.column_names if given else ()):
+        if name in given and table.field(position).type != given[name]:
+            try:
+                values = cast(table[position].combine_chunks(), given[name])
+            except pa.ArrowInvalid as error:
+                why = f"cannot convert column {name!r} to {given[name]}: {error}"
+                raise pa.ArrowInvalid(why) from error
+            table = table.set_column(position, name, values)
+    return table
+
+
+def coerced(value: Any, kind: pa.DataType) -> Any:
+    """A decoded value as the kind of JSON value that the parser expects for a type."""
+    if is_text(kind) and isinstance(value, Number | bool):
+        return str(value).lower() if isinstance(value, bool) else str(value)
+    if not (exact.is_number(kind) and isinstance(value, str) and _NUMBER.fullmatch(value)):
+        return value
+    is_whole = (
+        pa.types.is_integer(kind) and len(value) < 40 and Decimal(value) == int(Decimal(value))
+    )
+    return Number(int(Decimal(value)) if is_whole else value)
+
+
+def votes_in(table: pa.Table) -> Votes:
+    """Those of parsed rows."""
+
+    def visit(path: FieldPath, array: Any) -> Iterator[tuple[tuple[FieldPath, str], int]]:
+        if kind := _kind_of(array.type):
+            yield (path, kind), len(array) - array.null_count
+        # Arrow's lists of nulls are corrupt, and must not be touched.
+        if any(_kind_of(it.type) for it in children(array.type).values()):
+            for name, child in zip(children(array.type), child_arrays(array), strict=True):
+                yield from visit((*path, name), child)
+
+    votes: Votes = Counter()
+    for name, column in zip(table.column_names, table.columns, strict=True):
+        for chunk in column.chunks:
+            votes.update(dict(visit((name,), chunk)))
+    return votes
+
+
+def votes_in_text(line: bytes) -> Votes:
+    """Those of a valid line that the parser has refused."""
+
+    def visit(path: FieldPath, value: Any) -> Iterator[tuple[FieldPath, str]]:
+        if path and value is not None:
+            yield path, _KINDS[type(value)]
+        for name, item in value.items() if isinstance(value, dict) else ():
+            yield from visit((*path, name), item)
+        for item in value if isinstance(value, list) else ():
+            yield from visit((*path, "element"), item)
+
+    return Counter(it for row, _ in objects_in(line.decode(), VERBATIM) for it in visit((), row))
+
+
+def majorities(files: Iterable[Votes]) -> dict[FieldPath, str]:
+    """The most frequent kind of each field that has several."""
+    total: Votes = Counter()
+    for votes in files:
+        total.update(votes)
+    kinds: dict[FieldPath, list[str]] = {}
+    for kind in _KINDS.values():
+        for path in (path for (path, it), count in total.items() if count and it == kind):
+            kinds.setdefault(path, []).append(kind)
+    return {
+        path: max(found, key=lambda kind: total[path, kind])
+        for path, found in kinds.items()
+        if len(found) > 1
+    }
+
+
+def odd_field(schema: pa.Schema, kinds: Mapping[FieldPath, str]) -> str | None:
+    """Describes the first field that is not of the kind that it should be."""
+    for path, field in walk(schema) if kinds else ():
+        if (found := _kind_of(field.type)) and kinds.get(path, found) != found:
+            return f"field {'.'.join(path)!r} is of type {found}, but {kinds[path]} in most rows"
+    return None
+
+
+def _kind_of(kind: pa.DataType) -> str | None:
+    if pa.types.is_null(kind):
+        return None
+    if pa.types.is_nested(kind):
+        return "object" if pa.types.is_struct(kind) else "array"
+    return "number" if exact.is_number(kind) else "boolean" if kind == pa.bool_() else "string"

@@ -1,0 +1,129 @@
+"""What is known of some columns in files or row groups before they are read, as Arrow arrays."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Sequence
+from decimal import Decimal
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from laminar.io import hive
+from laminar.io.nested import is_text
+from laminar.io.read.sources import Ranges
+
+Known: TypeAlias = tuple[Ranges, hive.Keys]
+"""The statistics and the partition values of a file or of a piece of one."""
+
+ALL_NULL: Final = (pa.NA, pa.NA, True)
+"""The range of a column that has no value."""
+
+_UNKNOWN: Final = (None, None, True)
+_UNITS: Final = {"milliseconds": "ms", "microseconds": "us", "nanoseconds": "ns"}
+
+
+class Bounds(NamedTuple):
+    """One column, with a row for each piece. A bound is null where it is unknown."""
+
+    low: Any
+    high: Any
+    nulls: Any
+    """Whether it may have nulls."""
+    is_constant: bool
+    """Whether each piece has only the value ``low``, which may be null."""
+
+
+def bounds_of(field: pa.Field[Any], pieces: Sequence[Known]) -> Bounds:
+    """Those of a column, in its type."""
+    name, kind = field.name, field.type
+    keys = [dict(it) for _, it in pieces]
+    if all(name in it for it in keys):
+        try:
+            known = {text: hive.column(text, kind, 1) for text in {it[name] for it in keys}}
+        except pa.ArrowException:
+            pass  # reading reports it
+        else:
+            values = pa.concat_arrays([known[it[name]] for it in keys])
+            return Bounds(values, values, values.is_null(), True)
+    ranges = [
+        _UNKNOWN if name in own or not is_ordered(kind) else it.get(name, _UNKNOWN)
+        for (it, _), own in zip(pieces, keys, strict=True)
+    ]
+    nulls = pa.array([it[2] for it in ranges], pa.bool_())
+    if not is_ordered(kind):
+        nulls = pa.array([it.get(name, _UNKNOWN)[2] or name in dict(own) for it, own in pieces])
+        return Bounds(pa.nulls(len(pieces), kind), pa.nulls(len(pieces), kind), nulls, False)
+    plain = pa.string() if is_text(kind) else kind
+    low, high = (pa.array([_converted(it[n], plain) for it in ranges], plain) for n in (0, 1))
+    single = pc.and_not(pc.equal(low, high), nulls).true_count
+    is_constant = single + sum(it is ALL_NULL for it in ranges) == len(pieces)
+    return Bounds(low.cast(kind), high.cast(kind), nulls, is_constant)
+
+
+def is_ordered(kind: pa.DataType) -> bool:
+    """Whether its bounds are used. Floats are not: NaN is greater than the recorded maximum."""
+    types = pa.types
+    simple = is_text(kind) or kind in (pa.date32(), pa.bool_())
+    return simple or types.is_integer(kind) or types.is_timestamp(kind) or types.is_decimal128(kind)
+
+
+def ranges_of(group: Any, columns: Collection[str]) -> Ranges:
+    """The statistics of some columns in a Parquet row group."""
+    found = {}
+    chunks = [group.column(index) for index in range(group.num_columns)] if columns else []
+    for chunk in chunks:
+        name = chunk.path_in_schema
+        # A name with a dot is indistinguishable from the path of a nested field.
+        if name in columns and "." not in name and chunk.is_stats_set:
+            known = chunk.statistics
+            if known.has_min_max and (bounds := _bounds(known)):
+                found[name] = *bounds, not known.has_null_count or known.null_count > 0
+    return found
+
+
+def holds_only(group: Any, name: str, kind: pa.DataType, value: str | None) -> bool:
+    """Whether the statistics of a row group show that a column has only a folder's value."""
+    if value is None:
+        chunks = map(group.column, range(group.num_columns))
+        known = [it.statistics for it in chunks if it.path_in_schema == name and it.is_stats_set]
+        return any(it.has_null_count and it.null_count == group.num_rows for it in known)
+    low, high, nulls = ranges_of(group, [name]).get(name, _UNKNOWN)
+    try:
+        wanted = hive.column(value, kind, 1)[0]
+    except pa.ArrowException:
+        return False
+    return not nulls and _converted(low, kind) == wanted == _converted(high, kind)
+
+
+def _bounds(known: Any) -> tuple[Any, Any] | None:
+    """From the raw values: Python's dates have a smaller range than Parquet's."""
+    logical = json.loads(known.logical_type.to_json())
+    raw = known.min_raw, known.max_raw
+    kind: Any = {"Date": pa.date32(), "String": pa.binary()}.get(logical["Type"])
+    if logical["Type"] == "Timestamp":
+        unit: Any = _UNITS[logical["timeUnit"]]
+        kind = pa.timestamp(unit)
+    if kind is not None:
+        return pa.scalar(raw[0], kind), pa.scalar(raw[1], kind)
+    if logical["Type"] == "Decimal":
+        unscaled = (int.from_bytes(it, signed=True) if isinstance(it, bytes) else it for it in raw)
+        low, high = (Decimal(f"{it}E{-logical['scale']}") for it in unscaled)
+        return low, high
+    exact = known.physical_type in ("INT32", "INT64", "BOOLEAN")
+    return (known.min, known.max) if exact and logical["Type"] in ("Int", "None") else None
+
+
+def _converted(bound: Any, kind: pa.DataType) -> Any:
+    """Null if the type would change the bound, or its order."""
+    try:
+        if isinstance(bound, Decimal) and pa.types.is_integer(kind):
+            return pa.scalar(bound).cast(kind)
+        if not isinstance(bound, pa.Scalar):
+            return pa.scalar(bound, kind)
+        if bound.is_valid and is_text(kind) == (bound.type in (pa.binary(), pa.string())):
+            return bound.cast(kind)
+    except (pa.ArrowException, OverflowError):  # as for text truncated within a character
+        pass
+    return pa.scalar(None, kind)
