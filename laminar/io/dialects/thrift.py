@@ -7,9 +7,8 @@ page header.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from io import BytesIO
-from typing import Final, TypeAlias
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, TypeAlias
 
 Struct: TypeAlias = dict[int, tuple[int, bytes]]
 """The wire type and the encoded value of each field, by field id."""
@@ -22,18 +21,23 @@ _SCHEMA_FIELD: Final = 2
 _ROWS_FIELD: Final = 3
 _GROUPS_FIELD: Final = 4
 _ENTRIES_FIELD: Final = 5
+_INDEXES: Final[Mapping[int, Any]] = {
+    1: {3: dict.fromkeys((14, 15)), **dict.fromkeys((4, 5, 6, 7))}
+}
+"""The fields of a row group's chunks that locate Bloom filters and page indexes."""
 
 
 def split_footer(footer: bytes) -> tuple[bytes, list[Struct], bytes]:
     """The bytes before the schema elements of a ``FileMetaData``, those, and the bytes after."""
-    data = BytesIO(footer)
-    number, kind = _field_header(data, 0)
+    number, kind, at = _field_header(footer, 0, 0)
     while number != _SCHEMA_FIELD:
-        _skip(data, kind)
-        number, kind = _field_header(data, number)
-    size, _ = _list_header(data)
-    before = footer[: data.tell()]
-    return before, [_struct(data) for _ in range(size)], data.read()
+        number, kind, at = _field_header(footer, _end(footer, at, kind), number)
+    size, _, at = _list_header(footer, at)
+    before, elements = footer[:at], []
+    for _ in range(size):
+        element, at = _struct(footer, at)
+        elements.append(element)
+    return before, elements, footer[at:]
 
 
 def with_only_entry(footer: bytes, key: bytes, value: bytes) -> bytes:
@@ -55,27 +59,24 @@ def around_rows(footer: bytes) -> tuple[bytes, bytes] | None:
 
 def rows_of_single_group(footer: bytes, start: int) -> int | None:
     """The row count at ``start``, unless the file has several row groups."""
-    data = BytesIO(footer[start : start + 16].ljust(16, b"\0"))
-    header, zigzag, groups = data.read(1), _varint(data), data.read(2)
-    is_single = (header, groups) == (
-        bytes([1 << 4 | _I64]),
-        bytes([1 << 4 | _LIST, 1 << 4 | _STRUCT]),
-    )
+    data = footer[start : start + 16].ljust(32, b"\0")
+    zigzag, at = _varint(data, 1)
+    is_single = (data[0], data[at], data[at + 1]) == (16 | _I64, 16 | _LIST, 16 | _STRUCT)
     return zigzag >> 1 if is_single and not zigzag & 1 else None
 
 
 def row_groups(footer: bytes) -> tuple[Struct, list[bytes]]:
-    """The fields of a ``FileMetaData``, and each of its row groups as it is encoded."""
-    data, fields, groups = BytesIO(footer), Struct(), []
-    number, kind = _field_header(data, 0)
+    """The other fields of a ``FileMetaData``, and each of its row groups as it is encoded."""
+    fields, groups = Struct(), []
+    number, kind, at = _field_header(footer, 0, 0)
     while kind:
-        count = _list_header(data)[0] if number == _GROUPS_FIELD else 1
-        for _ in range(count):
-            start = data.tell()
-            _skip(data, _STRUCT if number == _GROUPS_FIELD else kind)
-            fields[number] = kind, footer[start : data.tell()]
-            groups += [fields[number][1]] * (number == _GROUPS_FIELD)
-        number, kind = _field_header(data, number)
+        if number == _GROUPS_FIELD:
+            count, _, at = _list_header(footer, at)
+            for _ in range(count):
+                groups.append(footer[at : (at := _end(footer, at, _STRUCT))])
+        else:
+            fields[number] = kind, footer[at : (at := _end(footer, at, kind))]
+        number, kind, at = _field_header(footer, at, number)
     return fields, groups
 
 
@@ -83,11 +84,35 @@ def with_row_groups(fields: Struct, groups: Sequence[bytes], rows: int) -> bytes
     """The inverse of :func:`row_groups`, for some of them, which have so many ``rows``."""
     count = len(groups)
     header = bytes([min(count, 15) << 4 | _STRUCT]) + _encoded(count) * (count >= 15)
-    own = {
-        _ROWS_FIELD: (_I64, _encoded(rows << 1)),
-        _GROUPS_FIELD: (_LIST, header + b"".join(groups)),
-    }
-    return encode([fields | own])
+    listed = _LIST, header + b"".join(groups)
+    return encode([fields | {_ROWS_FIELD: (_I64, _encoded(rows << 1)), _GROUPS_FIELD: listed}])
+
+
+def without_indexes(footer: bytes) -> bytes:
+    """A ``FileMetaData`` that refers to no page index and no Bloom filter."""
+    _copy_without(footer, 0, {_GROUPS_FIELD: _INDEXES}, copy := bytearray())
+    return bytes(copy)
+
+
+def _copy_without(data: bytes, at: int, dropped: Mapping[int, Any], copy: bytearray) -> int:
+    """Copy a struct, and return its end. ``dropped`` has None, or what a field's structs lose."""
+    number = written = 0
+    while data[at]:
+        number, kind, start = _field_header(data, at, number)
+        if number in dropped and dropped[number] is None:
+            at = _end(data, start, kind)
+            continue
+        copy += _header_of(number, kind, written)
+        written = number
+        if number not in dropped:
+            copy += data[start : (at := _end(data, start, kind))]
+            continue
+        count, _, at = _list_header(data, start) if kind == _LIST else (1, kind, start)
+        copy += data[start:at]
+        for _ in range(count):
+            at = _copy_without(data, at, dropped[number], copy)
+    copy.append(0)
+    return at + 1
 
 
 def _sized(value: bytes) -> bytes:
@@ -104,13 +129,12 @@ def _encoded(number: int) -> bytes:
 
 def decode(encoded: bytes) -> Struct:
     """The fields of one struct."""
-    return _struct(BytesIO(encoded))
+    return _struct(encoded, 0)[0]
 
 
 def decode_prefix(encoded: bytes) -> tuple[Struct, int]:
     """The first struct and its size. Raises ``IndexError`` if it is incomplete."""
-    data = BytesIO(encoded)
-    return _struct(data), data.tell()
+    return _struct(encoded, 0)
 
 
 def encode(structs: Sequence[Struct]) -> bytes:
@@ -119,8 +143,7 @@ def encode(structs: Sequence[Struct]) -> bytes:
     for fields in structs:
         previous = 0
         for number, (kind, value) in sorted(fields.items()):
-            step = number - previous
-            encoded += bytes([step << 4 | kind] if step < 16 else [kind, number << 1]) + value
+            encoded += _header_of(number, kind, previous) + value
             previous = number
         encoded.append(0)
     return bytes(encoded)
@@ -130,51 +153,67 @@ def integer(fields: Struct, number: int) -> int | None:
     """The value of an integer field, if it is set."""
     if number not in fields:
         return None
-    zigzag = _varint(BytesIO(fields[number][1]))
+    zigzag = _varint(fields[number][1], 0)[0]
     return (zigzag >> 1) ^ -(zigzag & 1)
 
 
-def _struct(data: BytesIO) -> Struct:
+def _header_of(number: int, kind: int, previous: int) -> bytes:
+    step = number - previous
+    return bytes([step << 4 | kind] if 0 < step < 16 else [kind, number << 1])
+
+
+# Each of these reads at an offset, and returns the offset after what it has read.
+
+
+def _struct(data: bytes, at: int) -> tuple[Struct, int]:
     fields: Struct = {}
-    number, kind = _field_header(data, 0)
+    number, kind, at = _field_header(data, at, 0)
     while kind:
-        start = data.tell()
-        _skip(data, kind)
-        fields[number] = kind, data.getvalue()[start : data.tell()]
-        number, kind = _field_header(data, number)
-    return fields
+        fields[number] = kind, data[at : (at := _end(data, at, kind))]
+        number, kind, at = _field_header(data, at, number)
+    return fields, at
 
 
-def _field_header(data: BytesIO, previous: int) -> tuple[int, int]:
-    step, kind = divmod(data.read(1)[0], 16)
-    return (previous + step if step or not kind else _varint(data) >> 1), kind
+def _field_header(data: bytes, at: int, previous: int) -> tuple[int, int, int]:
+    step, kind = divmod(data[at], 16)
+    if step or not kind:
+        return previous + step, kind, at + 1
+    zigzag, at = _varint(data, at + 1)
+    return zigzag >> 1, kind, at
 
 
-def _list_header(data: BytesIO) -> tuple[int, int]:
-    size, kind = divmod(data.read(1)[0], 16)
-    return (_varint(data) if size == 15 else size), kind
+def _list_header(data: bytes, at: int) -> tuple[int, int, int]:
+    size, kind = divmod(data[at], 16)
+    size, at = _varint(data, at + 1) if size == 15 else (size, at + 1)
+    return size, kind, at
 
 
-def _skip(data: BytesIO, kind: int) -> None:
-    if kind in _FIXED_BYTES:
-        data.read(_FIXED_BYTES[kind])
-    elif kind in _VARINTS:
-        _varint(data)
-    elif kind == _BINARY:
-        data.read(_varint(data))
-    elif kind in (_LIST, _SET):
-        size, element = _list_header(data)
+def _end(data: bytes, at: int, kind: int) -> int:
+    if kind in _VARINTS:
+        while data[at] & 0x80:
+            at += 1
+        return at + 1
+    if kind == _STRUCT:
+        while kind := data[at] & 15:
+            at = _end(data, at + 1 if data[at] > 15 else _varint(data, at + 1)[1], kind)
+        return at + 1
+    if kind == _BINARY:
+        return sum(_varint(data, at))
+    if kind in (_LIST, _SET):
+        size, element, at = _list_header(data, at)
+        if size > len(data):
+            raise IndexError("the list is incomplete")
         for _ in range(size):
-            _skip(data, max(element, 3))  # in a list, a boolean takes a byte
-    elif kind == _STRUCT:
-        _struct(data)
-    else:
+            at = _end(data, at, max(element, 3))  # in a list, a boolean takes a byte
+        return at
+    if kind not in _FIXED_BYTES:
         raise ValueError(f"unsupported Thrift type {kind}")
+    return at + _FIXED_BYTES[kind]
 
 
-def _varint(data: BytesIO) -> int:
+def _varint(data: bytes, at: int) -> tuple[int, int]:
     number = shift = 0
-    while (byte := data.read(1)[0]) & 0x80:
+    while (byte := data[at]) & 0x80:
         number |= (byte & 0x7F) << shift
-        shift += 7
-    return number | byte << shift
+        shift, at = shift + 7, at + 1
+    return number | byte << shift, at + 1

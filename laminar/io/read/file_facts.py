@@ -93,7 +93,7 @@ class FileFacts:
     """That of a Parquet file whose values any reader decodes alike; otherwise None."""
     row_groups: int = 0
     footer: bytes = b""
-    """That of a remote Parquet file, if it was asked for."""
+    """That of a remote Parquet file, if it was asked for; see ``footer.for_sparse_copy``."""
 
 
 READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError, OverflowError)

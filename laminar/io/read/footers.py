@@ -20,7 +20,7 @@ from laminar.io.nested import FieldPath
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.file_facts import READ_ERRORS, FileFacts, Piece, Unit, row_bytes_of, unreadable
 from laminar.io.read.parquet.facts import inspect_parquet
-from laminar.io.read.parquet.footer import footer_of
+from laminar.io.read.parquet.footer import footer_of, for_sparse_copy
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import FORMATS
 from laminar.io.read.sources import SourceFile, local_path
@@ -119,7 +119,7 @@ def inspect(
         # A delete or a rename changes the rows, but not the file.
         seen += f" scan {zlib.crc32(msgspec.json.encode(facts.scan)):08x}"
     schema = facts.schema if source.schema is None else _table_columns(source.schema, source)
-    kept = footer if keep_footer and opened.remote else b""
+    kept = for_sparse_copy(footer, opened.size) if keep_footer and footer and opened.remote else b""
     return replace(facts, fingerprint=seen, schema=schema, footer=kept)
 
 

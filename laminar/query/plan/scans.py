@@ -138,12 +138,5 @@ def with_prefix(scan: Operator, prefix: str) -> Operator:
     return replace(scan, message=scan.message.replace(1, config.replace(1, *groups)))
 
 
-def without_indexes(scan: Operator) -> Operator:
-    """A Parquet scan that reads neither page indexes nor Bloom filters."""
-    options = scan.message.message(4)
-    changed = options.replace(1, options.message(1).replace(1).replace(26))
-    return replace(scan, message=scan.message.replace(4, changed))
-
-
 def _unknown_statistics(schema: Message) -> Message:
     return Message.of(*((3, b"") for _ in schema.repeated(1)))

@@ -246,8 +246,7 @@ class Binding:
         copies = [
             [scans.renamed(files[it.source], name) for name, it in feed.files] for feed in feeds
         ]
-        scan = scans.without_indexes(scans.with_file_groups(leaf, copies))
-        return scan, [_Slot((feed,)) for feed in feeds]
+        return scans.with_file_groups(leaf, copies), [_Slot((feed,)) for feed in feeds]
 
     def _converted(
         self, leaf: Operator, table: Table, tasks: int, groups: Sequence[Group] | None

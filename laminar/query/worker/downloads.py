@@ -2,7 +2,7 @@
 
 DataFusion's client for object storage neither renews credentials nor outlasts throttling, and can
 be given no other. So it only scans local files. A copy is sparse: it has the wanted column chunks
-at their offsets, and a footer that lists only their row groups.
+at their offsets, and a footer that refers to nothing else.
 """
 
 from __future__ import annotations
@@ -13,13 +13,21 @@ from dataclasses import dataclass
 from functools import cached_property, lru_cache, partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from laminar.io.dialects import thrift
 from laminar.io.read.access.input_file import InputFile, check_unchanged
 from laminar.io.read.access.remote_file import REQUEST_BYTES_MAX, side_by_side
 from laminar.io.read.parquet import checksums
-from laminar.io.read.parquet.footer import MAGIC, TRAILER_BYTES, chunk_ranges, footer_of, parsed
+from laminar.io.read.parquet.footer import (
+    MAGIC,
+    TRAILER_BYTES,
+    chunk_ranges,
+    footer_of,
+    for_sparse_copy,
+    parsed,
+    with_trailer,
+)
 from laminar.io.read.plan import Split
 from laminar.io.read.readers import reading
 from laminar.query.inputs.tables import writing_to
@@ -47,24 +55,20 @@ class Download:
 
 
 class _Footer:
-    def __init__(self, data: bytes) -> None:
-        self.data = data
-
-    @cached_property
-    def metadata(self) -> Any:
-        return parsed(self.data)
+    def __init__(self, data: bytes, file_bytes: int) -> None:
+        self._data = for_sparse_copy(data, file_bytes)
+        self.metadata = parsed(self._data)
 
     @cached_property
     def _parts(self) -> tuple[thrift.Struct, list[bytes]]:
-        return thrift.row_groups(self.data[:-TRAILER_BYTES])
+        return thrift.row_groups(self._data[:-TRAILER_BYTES])
 
     def with_only(self, groups: Sequence[int]) -> bytes:
         if len(groups) == self.metadata.num_row_groups:
-            return self.data
+            return self._data
         fields, encoded = self._parts
         rows = sum(self.metadata.row_group(it).num_rows for it in groups)
-        footer = thrift.with_row_groups(fields, [encoded[it] for it in groups], rows)
-        return footer + len(footer).to_bytes(4, "little") + MAGIC
+        return with_trailer(thrift.with_row_groups(fields, [encoded[it] for it in groups], rows))
 
 
 @lru_cache(FOOTERS_KEPT)
@@ -80,7 +84,7 @@ def _copy(split: Split, columns: Sequence[str], path: Path, check: Callable[[], 
     with reading(split):
         source = InputFile(split.source)
         source.check(split)
-        footer = known[0] if known else _Footer(footer_of(source))
+        footer = known[0] if known else _Footer(footer_of(source), source.size)
         groups = map(footer.metadata.row_group, split.pieces)
         chunks = [chunk for group in groups for chunk in chunk_ranges(group, columns)]
         end = footer.with_only(split.pieces)

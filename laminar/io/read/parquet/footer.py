@@ -8,6 +8,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from laminar.io.dialects import thrift
 from laminar.io.read.access.input_file import InputFile
 
 MAGIC: Final = b"PAR1"
@@ -22,6 +23,24 @@ def footer_of(file: InputFile) -> bytes:
     if not tail.endswith(MAGIC) or size > file.size:
         return tail
     return tail[-size:] if size <= len(tail) else file.last(size)
+
+
+def with_trailer(metadata: bytes) -> bytes:
+    """The footer of an encoded ``FileMetaData``."""
+    return metadata + len(metadata).to_bytes(4, "little") + MAGIC
+
+
+def for_sparse_copy(footer: bytes, file_bytes: int) -> bytes:
+    """The footer of a copy that has only pages.
+
+    DataFusion refuses an empty page index, and would trust an empty Bloom filter.
+    """
+    metadata = parsed(footer)
+    groups = map(metadata.row_group, range(metadata.num_row_groups))
+    sizes = (it.column(at).total_compressed_size for it in groups for at in range(it.num_columns))
+    if len(MAGIC) + sum(sizes) + len(footer) == file_bytes:
+        return footer
+    return with_trailer(thrift.without_indexes(footer[:-TRAILER_BYTES]))
 
 
 def parsed(footer: bytes) -> Any:
