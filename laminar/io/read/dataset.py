@@ -11,6 +11,7 @@ from laminar.io.nested import Field, FieldPath, map_fields, walk
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.folder_columns import shadowing_keys, with_folders
 from laminar.io.read.letter_case import incompatible_columns, with_common_names
+from laminar.io.read.parquet.decoding import is_short_decimal
 from laminar.io.read.plan import SMALL_BYTES, Split
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text import json_numbers
@@ -194,12 +195,14 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
         or (rules.since_0_4 and kind == pa.float64() and types[1:2] == (ANY_NUMBER,))
     )
     kinds |= dict.fromkeys(numbers, pa.float64())
+    short = frozenset(it for it in kinds if rules.since_0_4 and is_short_decimal(kinds[it]))
     return [
         dataclasses.replace(
             fact,
             schema=pa.schema([(name, kinds[name]) for name in names]),
             numbers=numbers,
             exact=exact,
+            short_decimals=short,
             undecided=undecided if fact.is_sample and fact.source.rules.since_0_3 else (),
             date_orders=tuple(orders.items()),
         )

@@ -80,6 +80,7 @@ class Reader:
             for one, other in zip(logical, physical, strict=True)
             if pa.types.is_dictionary(other.type) and not pa.types.is_dictionary(one.type)
         ]
+        self._short_decimals = {it.name for it in physical if pa.types.is_decimal64(it.type)}
         self._groups = RowGroupReader(logical, self._held, self._dictionary_columns, budget, folder)
         self._first_rows: dict[str, list[int]] = {}
         """Where each batch starts, for the last Arrow file that had a pandas range index."""
@@ -273,7 +274,9 @@ class Reader:
             kind = kinds.get(field.name, field.type)
             if field.name in split.undecided and is_text(kind):
                 self._check_text(field.name, text.column(found), split)
-            values = self._csv_types.typed(field.name, text.column(found), kind)
+            values = self._csv_types.typed(
+                field.name, text.column(found), kind, is_short=field.name in self._short_decimals
+            )
             if values is None:
                 raise ColumnTypeError(
                     f"{split.source}: column {field.name!r} was inferred as {field.type}, but a "

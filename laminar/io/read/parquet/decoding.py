@@ -22,13 +22,17 @@ _MAGIC: Final = b"PAR1"
 _INT64_DIGITS: Final = range(10, 19)
 
 
+def is_short_decimal(kind: Any) -> bool:
+    """Whether it is a ``decimal128`` that Parquet stores in 64 bits."""
+    return pa.types.is_decimal128(kind) and kind.precision in _INT64_DIGITS
+
+
 def short_decimals(schema: pa.Schema, metadata: Any) -> frozenset[str]:
     """The top-level ``decimal128`` columns that Arrow can decode as ``decimal64``."""
     names = {
         field.name
         for field in schema
-        if pa.types.is_decimal128(field.type) and field.type.precision in _INT64_DIGITS
-        if schema.names.count(field.name) == 1
+        if is_short_decimal(field.type) and schema.names.count(field.name) == 1
     }
     return frozenset(
         column.name

@@ -236,6 +236,7 @@ class CsvReader:
                 ignore_empty_lines=len(self.names) != 1,  # with one column they are empty fields
             ),
             convert_options=pacsv.ConvertOptions(
+                check_utf8=not text.isascii(),
                 include_columns=columns,
                 column_types=dict.fromkeys(self.names, pa.string()),
                 null_values=self._nulls,

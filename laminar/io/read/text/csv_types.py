@@ -167,8 +167,8 @@ class ColumnTypes:
         """Convert a column if its type is given. Raises ``pyarrow.ArrowInvalid``."""
         return self.typed(name, text, self._given[name]) if name in self._given else text
 
-    def typed(self, name: str, text: Any, kind: pa.DataType) -> Any | None:
-        """See :func:`typed`.
+    def typed(self, name: str, text: Any, kind: Any, *, is_short: bool = False) -> Any | None:
+        """See :func:`typed`. If ``is_short``, decimals may be returned in 64 bits.
 
         Raises ``pyarrow.ArrowInvalid`` for a value that is not of the type given.
         """
@@ -177,7 +177,11 @@ class ColumnTypes:
         if pa.types.is_string(kind):
             return text if self._keeps_nulls else typed(text, kind)
         if name not in self._given:
-            return typed(self._plain(text), kind, self._rules)
+            plain = self._plain(text)
+            short = (
+                usual_values(plain, pa.decimal64(kind.precision, kind.scale)) if is_short else None
+            )
+            return typed(plain, kind, self._rules) if short is None else short
         plain = self._plain(text)
         convert: Any = text_as if name in self._exact else pa.Array.cast
         try:

@@ -57,10 +57,8 @@ def _decimals(text: Any, kind: Any) -> Any | None:
         unscaled = np.rint(raw_values(values, np.float64) * 10**kind.scale).astype(np.int64)
     if not _has_negatives(values, unscaled, digits.negatives):
         return None
-    buffers = [
-        values.is_valid().buffers()[1] if values.null_count else None,
-        pa.py_buffer(unscaled),
-    ]
+    validity = values.is_valid().buffers()[1] if values.null_count else None
+    buffers = [validity, pa.py_buffer(unscaled)]
     short = pa.decimal64(min(18, kind.precision), kind.scale)
     return pa.Array.from_buffers(short, len(values), buffers, values.null_count).cast(kind)
 
