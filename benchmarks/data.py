@@ -5,10 +5,11 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sysconfig
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
+from typing import Any
 
 from benchmarks.process import PeerMissing
 
@@ -31,6 +32,17 @@ def must_generate(path: Path) -> bool:
     return _GENERATING.get() and not path.exists()
 
 
+def generated(folder: Path, write: Callable[[Path], None]) -> Path:
+    """``folder``, which ``write`` fills under another name if it is missing."""
+    if must_generate(folder):
+        temporary = folder.with_name(f"{folder.name}.unfinished")
+        shutil.rmtree(temporary, ignore_errors=True)
+        temporary.mkdir(parents=True)
+        write(temporary)
+        temporary.rename(folder)
+    return folder
+
+
 def lineitem(cache: Path, scale: float) -> Path:
     """See :func:`tpch`."""
     return tpch(cache, "lineitem", scale)
@@ -41,16 +53,13 @@ def tpch(cache: Path, table: str, scale: float) -> Path:
 
     Raises :class:`~benchmarks.process.PeerMissing` when the generator is not installed.
     """
-    folder = cache / f"{table}-sf{scale:g}"
-    if must_generate(folder):
-        temporary = cache / f"{folder.name}.unfinished"
-        shutil.rmtree(temporary, ignore_errors=True)
-        temporary.mkdir(parents=True)
+
+    def write(folder: Path) -> None:
         command = [_generator(), "parquet", "--scale-factor", f"{scale:g}", "--tables", table]
-        command += ["--compression", "SNAPPY", "--output-dir", str(temporary), "--quiet"]
+        command += ["--compression", "SNAPPY", "--output-dir", str(folder), "--quiet"]
         subprocess.run(command, check=True, timeout=GENERATE_TIMEOUT_SECONDS)
-        temporary.rename(folder)
-    return folder
+
+    return generated(cache / f"{table}-sf{scale:g}", write)
 
 
 def lineitem_plain_strings(cache: Path, scale: float) -> Path:
@@ -58,29 +67,28 @@ def lineitem_plain_strings(cache: Path, scale: float) -> Path:
 
     For the peers that refuse view types.
     """
-    folder = cache / f"lineitem-sf{scale:g}-strings"
-    if must_generate(folder):
-        import pyarrow as pa
+
+    def write(folder: Path) -> None:
         import pyarrow.parquet as pq
 
-        temporary = cache / f"{folder.name}.unfinished"
-        shutil.rmtree(temporary, ignore_errors=True)
-        temporary.mkdir(parents=True)
         for source in sorted(lineitem(cache, scale).glob("*.parquet")):
             with pq.ParquetFile(source) as file:
-                schema = pa.schema([_without_view(field) for field in file.schema_arrow])
-                with pq.ParquetWriter(temporary / source.name, schema) as writer:
+                schema = without_views(file.schema_arrow)
+                with pq.ParquetWriter(folder / source.name, schema) as writer:
                     for group in range(file.num_row_groups):
                         writer.write_table(file.read_row_group(group).cast(schema))
-        temporary.rename(folder)
-    return folder
+
+    return generated(cache / f"lineitem-sf{scale:g}-strings", write)
 
 
-def _without_view(field):  # type: ignore[no-untyped-def]
+def without_views(schema: Any) -> Any:
+    """With ``string`` for ``string_view``."""
     import pyarrow as pa
 
-    view = pa.types.is_string_view(field.type)
-    return pa.field(field.name, pa.string() if view else field.type, field.nullable)
+    kinds = (pa.string() if pa.types.is_string_view(it) else it for it in schema.types)
+    return pa.schema(
+        pa.field(it.name, kind, it.nullable) for it, kind in zip(schema, kinds, strict=True)
+    )
 
 
 def _generator() -> str:

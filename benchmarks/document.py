@@ -44,6 +44,11 @@ TOPICS = {
         "memory": "Memory limits",
         "recovery": "Batch recovery",
     },
+    Topic("inputs", "Reading inputs"): {
+        "inputs.pruning": "Partition pruning",
+        "inputs.tables": "Delta and Iceberg tables",
+        "inputs.files": "Small and large files",
+    },
     Topic("shuffle", "Shuffles for engines"): {
         "fabric.retained": "Retained output",
         "fabric.join": "Joins in Dask and Ray tasks",

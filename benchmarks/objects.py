@@ -5,22 +5,19 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import subprocess
-import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from importlib import metadata
 from pathlib import Path
-from urllib.request import urlopen
 
-from pyarrow.fs import S3FileSystem, copy_files
+from pyarrow.fs import copy_files
 
 from benchmarks import data
 from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Sample, Trial, log
 from benchmarks.jars import jars
-from benchmarks.namespace import is_isolated
+from benchmarks.minio import minio
 from benchmarks.parquet import (
     KEY,
     PARTITIONS,
@@ -31,7 +28,6 @@ from benchmarks.parquet import (
     scaled,
 )
 from benchmarks.process import ChildError, PeerMissing, laminar_command, run_command
-from benchmarks.replicas import free_addresses
 from benchmarks.settings import Settings
 
 DUCKDB_VARIABLE = "DUCKDB_S3_PYTHON"
@@ -45,10 +41,8 @@ PEERS = {
 }
 TARGETS = {(OURS, DUCKDB): 1.2, **{(OURS, peer): 4.0 for peer in PEERS}}
 SCALE_LARGE = 5
-START_SECONDS = 60.0
 TIMEOUT_SECONDS = 400.0
 SOURCE, OUTPUT = "s3://lake/lineitem", "s3://lake/out"
-USER, PASSWORD = "bench", "bench-secret"
 
 
 def download(settings: Settings) -> None:
@@ -109,21 +103,9 @@ def _duckdb() -> list[str]:
 
 @contextmanager
 def _start(name: str, run: Trial, source: Path, settings: Settings) -> Iterator[Trial]:
-    if not is_isolated() or shutil.which("minio") is None:
-        raise PeerMissing("S3 requires a network namespace and minio (conda-forge's minio-server)")
     if name == SPARK and "SPARK_S3_JARS" not in os.environ:
         raise PeerMissing("Spark's S3 connector was not downloaded")
     root = settings.scratch / "s3" / ("ours" if name == OURS else "theirs")
-    shutil.rmtree(root, ignore_errors=True)
-    root.mkdir(parents=True)
-    (address,) = free_addresses(1)
-    os.environ.update(
-        AWS_ACCESS_KEY_ID=USER, AWS_SECRET_ACCESS_KEY=PASSWORD, AWS_REGION="us-east-1"
-    )
-    environment = os.environ | {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": PASSWORD}
-    environment |= {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
-    service = ["minio", "server", "--quiet", "--address", address]
-    service += ["--certs-dir", str(root / "certs"), str(root / "data")]
 
     def trial() -> Sample:
         os.sync()
@@ -136,26 +118,6 @@ def _start(name: str, run: Trial, source: Path, settings: Settings) -> Iterator[
         shutil.rmtree(root / "out")
         return sample
 
-    with subprocess.Popen(service, stdout=subprocess.DEVNULL, env=environment) as process:
-        try:
-            _wait(address)
-            lake = S3FileSystem(
-                endpoint_override=address, scheme="http", allow_bucket_creation=True
-            )
-            lake.create_dir("lake")
-            copy_files(str(source), "lake/lineitem", destination_filesystem=lake)
-            yield trial
-        finally:
-            process.kill()
-
-
-def _wait(address: str) -> None:
-    end = time.monotonic() + START_SECONDS
-    while True:
-        try:
-            urlopen(f"http://{address}/minio/health/cluster", timeout=1).close()
-            return
-        except OSError as error:
-            if time.monotonic() > end:
-                raise ChildError("MinIO did not become ready") from error
-            time.sleep(0.1)
+    with minio(root) as (address, lake):
+        copy_files(str(source), "lake/lineitem", destination_filesystem=lake)
+        yield trial

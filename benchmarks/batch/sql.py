@@ -67,14 +67,23 @@ def contests(settings: Settings) -> Iterator[Contest]:
     )
 
 
-def tpch_trial(engine: str, scale: float, settings: Settings, inside: Sequence[str] = ()) -> Sample:
-    """All queries once, with checked results; ``inside`` is a prefix of the engine's command."""
+def tpch_trial(
+    engine: str,
+    scale: float,
+    settings: Settings,
+    inside: Sequence[str] = (),
+    inputs: Mapping[str, str] | None = None,
+) -> Sample:
+    """All queries once, with checked results; ``inside`` is a prefix of the engine's command.
+
+    ``inputs`` are other places that have the tables.
+    """
     python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
     if not python:
         raise PeerMissing("PYSAIL_PYTHON is not set: run `make bench`")
     tables, queries = tpch_inputs(scale, settings)
     with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
-        options = {"engine": engine, "tables": tables, "queries": list(queries.values())}
+        options = {"engine": engine, "tables": inputs or tables, "queries": list(queries.values())}
         child = Child(
             "sql:run", settings.logs, inside=inside, python=python, scratch=scratch, **options
         )

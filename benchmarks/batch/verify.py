@@ -14,7 +14,9 @@ _verified: set[tuple[str, str, int]] = set()
 
 
 def scan(folder: Path) -> str:
-    """A table expression for all Parquet files below ``folder``."""
+    """A table expression for all Parquet files below ``folder``, or for a CSV file."""
+    if folder.suffix == ".csv":
+        return "read_csv('{}')".format(str(folder).replace("'", "''"))
     pattern = f"{folder}/**/*.parquet".replace("'", "''")
     return f"read_parquet('{pattern}', hive_partitioning = false)"
 

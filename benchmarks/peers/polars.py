@@ -17,9 +17,22 @@ def parquet(
 
     started = time.monotonic()
     files = pl.PartitionBy(output, key={"part": pl.col(by).hash() % partitions}, include_key=False)
-    rows = pl.scan_parquet(f"{source}/*.parquet")
+    is_csv = source.endswith(".csv")
+    rows = (
+        pl.scan_csv(source, try_parse_dates=True)
+        if is_csv
+        else pl.scan_parquet(f"{source}/*.parquet")
+    )
     rows.sink_parquet(files, compression="snappy", maintain_order=False, mkdir=True)
     link.report(seconds=time.monotonic() - started)
+
+
+def one_day(link: Link, *, source: str, day: int) -> None:
+    """Sum one partition of a folder in S3."""
+    import polars as pl
+
+    rows = pl.scan_parquet(f"{source}/", hive_partitioning=True).filter(day=day)
+    link.report(total=rows.select(pl.sum("v")).collect().item())
 
 
 def repartition(

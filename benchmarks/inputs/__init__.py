@@ -1,0 +1,1 @@
+"""What it costs to find, open and decode inputs."""

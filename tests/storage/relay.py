@@ -1,0 +1,95 @@
+"""A relay in front of an HTTP server, which records, delays and refuses requests without a body."""
+
+import socket
+import struct
+import threading
+import time
+from contextlib import suppress
+from socketserver import StreamRequestHandler, ThreadingTCPServer
+from typing import NamedTuple
+
+RESET, CUT = "reset", "cut"
+"""Reset the connection instead of the response, or within it."""
+
+
+class Request(NamedTuple):
+    method: str
+    target: str
+    headers: dict
+
+    @property
+    def is_listing(self):
+        return "list-type=" in self.target
+
+
+class Relay(ThreadingTCPServer):
+    """``intercept(request)`` returns None, a status and a body, ``RESET`` or ``CUT``."""
+
+    daemon_threads, request_queue_size = True, 256
+
+    def __init__(self, upstream, delay_s=0.0):
+        super().__init__(("127.0.0.1", 0), _Connection)
+        host, port = upstream.split(":")
+        self.upstream, self.delay_s = (host, int(port)), delay_s
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        self.requests, self.intercept = [], lambda request: None
+
+    def __enter__(self):
+        threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
+        return self
+
+    def __exit__(self, *error):
+        self.shutdown()
+        self.server_close()
+
+
+class _Connection(StreamRequestHandler):
+    disable_nagle_algorithm, cuts = True, False
+
+    def handle(self):
+        with socket.create_connection(self.server.upstream) as upstream, suppress(OSError):
+            upstream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            responses = threading.Thread(target=self._respond, args=(upstream,), daemon=True)
+            responses.start()
+            try:
+                while self._relay(upstream):
+                    pass
+            finally:
+                upstream.shutdown(socket.SHUT_RDWR)
+                responses.join()
+
+    def _relay(self, upstream):
+        lines = []
+        while (line := self.rfile.readline()).strip():
+            lines.append(line.decode())
+        if not line:
+            return False
+        headers = (it.split(":", 1) for it in lines[1:])
+        request = Request(*lines[0].split()[:2], {a.lower(): b.strip() for a, b in headers})
+        body = self.rfile.read(int(request.headers.get("content-length", 0)))
+        self.server.requests.append(request)
+        time.sleep(self.server.delay_s)
+        action = self.server.intercept(request)
+        if action == RESET:
+            return self._reset()
+        if action in (None, CUT):
+            self.cuts = action == CUT
+            upstream.sendall("".join(lines).encode() + b"\r\n" + body)
+        else:
+            head = f"HTTP/1.1 {action[0]}\r\nContent-Length: {len(action[1])}\r\n\r\n"
+            self.request.sendall(head.encode() + action[1] * (request.method != "HEAD"))
+        return True
+
+    def _respond(self, upstream):
+        buffer = memoryview(bytearray(1 << 20))
+        with suppress(OSError):  # the client has gone
+            while size := upstream.recv_into(buffer):
+                self.request.sendall(buffer[: size - self.cuts])
+                if self.cuts:
+                    break
+            self._reset()
+
+    def _reset(self):
+        self.request.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.request.shutdown(socket.SHUT_RD)
+        return False
