@@ -137,7 +137,13 @@ CASES = {
             "from (select distinct k from small)"
         ),
     ],
-    Fault.EXACT_LITERALS: ["select 0.07 between 0.06 - 0.01 and 0.06 + 0.01"],
+    Fault.EXACT_LITERALS: [
+        "select 0.07 between 0.06 - 0.01 and 0.06 + 0.01",
+        (
+            "select p = 99999.99, p >= 99999.99, -p in (-99999.99, 1), p > 99999.9899 "
+            "from (values ('99999.99'::decimal(18, 2))) t(p)"
+        ),
+    ],
     Fault.SIMPLIFICATION: [
         "select count(*) from wide where k not in (1, 2) or k not in (3, 4)",
         "select count(*) from wide where k in (1, 2, 3, 4) and k not in (1, 7, 8, null)",

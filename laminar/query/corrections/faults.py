@@ -21,7 +21,7 @@ class Fault(Enum):
     NULL_SAFE_JOIN = "a join on IS NOT DISTINCT FROM"
     TIME = "arithmetic on dates, durations and time zones"
     OVERFLOW = "overflow"
-    EXACT_LITERALS = "arithmetic on decimal literals"
+    EXACT_LITERALS = "arithmetic and comparisons with decimal literals"
     SIMPLIFICATION = "an expression that DataFusion simplifies wrongly"
     PATTERN = "a pattern"
     NULL_STRUCT = "the fields of a null struct"

@@ -87,6 +87,7 @@ _RULES: Final = (
     ),
     _on_values(overflow.checked),
     _on_nodes(
+        scalars.decimal_comparison,
         scalars.null_struct,
         scalars.patterns,
         scalars.like_escape,

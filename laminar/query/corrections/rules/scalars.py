@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from decimal import Context, Decimal
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.types as pat
@@ -18,6 +18,7 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import defined, failing, unsimplified
 
 _EXACT: Final = Context(prec=100)
+_DIGITS_MAX: Final = 76
 _INVERSES: Final = ("log", "power", "pow")
 _XOR: Final = ("^", "#", "XOR")
 _MATCHES: Final = {"~": "", "~*": "i", "!~": "", "!~*": "i"}
@@ -35,6 +36,44 @@ def exact_literals(node: Expr, catalog: Catalog) -> Expr:
         return node
     catalog.faults.add(Fault.EXACT_LITERALS)
     return ex.number(format(operation(*map(Decimal, texts)), "f"))
+
+
+def decimal_comparison(node: Expr, catalog: Catalog) -> Expr:
+    """DataFusion scales a literal to 15 places as a double, so no price would equal 99999.99."""
+    if node.op not in (*ex.COMPARISONS, "IN") or not any(map(_is_misread, node.args)):
+        return node
+    kinds: list[Any] = [catalog.type_of(it) for it in node.args if _fraction(it) is None]
+    decimals = [it for it in kinds if pat.is_decimal(it)]
+    if not decimals or any(map(pat.is_floating, kinds)):
+        return node
+    values = [it for it in map(_fraction, node.args) if it is not None]
+    scale = max(*(it.scale for it in decimals), *(-int(it.as_tuple().exponent) for it in values))
+    whole = max(
+        *(it.precision - it.scale for it in decimals), *(it.adjusted() + 1 for it in values)
+    )
+    if (digits := max(0, whole) + scale) > _DIGITS_MAX:
+        return node
+    catalog.faults.add(Fault.EXACT_LITERALS)
+    kind = f"Decimal{128 if digits <= _DIGITS_MAX // 2 else 256}({digits}, {scale})"
+    return node.over(
+        arg if (value := _fraction(arg)) is None else ex.cast(ex.string(f"{value:f}"), kind)
+        for arg in node.args
+    )
+
+
+def _fraction(node: Expr) -> Decimal | None:
+    """The value of a literal that DataFusion takes for a double."""
+    if node.op == "NEGATIVE" and (value := _fraction(node.args[0])) is not None:
+        return value.copy_negate()
+    is_double = node.op == "NUMBER" and re.search(r"[.eE]|\d{20}", node.key)
+    return Decimal(node.key.strip("()")) if is_double else None
+
+
+def _is_misread(node: Expr) -> bool:
+    value = _fraction(node)
+    if value is None or value.adjusted() > _DIGITS_MAX:
+        return False
+    return round(float(value) * 1e15) != value.scaleb(15, _EXACT)
 
 
 def null_struct(node: Expr, catalog: Catalog) -> Expr:
