@@ -99,6 +99,8 @@ class InputOptions:
     """Skip malformed CSV and JSON rows, and list them at this path or URI."""
 
     def __post_init__(self) -> None:
+        if not isinstance(self.csv, CsvOptions):
+            raise ConfigError(f"csv must be a laminar.CsvOptions, got {self.csv!r}")
         if self.bad_rows == "":
             raise ConfigError("--bad-rows requires a path")
         check_not_collapsed(self.bad_rows or "", "--bad-rows")

@@ -258,7 +258,9 @@ class Reader:
                 if piece == WHOLE or isinstance(error, ColumnTypeError):
                     raise
                 # The piece may start or end within quotes, which a scan of the file finds out.
-                raise ColumnTypeError(str(error)) from error
+                divided = f"{split.source}: could not be divided between its quoted fields"
+                is_quoting = "a quoted field is not closed" in str(error)
+                raise ColumnTypeError(divided if is_quoting else str(error)) from error
 
     def _typed(self, text: pa.RecordBatch, schema: pa.Schema, split: Split) -> pa.RecordBatch:
         """Convert text columns to their types; columns that the file lacks are null."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -140,6 +140,7 @@ class FileTyping:
     def _conformed(self, facts: FileFacts, own: pa.Schema) -> Typed:
         """A job of an earlier release keeps the types of each file, and only gets the notes."""
         converts, notes = facts.source.rules.since_0_4, list(notes_of([facts], own))
+        notes += _text_notes(facts, own, self.options) if converts else ()
         fields: list[Field] = []
         for kept in self.kept.schema:
             if (position := own.get_field_index(kept.name)) < 0:
@@ -153,15 +154,28 @@ class FileTyping:
             if field.type == kept.type or all(map(pa.types.is_dictionary, (field.type, kept.type))):
                 continue
             change = f"column {kept.name!r} is {field.type}, but {kept.type} in earlier files"
-            if converts and holds(kept.type, field.type, by_value=self.outputs.are_files):
+            is_null = (kept.name, None) in facts.constants
+            fits = is_null or holds(kept.type, field.type, by_value=self.outputs.are_files)
+            if converts and fits:
                 fields[-1] = field.with_type(kept.type)
             elif converts and self.outputs.are_files:
                 raise InputError(f"{facts.source.name}: {change}; {_REMEDY}")
             else:
-                notes.append(f"{change}: declare its type, or cast it")
+                notes.append(f"{change}: cast it in a map(), or declare its type and {START_OVER}")
         others = [it for it in own if it.name not in {field.name for field in fields}]
         schema = pa.schema([*fields, *others]).with_metadata(own.metadata) if converts else own
         return Typed(facts, schema, tuple(notes))
+
+
+def _text_notes(facts: FileFacts, own: pa.Schema, options: InputOptions) -> Iterator[str]:
+    """On CSV columns that are text, although their values in this file are not."""
+    texts = {it.name for it in own if is_text(it.type)} - options.csv.types.keys()
+    for name, types in zip(facts.schema.names, facts.fitting, strict=False):
+        if name in texts and types and not is_text(types[0]):
+            yield (
+                f"column {name!r} is compared and sorted as text, because it was text or empty in "
+                f"the first files: to change that, declare its type and {START_OVER}"
+            )
 
 
 def _comparable(facts: FileFacts) -> FileFacts:

@@ -43,6 +43,7 @@ class DeltaVersion:
         )
         self.order: tuple[int, ...] = (self.number,)
         self.label = f"version {self.number}"
+        self._latest = self._columns()
 
     def load(self, number: int) -> None:
         """Make the files those of another version."""
@@ -54,15 +55,14 @@ class DeltaVersion:
         if files := [file for _, file in self.timed_files()]:
             return files
         keys = tuple((name, None) for name in self._table.metadata().partition_columns)
-        schema = arrow_schema(self._table.schema())
-        return [SourceFile(self._name, "parquet", 0, keys, schema, is_empty_table=True)]
+        return [SourceFile(self._name, "parquet", 0, keys, self._latest[0], is_empty_table=True)]
 
     def timed_files(self, names: Collection[str] | None = None) -> Iterator[tuple[int, SourceFile]]:
         """All files, or those of these names, each with the time at which it was written."""
         opened, table = self._table, self._name
-        schema, metadata = arrow_schema(opened.schema()), opened.metadata()
-        mode = metadata.configuration.get("delta.columnMapping.mode", "none")
-        fields = () if mode == "none" else _identities(json.loads(opened.schema().to_json()), mode)
+        (schema, fields), metadata = self._columns(), opened.metadata()
+        if all(it in self._latest[0] for it in schema) and {*fields} <= {*self._latest[1]}:
+            schema, fields = self._latest  # so that the commits before a new column have it too
         actions = pa.table(opened.get_add_actions(flatten=False))
         if not actions.num_rows:
             return
@@ -88,6 +88,12 @@ class DeltaVersion:
             raise InputError(
                 f"{table}: a deletion vector refers to the unknown file {min(vectors)}"
             )
+
+    def _columns(self) -> tuple[pa.Schema, tuple[FieldIdentity, ...]]:
+        schema, settings = self._table.schema(), self._table.metadata().configuration
+        mode = settings.get("delta.columnMapping.mode", "none")
+        fields = () if mode == "none" else _identities(json.loads(schema.to_json()), mode)
+        return arrow_schema(schema), fields
 
 
 def file_name(table: str, path: str, *, is_plain: bool = False) -> str:

@@ -49,9 +49,11 @@ def options_for(
     """By column name, the options that would convert text columns to another type."""
     columns = zip(batch.schema.names, batch.columns, types, strict=True)
     found = [
-        (name, option, text, _example_row(text))
+        (name, option, text, start + _example_row(text[start:]))
         for name, text, kinds in columns
-        if (option := _option_for(name, text, kinds))
+        if kinds and kinds[0] == pa.string()
+        for start in [_first_untyped(text)]
+        if (option := _option_for(name, text[start:], kinds))
     ]
     starts = list(islice(lines, max((row + 1 for _, _, _, row in found), default=0)))
     file = display_name(file) if is_uri(file) else file
@@ -59,6 +61,12 @@ def options_for(
         name: Hint(option, f"{file}: line {starts[row]:,} has {text[row].as_py()[:40]!r}")
         for name, option, text, row in found
     }
+
+
+def _first_untyped(text: Any) -> int:
+    """Where the first sample starts that shows why the column is text."""
+    starts = range(0, len(text), SAMPLE_ROWS // 2)
+    return next((it for it in starts if not _has_type(text[it : it + SAMPLE_ROWS])), 0)
 
 
 def _example_row(text: Any) -> int:
@@ -72,10 +80,8 @@ def _example_row(text: Any) -> int:
     return int(compute.indices_nonzero(text.is_valid())[0].as_py())
 
 
-def _option_for(name: str, text: Any, types: Types | None) -> str | None:
+def _option_for(name: str, text: Any, types: Types) -> str | None:
     compute: Any = pc
-    if types is None or types[0] != pa.string():
-        return None
     if ANY_NUMBER in types:  # by the rules of an earlier release
         return f"--csv-types {_for_shell(name)}=double"
     values = text[:SAMPLE_ROWS].drop_null()

@@ -12,7 +12,16 @@ import pyarrow as pa
 
 from laminar.io import exact
 from laminar.io.cast import cast
-from laminar.io.nested import Field, FieldPath, child_arrays, children, is_text, map_fields, walk
+from laminar.io.nested import (
+    Field,
+    FieldPath,
+    child_arrays,
+    children,
+    is_list,
+    is_text,
+    map_fields,
+    walk,
+)
 from laminar.io.read.text.json_parser import VERBATIM, Number, objects_in
 
 Votes: TypeAlias = Counter[tuple[FieldPath, str]]
@@ -109,11 +118,20 @@ def majorities(files: Iterable[Votes]) -> dict[FieldPath, str]:
     }
 
 
+def nested_kinds(stored: Mapping[str, pa.DataType]) -> dict[FieldPath, str]:
+    """Those of the columns that are structs or lists where the rows go."""
+    return {
+        (name,): "array" if is_list(kind) else "object"
+        for name, kind in stored.items()
+        if is_list(kind) or pa.types.is_struct(kind)
+    }
+
+
 def odd_field(schema: pa.Schema, kinds: Mapping[FieldPath, str]) -> str | None:
     """Describes the first field that is not of the kind that it should be."""
     for path, field in walk(schema) if kinds else ():
         if (found := _kind_of(field.type)) and kinds.get(path, found) != found:
-            return f"field {'.'.join(path)!r} is of type {found}, but {kinds[path]} in most rows"
+            return f"field {'.'.join(path)!r} is of type {found}, but {kinds[path]} in other rows"
     return None
 
 

@@ -34,6 +34,7 @@ from laminar.io.read.text.csv_types import (
 )
 from laminar.io.read.text.json_fields import SPARSE_NOTE
 from laminar.io.read.text.json_reader import JsonReader, replace_types
+from laminar.io.read.text.json_types import nested_kinds
 from laminar.io.read.text.records import EmptyFileError, TextFile
 
 SCAN_THREADS_MAX: Final = 8
@@ -174,6 +175,7 @@ def inspect_json(
     given |= {name: type_named(kind, "--json-types") for name, kind in declared.items()}
     given = {name: kind for name, kind in given.items() if wanted is None or name in wanted}
     reader = JsonReader(file, None, wanted, pa.schema([]), given)
+    kinds = {**(kinds or {}), **nested_kinds(stored)}
     counted = file.on_bad_row is not None
     rows = size_bytes = 0
     for block_rows, block_bytes in reader.infer(measure=measure, kinds=kinds):
