@@ -178,10 +178,13 @@ test-clusters: $(VENV)/clusters/.ready
 test-tpc: $(VENV)/dev/.ready $(VENV)/tpc/.installed
 	TPC_PYTHON=$(abspath $(VENV))/tpc/bin/python $(DEV)/$(PYTEST) -m tpc tests/query $(PYTEST_ARGS)
 
-# Needs Java 17 and Maven; the summary names any server that is missing.
+# Needs Java 17 and Maven; the summary names any server that is missing. The tests of credentials
+# run in a network namespace without a route.
 test-interop: $(VENV)/interop/.ready
 	$(VENV)/interop/bin/python -m pytest -n 2 --dist loadfile -m "interop and not nightly" \
 	    --timeout 400 tests/interop tests/compat $(PYTEST_ARGS)
+	$(VENV)/interop/bin/python -m benchmarks.namespace $(VENV)/interop/bin/$(PYTEST) \
+	    -m "interop and not nightly" tests/inputs $(PYTEST_ARGS)
 
 # Not pinned: the lower bounds in pyproject.toml are what this tests.
 test-lowest: $(VENV)/dev/.ready

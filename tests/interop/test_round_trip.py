@@ -13,6 +13,7 @@ from polars.testing import assert_frame_equal
 import laminar
 from laminar import flow
 from laminar.errors import InputError
+from tests.inputs.test_outputs import write_outputs
 
 pytestmark = pytest.mark.interop
 
@@ -236,3 +237,9 @@ def test_arrow_files_round_trip(tmp_path):
         half.write_ipc(tmp_path / f"{n}.arrow")
     laminar.run_shuffle(tmp_path / "*.arrow", out=tmp_path / "polars", **options)
     assert_frame_equal(pl.read_ipc(tmp_path / "polars/*.arrow").sort("id"), polars_frame())
+
+
+def test_spark_reads_each_output_by_its_folder_name(spark, tmp_path):
+    for out in write_outputs(tmp_path):
+        found = spark.read.parquet(str(out)).select("id", "p").collect()
+        assert sorted(map(tuple, found)) == [(n, n % 2) for n in range(6)], out

@@ -10,12 +10,13 @@ from types import SimpleNamespace
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from deltalake import DeltaTable
+from deltalake import DeltaTable, write_deltalake
 
 from laminar import flow
 from laminar.errors import OutputError
 from laminar.flow.connectors import parquet_sink
 from laminar.flow.connectors.sink_context import SinkContext
+from laminar.io.commit import iceberg_retention
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.opening import open_store
 from tests.iceberg_catalog import catalog
@@ -168,3 +169,50 @@ def test_an_iceberg_table_evolves_before_the_commit(tmp_path, request):
     assert job.table.refresh().scan("p = 0 and m = 2").to_arrow().to_pylist() == [{"m": 2, "p": 0}]
     assert [field.name for field in job.table.spec().fields] == ["b"]
     assert not [key for key in job.table.properties if key.startswith("commit.")]
+
+
+@pytest.mark.parametrize(
+    ("rows", "by"),
+    [({"n": [2.0], "p": [0]}, ["p"]), ({"n": [2], "p": [0]}, ["n"]), ({"n": [2], "p": [0]}, None)],
+    ids=["type", "partitioning", "no partitioning"],
+)
+def test_pending_rows_are_rewritten_once_for_a_changed_table(rows, by, tmp_path, request):
+    job = Job("delta", tmp_path, request)
+    worker = job.worker()
+    worker.commit(prepare(worker, "a-1", [2]))
+    prepared = prepare(worker, "a-2", [3, 4])
+    change = {"mode": "overwrite", "schema_mode": "overwrite", "partition_by": by or []}
+    write_deltalake(tmp_path / "out", pa.table(rows), **change)
+    with pytest.raises(OutputError, match=r"no longer matches|is partitioned by"):
+        worker.commit(prepared)
+    job.sink = flow.delta(tmp_path / "out").planned(resuming=True)
+    for epoch in (2, 3):
+        job.worker(epoch=epoch).abandon(epoch, prepared)
+        job.worker(epoch=epoch).commit(prepared)
+    assert job.numbers() == [2, 3, 4]
+
+
+def test_iceberg_metadata_stays_bounded(tmp_path, request, monkeypatch):
+    monkeypatch.setattr(iceberg_retention, "SNAPSHOTS_KEPT", 3)
+    monkeypatch.setattr(iceberg_retention, "EXPIRED_AT_ONCE", 2)
+    job = Job("iceberg", tmp_path, request)
+    job.table.append(pa.table({"n": [0], "p": [0]}))
+    other, worker = job.table.current_snapshot().snapshot_id, job.worker()
+    for number in range(1, 16):
+        worker.commit(prepared := prepare(worker, f"a-{number}", [number]))
+    job.worker().commit(prepared)
+    assert job.numbers() == list(range(16))
+    assert len(job.table.snapshots()) == len(list(tmp_path.rglob("snap-*"))) <= 5
+    assert len(list(tmp_path.rglob("*.metadata.json"))) == 11
+    assert job.table.scan(snapshot_id=other).count() == 1
+
+
+def test_a_delta_log_gets_checkpoints(tmp_path, request):
+    """Without them, each commit would read all earlier ones."""
+    DeltaTable.create(
+        tmp_path / "out", SCHEMA, partition_by="p", configuration={"delta.checkpointInterval": "2"}
+    )
+    worker = Job("delta", tmp_path, request).worker()
+    for number in range(1, 4):
+        worker.commit(prepare(worker, f"a-{number}", [number]))
+    assert list(tmp_path.glob("out/_delta_log/*.checkpoint.parquet"))

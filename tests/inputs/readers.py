@@ -1,0 +1,86 @@
+"""Every reader of files behind one call, which returns the rows of an input."""
+
+import json
+from itertools import takewhile
+
+import pyarrow as pa
+import pytest
+
+import laminar
+from laminar import flow
+from laminar.flow.connectors.source_context import (
+    READING,
+    Outputs,
+    SourceContext,
+    as_first_run,
+)
+from laminar.storage.opening import open_store
+from tests.io.read.generated import query, read_as_job
+
+BATCH = ("shuffle", "map", "sql")
+ALL = (*BATCH, "flow.files", "flow.folder")
+
+
+@pytest.fixture(scope="session")
+def read(tmp_path_factory):
+    """``read(reader, path, where, **options)`` gives a table, sorted by ``id``."""
+
+    def rows(reader, path, where=None, **options):
+        by_name = {name: {"t": it} for name, it in options.items()}
+        if reader == "shuffle":
+            schema, found, _ = read_as_job(path, where=where, **options)
+            return pa.Table.from_pylist(found, schema)
+        if reader == "map":
+            inputs, by_name["where"] = {"t": str(path)}, {"t": where}
+            return context.map_partitions(
+                lambda t: t, inputs, by="id", partitions=2, **by_name
+            ).read_all()
+        if reader == "sql":
+            return query(f"select * from t {f'where {where}' * bool(where)}", path, **by_name)
+        source = getattr(flow, reader.removeprefix("flow."))(path, **options)
+        return Stream(source, tmp_path_factory.mktemp("state"), workers=2).poll()
+
+    with laminar.Context(workers=1) as context:
+        yield lambda *arguments, **options: rows(*arguments, **options).sort_by("id")
+
+
+class Stream:
+    """The workers of a job that reads ``source``. Each of their items is checkpointed at once."""
+
+    def __init__(self, source, folder, workers=1, outputs=Outputs(are_files=True)):  # noqa: B008
+        self._given, self._outputs, self._facts = source, outputs, None
+        self.store, self.positions = open_store(str(folder)), {}
+        self.restart(workers)
+
+    def restart(self, workers=1, source=None):
+        self._given = source or self._given
+        with as_first_run(self._facts, legacy=False, outputs=self._outputs):
+            planned, facts = self._given.planned()
+        self._facts = self._facts or facts
+        saved, splits = json.loads(json.dumps(self.positions)), planned.splits()
+        self._context = _Context(self.store, "job", "source", saved)
+        _Context.stream = self
+        shares = (splits[worker::workers] for worker in range(workers))
+        self._workers = [planned.read({it: saved.get(it) for it in share}) for share in shares]
+
+    def poll(self, items_max=None):
+        """The rows until all workers are idle, or each has had so many items."""
+        batches, token = [], READING.set(self._context)
+        try:
+            for worker in self._workers:
+                for count, (split, at, batch) in enumerate(takewhile(bool, worker), 1):
+                    self.positions[split] = at
+                    batches += [batch] * bool(len(batch))
+                    if count == items_max:
+                        break
+        finally:
+            READING.reset(token)
+        return pa.Table.from_batches(batches) if batches else pa.table({"id": []})
+
+    def ids(self, items_max=None):
+        return sorted(self.poll(items_max)["id"].to_pylist())
+
+
+class _Context(SourceContext):
+    def retained_positions(self):
+        return [json.dumps(self.stream.positions)]

@@ -1,0 +1,195 @@
+"""Invariant: a table has the rows of its log, and a stream emits each appended row once."""
+
+import json
+import shutil
+from itertools import count
+from random import Random
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from deltalake import write_deltalake
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
+from pyiceberg.typedef import Record
+
+from laminar import flow
+from laminar.errors import InputError
+from laminar.flow.connectors.watching import source as watching
+from laminar.flow.connectors.watching import tables as following
+from tests.inputs import tables
+from tests.inputs.readers import ALL, Stream
+from tests.io.read.generated import read_as_job
+from tests.seeds import seeds
+
+SCHEMA = pa.schema({"id": pa.int64(), "p": pa.int64()})
+
+
+@pytest.fixture(params=tables.KINDS)
+def table(request, monkeypatch):
+    monkeypatch.setattr(following, "CATALOG_INTERVAL_S", 0)
+    return tables.create(request.param, request, SCHEMA, by=["p"])
+
+
+def rows(*ids):
+    return [{"id": n, "p": n % 2} for n in ids]
+
+
+@seeds(1, 40)
+def test_every_state_of_a_table_is_an_input(read, table, seed):
+    random, ids, expected = Random(seed), count(), set()
+    for step in [
+        "",
+        *random.choices(["append", "append", "delete", "compact", "expire"], k=5),
+        "all",
+    ]:
+        if step == "append":
+            table.append(rows(*(new := [next(ids) for _ in range(3)])))
+            expected.update(new)
+        elif step in ("delete", "all"):
+            limit = random.randrange(6) if step == "delete" else 99
+            table.delete(f"id <= {limit}")
+            expected -= set(range(limit + 1))
+        elif step:
+            getattr(table, step)()
+        for reader in ALL:
+            assert read(reader, table.name)["id"].to_pylist() == sorted(expected), (reader, step)
+
+
+@seeds(3, 100)
+def test_appended_rows_are_emitted_once_through_compactions_and_restarts(table, tmp_path, seed):
+    random, ids, emitted = Random(seed), count(4), []
+    table.append(rows(0, 1))
+    table.append(rows(2, 3))
+    stream = Stream(flow.folder(table.name), tmp_path / "state", workers=2)
+    for step in random.choices(["append", "compact", "restart", "read some", "read"], k=16):
+        if step == "append":
+            table.append(rows(next(ids), next(ids)))
+        elif step == "compact":
+            table.compact()
+        elif step == "restart":
+            stream.restart(random.randint(1, 4))
+        else:
+            emitted += stream.ids(1 if step == "read some" else None)
+    assert sorted(emitted + stream.ids()) == list(range(next(ids)))
+
+
+def test_a_delete_stops_a_stream_unless_changes_are_skipped(table, tmp_path, caplog):
+    table.append(rows(0, 1, 2))
+    stream = Stream(flow.folder(table.name), tmp_path / "state", workers=2)
+    assert stream.ids() == [0, 1, 2]
+    table.delete("id = 2")
+    table.append(rows(3))
+    for _ in range(2):
+        with pytest.raises(InputError, match=r"updates or deletes rows.*pass skip_changes=True"):
+            stream.poll()
+        stream.restart(3)
+    stream.restart(source=flow.folder(table.name, skip_changes=True))
+    assert stream.ids() == [3]
+    assert "which updates or deletes rows" in caplog.text
+
+
+def test_expired_commits_stop_a_stream_only_if_it_has_not_read_them(table, tmp_path):
+    table.append(rows(0, 2))
+    stream = Stream(flow.folder(table.name), tmp_path / "state")
+    table.append(rows(4))
+    assert stream.ids() == [0, 2, 4]
+    table.append(rows(6))
+    table.expire()
+    assert stream.ids() == [6]
+    table.append(rows(8))
+    table.compact()
+    table.append(rows(10))
+    table.expire()
+    with pytest.raises(InputError, match="cannot tell the new rows"):
+        stream.poll()
+
+
+def test_expired_iceberg_appends_are_still_emitted(request, tmp_path):
+    table = tables.create("iceberg", request, SCHEMA)
+    table.append(rows(0))
+    stream = Stream(flow.folder(table.name), tmp_path / "state")
+    assert stream.ids() == [0]
+    for number in (1, 2, 3):
+        table.append(rows(number))
+    table.expire()
+    stream.restart(2)
+    assert stream.ids() == [1, 2, 3]
+    first = table.table.current_snapshot().snapshot_id
+    table.append(rows(4))
+    stream.restart()
+    assert stream.ids() == [4]
+    table.table.manage_snapshots().rollback_to_snapshot(first).commit()
+    stream.restart()
+    with pytest.raises(InputError, match="rolled back to before rows that were read"):
+        stream.poll()
+
+
+def test_a_replaced_delta_table_stops_a_stream(request, tmp_path):
+    tables.create("delta", request, SCHEMA).append(rows(0))
+    stream = Stream(flow.folder(tmp_path / "t"), tmp_path / "state")
+    assert stream.ids() == [0]
+    shutil.rmtree(tmp_path / "t")
+    tables.create("delta", request, SCHEMA).append(rows(1))
+    with pytest.raises(InputError, match="it was replaced by another table"):
+        stream.poll()
+
+
+def test_several_versions_of_a_table_revive_no_row(request):
+    table = tables.create("iceberg", request, SCHEMA)
+    table.append(rows(0, 1))
+    old = table.table.metadata_location
+    table.delete("id = 0")
+    new, every = table.table.metadata_location, f"{table.table.location()}/metadata/*.metadata.json"
+    for inputs in ((old, new), (new, old), (old, table.name), (every,)):
+        _, found, notes = read_as_job(*inputs)
+        assert found == rows(1)
+        assert "several versions of one table; only the newest is read" in notes[0]
+    assert read_as_job(old)[1] == rows(0, 1)
+
+
+def test_equality_deletes_remove_only_earlier_rows(read, request, tmp_path):
+    table = tables.create("iceberg", request, SCHEMA)
+    table.append([*rows(0, 1, 2), {"id": 3, "p": None}])
+    keys = pa.schema([pa.field("p", pa.int64(), metadata={"PARQUET:field_id": "2"})])
+    pq.write_table(pa.table({"p": [0, None]}, keys), path := tmp_path / "deletes.parquet")
+    file = DataFile.from_args(
+        content=DataFileContent.EQUALITY_DELETES,
+        file_path=str(path),
+        file_format=FileFormat.PARQUET,
+        partition=Record(),
+        record_count=2,
+        file_size_in_bytes=path.stat().st_size,
+        equality_ids=[2],
+    )
+    file.spec_id = 0
+    with table.table.transaction() as change, change.update_snapshot().fast_append() as snapshot:
+        snapshot.append_data_file(file)
+    table.append(rows(4))
+    for reader in ALL:
+        assert read(reader, table.name)["id"].to_pylist() == [1, 4], reader
+
+
+def test_the_positions_of_a_folder_stay_small(tmp_path, monkeypatch):
+    monkeypatch.setattr(watching, "lane_of", lambda name: "0")
+    monkeypatch.setattr(watching, "SEGMENTS_PER_SWEEP", 2)
+    (folder := tmp_path / "in").mkdir()
+    stream, ids = Stream(flow.folder(folder), tmp_path / "state"), count()
+    for turn in range(24):
+        for number in (new := [next(ids) for _ in range(40 if turn % 8 == 0 else 5)]):
+            pq.write_table(pa.table({"id": [number]}), folder / f"{number}.parquet")
+        assert stream.ids() == new
+        stream.restart() if turn % 3 == 0 else None
+        assert len(json.dumps(stream.positions)) < 400
+    assert len(stream.store.names("job/sources/")) < 12
+    stream.restart(2)
+    assert stream.ids() == []
+
+
+def test_commits_before_a_new_column_have_it_too(request, tmp_path):
+    (table := tables.create("delta", request, SCHEMA)).append(rows(0))
+    stream = Stream(flow.folder(table.name), tmp_path / "state")
+    assert stream.ids() == [0]
+    table.append(rows(1))
+    wider = pa.table({"id": [2], "p": [0], "new": ["x"]})
+    write_deltalake(table.name, wider, mode="append", schema_mode="merge")
+    assert stream.poll()["new"].to_pylist() == [None, "x"]
