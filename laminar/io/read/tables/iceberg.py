@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 from pyiceberg.catalog import load_catalog
@@ -40,6 +40,8 @@ from laminar.io.read.where.bounds import ALL_NULL, is_ordered
 from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
 
+SNAPSHOTS_CACHED: Final = 16
+
 
 class IcebergVersion:
     """The current snapshot; see ``versions.TableVersion``.
@@ -67,7 +69,10 @@ class IcebergVersion:
     def files(self) -> list[SourceFile]:
         """See ``TableVersion``."""
         snapshot, io = self.table.current_snapshot(), self.table.io
-        files = self.files_of(entries_of(snapshot.manifests(io), io)) if snapshot else []
+        known = _known_entries(snapshot.manifest_list, self.identity) if snapshot else []
+        if snapshot and not known:
+            known[:] = entries_of(snapshot.manifests(io), io)
+        files = self.files_of(known)
         return files or [
             SourceFile(self._name, "parquet", 0, (), self._schema, is_empty_table=True)
         ]
@@ -162,6 +167,12 @@ class _DeleteIndex:
             *self._positions.for_data_file(number, file, file.partition),
             *(it.data_file for it in candidates if it.sequence_number > number),
         ]
+
+
+@lru_cache(SNAPSHOTS_CACHED)
+def _known_entries(_manifest_list: str, _table: Hashable) -> list[Any]:
+    """Empty until they are read. Manifests never change, so later queries need no requests."""
+    return []
 
 
 def entries_of(manifests: Iterable[Any], io: Any, *, with_removed: bool = False) -> list[Any]:
