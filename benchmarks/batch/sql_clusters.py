@@ -70,22 +70,21 @@ def contests(settings: Settings) -> Iterator[Contest]:
         ceilings={None: 1.5},
         remark=f"The worker is stopped for {STOPPED_S:g} s of every {STOPPED_S + RUNNING_S:g} s.",
     )
-    scale = scaled(settings, _largest_scale(settings))
     yield contest(
         title="TPC-H at the largest scale factor that the disk allows",
         unit="seconds",
-        groups=[
-            [
-                Contestant.from_trial(
-                    f"SF {scale:g}", partial(sql.tpch_trial, sql.OURS, scale, settings), ours=True
-                )
-            ]
-        ],
+        groups=[[Contestant.from_trial(sql.OURS, partial(_largest, settings), ours=True)]],
         ceilings={sql.MEMORY: (WORKER_MEMORY_BYTES + FIXED_PART_BYTES) >> 20},
         repeats=1,
         has_peers=False,
         remark="All 22 queries, on two workers with 1 GiB each.",
     )
+
+
+def _largest(settings: Settings) -> Sample:
+    scale = scaled(settings, _largest_scale(settings))
+    sample = sql.tpch_trial(sql.OURS, scale, settings)
+    return Sample(sample.value, {"scale factor": scale, **sample.notes})
 
 
 def _largest_scale(settings: Settings) -> int:
