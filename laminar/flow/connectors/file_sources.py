@@ -146,11 +146,8 @@ def folder(
     """
     options = _options(columns, input_format, csv, folder_types, json_types, bad_rows)
     place = os.fspath(path)
-    place = (
-        place
-        if place.startswith("iceberg:") and not os.path.isdir(place)
-        else os.path.abspath(place)
-    )
+    if not place.startswith("iceberg:") or os.path.isdir(place):
+        place = os.path.abspath(place)
     return Folder(place, _names(columns), options=options, skip_changes=skip_changes)
 
 

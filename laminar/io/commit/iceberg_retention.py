@@ -39,20 +39,16 @@ def expire(table: Any) -> None:
     }
     table.maintenance.expire_snapshots().by_ids([it.snapshot_id for it in expired]).commit()
     oldest = min(it.sequence_number or 0 for it in manifests.values())
-    for snapshot in table.snapshots():
-        for manifest in (
-            snapshot.manifests(table.io) if (snapshot.sequence_number or 0) >= oldest else ()
-        ):
+    for snapshot in (it for it in table.snapshots() if (it.sequence_number or 0) >= oldest):
+        for manifest in snapshot.manifests(table.io):
             manifests.pop(manifest.manifest_path, None)
     for path in (*manifests, *(it.manifest_list for it in expired)):
         table.io.delete(path)
 
 
 def _expirable(table: Any) -> list[Any]:
-    properties, snapshots = (
-        table.properties,
-        sorted(table.snapshots(), key=lambda it: it.timestamp_ms),
-    )
+    properties = table.properties
+    snapshots = sorted(table.snapshots(), key=lambda it: it.timestamp_ms)
     count = int(properties.get("history.expire.min-snapshots-to-keep", SNAPSHOTS_KEPT))
     until_ms = time.time() * 1000 - int(properties.get("history.expire.max-snapshot-age-ms", 0))
     # Maintenance finds the files that a rewrite removed by its parent, the last to list them.

@@ -58,10 +58,8 @@ class Selection:
         count = 1
         while count < len(files):
             facts = inspect_all(files[:count], self._inspected, self._report, write=False)
-            if (
-                sum(it.inspected_rows or sum(p.rows or 0 for p in it.pieces) for it in facts)
-                >= rows
-            ):
+            counts = (it.inspected_rows or sum(p.rows or 0 for p in it.pieces) for it in facts)
+            if sum(counts) >= rows:
                 break
             count *= 4
         return files[:count]

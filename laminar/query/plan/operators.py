@@ -276,9 +276,8 @@ def rows_taken(operator: Operator) -> int | None:
     message = operator.message
     if operator.kind is Kind.GLOBAL_LIMIT:
         return message.integer(2) + message.integer(3) if message.integer(3) < 2**63 else None
-    field = {Kind.FILTER: 11, Kind.COALESCE_PARTITIONS: 2, Kind.LOCAL_LIMIT: 2}.get(
-        operator.kind, 0
-    )
+    fields = {Kind.FILTER: 11, Kind.COALESCE_PARTITIONS: 2, Kind.LOCAL_LIMIT: 2}
+    field = fields.get(operator.kind, 0)
     return message.integer(field) if message.has(field) else None
 
 

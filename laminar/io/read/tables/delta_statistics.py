@@ -42,14 +42,12 @@ class Statistics:
         ]
 
     def _values(self, part: str, name: str) -> Any:
+        wanted = self._names.get(name) if self._names else name
         if part in self._actions.column_names:
             struct: Any = self._actions[part]
             for field, values in zip(struct.type, struct.flatten(), strict=True):
                 stored = (tag(field, _PHYSICAL_NAME) or b"").decode() if self._names else ""
-                is_it = (stored or field.name) == self._names.get(
-                    name, None if self._names else name
-                )
-                if is_it and not pa.types.is_nested(field.type):
+                if (stored or field.name) == wanted and not pa.types.is_nested(field.type):
                     return values
         return pa.nulls(self._actions.num_rows)
 

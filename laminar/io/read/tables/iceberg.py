@@ -98,10 +98,8 @@ class IcebergVersion:
                 for place, part in enumerate(specs[file.spec_id].fields)
                 if isinstance(part.transform, IdentityTransform) and part.source_id in names
             }
-            paths, load = (
-                tuple(sorted(it.file_path for it in deletes)),
-                partial(reader.deleted, file, deletes),
-            )
+            paths = tuple(sorted(it.file_path for it in deletes))
+            load = partial(reader.deleted, file, deletes)
             files.append(
                 SourceFile(
                     with_access_of(self._name, plain_name(file.file_path)),

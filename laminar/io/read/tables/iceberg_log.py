@@ -50,15 +50,10 @@ class IcebergLog:
         commits = []
         for snapshot in self._following(after):
             is_next = snapshot.parent_snapshot_id == after[1] and after[1] is not None
-            version, order = (
-                self._version(snapshot),
-                (snapshot.sequence_number or 0, snapshot.timestamp_ms),
-            )
-            if (
-                is_next
-                or snapshot.sequence_number == after[2] + 1
-                or self._is_first(after, snapshot)
-            ):
+            is_next |= snapshot.sequence_number == after[2] + 1
+            version = self._version(snapshot)
+            order = snapshot.sequence_number or 0, snapshot.timestamp_ms
+            if is_next or self._is_first(after, snapshot):
                 commits.append(Commit(version, order, *self._effect(snapshot)))
             else:
                 added = self._surviving(after, snapshot)[1]
@@ -95,9 +90,8 @@ class IcebergLog:
             found.append(snapshot)
             if version[1] is not None and snapshot.parent_snapshot_id == version[1]:
                 return found[::-1]
-            snapshot = self._snapshots.get(snapshot.parent_snapshot_id) or self._before(
-                snapshot, version
-            )
+            parent = self._snapshots.get(snapshot.parent_snapshot_id)
+            snapshot = parent or self._before(snapshot, version)
         is_unreached = snapshot is None and version[1] is not None
         if is_unreached and (not found or version[1] in self._snapshots):
             raise HistoryError("it was rolled back to before rows that were read")

@@ -73,10 +73,8 @@ def _likely_start(window: bytes, first: int, syntax: Syntax, columns: int) -> in
         rest = window[start:]
         records = [it.text for it in islice(syntax.records(Record(1, rest)), SAMPLED_RECORDS)]
         widths = {syntax.width(it) for it in records if columns == 1 or it.strip()}
-        is_open = len(records) < SAMPLED_RECORDS
-        if widths == {columns} and not (
-            is_open and not syntax.is_unfinished(rest, sum(map(len, records)))
-        ):
+        is_whole = len(records) == SAMPLED_RECORDS
+        if widths == {columns} and (is_whole or syntax.is_unfinished(rest, sum(map(len, records)))):
             return start
         if not (start := window.find(b"\n", start) + 1):
             break

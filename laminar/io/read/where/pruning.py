@@ -69,9 +69,8 @@ class Pruner:
         if kind == ("OPERATOR_IS_NULL" if outcome else "OPERATOR_IS_NOT_NULL"):
             name = column_name(operands[0])
             return f"{identifier(name)}['nulls']" if name and name in self._known else "true"
-        if (name := column_name(node)) in self._ranged and self._schema.field(
-            name
-        ).type == pa.bool_():
+        name = column_name(node)
+        if name and name in self._ranged and self._schema.field(name).type == pa.bool_():
             return self._compared(node, "=", self._engine.parse("true"), outcome)
         return "true"
 
