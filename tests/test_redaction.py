@@ -30,6 +30,7 @@ from laminar.errors import ConfigError, InputError, KvUnavailableError, LaminarE
 from laminar.flow.control.preparation import prepared
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
+from laminar.io.read.plan import Rules
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.manifest import Manifest
 from laminar.repartition.scheduler import Received
@@ -314,7 +315,8 @@ def test_a_stream_resumes_with_a_rotated_secret(is_earlier, search, tmp_path):
 def test_a_shuffle_resumes_with_a_rotated_secret(is_earlier, service):
     spec = JobSpec(inputs=(f"{LAKE}/in",), by=("id",), out="out", workers=1)
     received = (Received(bytearray(1)),)
-    stored = Manifest.of(PlanRequest(spec, False), make_plan(spec), received, {}).encode()
+    request = PlanRequest(spec, False, rules=Rules.RELEASE_0_2 if is_earlier else Rules.CURRENT)
+    stored = Manifest.of(request, make_plan(spec, resumed=request), received, {}).encode()
     assert_no_secret("the manifest", stored)
     if is_earlier:
         content = json.loads(as_an_earlier_release(stored.partition(b"\n")[2]))

@@ -34,6 +34,7 @@ def rows(*ids):
     return [{"id": n, "p": n % 2} for n in ids]
 
 
+@pytest.mark.slow
 @seeds(1, 40)
 def test_every_state_of_a_table_is_an_input(read, table, seed):
     random, ids, expected = Random(seed), count(), set()
