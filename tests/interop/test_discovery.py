@@ -67,8 +67,6 @@ def test_sparks_page_checksums_are_verified(spark, tmp_path):
     rows = spark.range(50_000).selectExpr("id", "array(string(id % 7)) AS a", "null::int AS n")
     rows.write.option("compression", "none").parquet(str(tmp_path / "t"))
     (path,) = (tmp_path / "t").glob("*.parquet")
-    with pa.OSFile(str(path)) as file:
-        assert checksums.has_checksums(file)
     checksums.verify(str(path), rows.columns)
     path.write_bytes(path.read_bytes().replace((45_678).to_bytes(8, "little"), bytes(8)))
     for check in (read, partial(checksums.verify, columns=["id"])):

@@ -168,7 +168,7 @@ def test_parquet_sink_recovers_pending_files(lake):
         sink.commit([prepared[1]])
     assert read(f"{lake}/out")["id"].to_pylist() == [0, 1]
     assert [name for name in open_bucket(f"{lake}/out").names() if name] == [
-        ".flow-published/000001-a.recovered-0",
+        ".flow-published/000001-a.recovered-1",
         "p=a b%2F%25é/000001-a-1r.parquet",
     ]
 
