@@ -42,6 +42,7 @@ S3_REASONS: Final = {
     "AWS_SECRET_ACCESS_KEY, where the workers run",
     "NETWORK_CONNECTION": "no response: check the network and AWS_ENDPOINT_URL",
     "SLOW_DOWN": "the service is too busy",
+    "SERVICE_UNAVAILABLE": "the service is too busy",
     "UNKNOWN (HTTP status 400)": "refused: is the bucket in another region? set AWS_REGION",
     "UNKNOWN (HTTP status 301)": "refused: is the bucket in another region? set AWS_REGION",
 }
