@@ -120,7 +120,7 @@ class IcebergTable:
         return int(self._table.properties.get(writer, 0)) >= version
 
     def accepts(self, files: Sequence[File]) -> bool:
-        """See :meth:`.tables.Table.accepts`. Only a table that was created anew does not."""
+        """See :meth:`.tables.Table.accepts`. Only a table that was recreated does not."""
         specs = [[it.field_id for it in _effective(spec)] for spec in self._table.specs().values()]
         schemas = (walk(schema.as_arrow()) for schema in self._table.schemas().values())
         known = {(path, tag(field, FIELD_ID)) for fields in schemas for path, field in fields}
@@ -143,7 +143,7 @@ class IcebergTable:
             iceberg_retention.expire(self._table)
         except CommitFailedException:
             pass  # another writer was first; the next commit tries again
-        except Exception as error:  # noqa: BLE001 - the rows are committed, so the job goes on
+        except Exception as error:  # noqa: BLE001 - the rows are committed, so the job continues
             _log.warning(
                 "cannot expire snapshots of %s: %s", self._identifier, library_reason(error)
             )

@@ -105,7 +105,7 @@ def store_of(uri: str) -> object:
 
 
 def forget_clients() -> None:
-    """Make :func:`arrow_filesystem` resolve credentials anew."""
+    """Make :func:`arrow_filesystem` refresh its credentials."""
     _client.cache_clear()
 
 

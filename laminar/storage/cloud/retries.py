@@ -51,7 +51,7 @@ _answered: set[object] = set()
 
 
 def with_retries(uri: str, read: Callable[[], T]) -> T:
-    """The result of ``read``, which must get its client anew, or else its last error."""
+    """The result of ``read``, which must get its client in each call, or else its last error."""
     store, started, rng = store_of(uri), time.monotonic(), random.Random()
     renewals, has_warned = 0, False
     for attempt in count():
