@@ -19,7 +19,7 @@ from laminar.errors import ConfigError, InputError, UnsupportedKeyError
 from laminar.io.commit.tables import open_table
 from laminar.io.naming import hash_of, partition_of
 from laminar.io.nested import is_text
-from laminar.io.read.access.input_file import fingerprint
+from laminar.io.read.access.input_file import fingerprint, without_scan
 from laminar.io.read.access.remote_file import side_by_side
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.inspection import check_report_path
@@ -107,7 +107,7 @@ class InputCache:
 def _are_same(fingerprints: Mapping[str, str]) -> bool:
     def is_same(name: str) -> bool:
         try:
-            return fingerprint(name) == fingerprints[name].partition(" scan ")[0]
+            return fingerprint(name) == without_scan(fingerprints[name])
         except (OSError, EOFError, InputError):  # the planner explains it
             return False
 

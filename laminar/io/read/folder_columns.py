@@ -113,7 +113,7 @@ def _partition_keys(
     An outer key counts if it is named or tells files apart.
     """
     sources = [fact.source for fact in facts]
-    found = [dict(hive.keys_of(it.name) if it.keys is None else it.keys) for it in sources]
+    found = [dict(it.partition_values) for it in sources]
     if sources[0].rules.since_0_3:
         found = _in_case_of_columns(facts, found, named)
     outer = [set(source.outer_keys if source.keys is None else ()) for source in sources]

@@ -48,7 +48,7 @@ class Selection:
         if facts:
             spread = others[:: -(-len(others) // SAMPLES_MAX)]
             return facts + [fact for it in spread if (fact := self._sample(it))]
-        others.sort(key=lambda it: -sum(str(value) in likely for _, value in keys_of(it)))
+        others.sort(key=lambda it: -sum(str(value) in likely for _, value in it.partition_values))
         if sample := next(filter(None, map(self._sample, others)), None):
             return [sample]
         return inspect_all(others[:1], self._inspected, self._report, write=False)
@@ -86,7 +86,7 @@ class Selection:
 
 def can_prune(sources: Sequence[SourceFile]) -> bool:
     """Whether anything is known of files before they are opened."""
-    return any(it.statistics or keys_of(it) for it in sources)
+    return any(it.statistics or it.partition_values for it in sources)
 
 
 def must_open_all(sources: Sequence[SourceFile], *, union_by_name: bool) -> bool:
@@ -97,7 +97,7 @@ def must_open_all(sources: Sequence[SourceFile], *, union_by_name: bool) -> bool
 
 def known_of(source: SourceFile, columns: Collection[str], from_folders: Collection[str]) -> Known:
     """What is known of ``columns`` in a closed file; see ``FileFacts.from_folders``."""
-    keys = tuple(key for key in keys_of(source) if key[0] in from_folders)
+    keys = tuple(key for key in source.partition_values if key[0] in from_folders)
     return source.statistics(columns) if source.statistics else {}, keys
 
 
@@ -106,14 +106,9 @@ def guessed_schema(sources: Sequence[SourceFile]) -> pa.Schema:
     if (table := sources[0].schema) is not None:
         return table
     try:
-        return hive.columns_of([(it.name, keys_of(it)) for it in sources])
+        return hive.columns_of([(it.name, it.partition_values) for it in sources])
     except InputError:  # the files may store the columns that some folders lack
         return pa.schema([])
-
-
-def keys_of(source: SourceFile) -> hive.Keys:
-    """Its partition values."""
-    return hive.keys_of(source.name) if source.keys is None else source.keys
 
 
 def without_files(sources: Iterable[SourceFile], others: Iterable[SourceFile]) -> list[SourceFile]:

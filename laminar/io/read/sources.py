@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.fs as pafs
 
 from laminar.errors import InputError
-from laminar.io.hive import Keys
+from laminar.io.hive import Keys, keys_of
 from laminar.io.location import is_uri
 from laminar.io.read.plan import Rules, SourceFormat
 from laminar.redaction import with_escaped_password
@@ -99,6 +99,11 @@ class SourceFile:
     """What the table's log records of some columns."""
     is_empty_table: bool = False
     """Whether it stands for a table without files, which only has a schema."""
+
+    @property
+    def partition_values(self) -> Keys:
+        """Those in its table's log, or else those of its folders."""
+        return keys_of(self.name) if self.keys is None else self.keys
 
 
 def reason(error: BaseException) -> str:

@@ -30,7 +30,7 @@ from laminar.io import hive
 from laminar.io.location import display_name
 from laminar.io.naming import partition_of
 from laminar.io.nested import is_text, leaves, map_fields
-from laminar.io.read.access.input_file import check_unchanged
+from laminar.io.read.access.input_file import check_unchanged, planned_size
 from laminar.io.read.dataset import split_of
 from laminar.io.read.file_facts import FileFacts, Piece, fixed_bytes
 from laminar.io.read.parquet.facts import group_ranges
@@ -200,7 +200,7 @@ class Table:
                 continue
             facts = self.facts[split.source]
             with path.open("wb") as file:
-                file.seek(int(split.fingerprint.partition(" ")[0]) - len(facts.footer))
+                file.seek(planned_size(split) - len(facts.footer))
                 file.write(facts.footer)
 
     def file(self, path: str) -> Split:

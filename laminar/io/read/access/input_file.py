@@ -82,13 +82,23 @@ class InputFile:
 
     def check(self, split: Split) -> None:
         """Raise :class:`~laminar.errors.InputError` unless it was opened as it was planned."""
-        if self.fingerprint(split.rules) != split.fingerprint.partition(" scan ")[0]:
+        if self.fingerprint(split.rules) != without_scan(split.fingerprint):
             raise changed(self.name)
 
 
 def fingerprint(name: str, rules: Rules = Rules.CURRENT) -> str:
     """See :meth:`InputFile.fingerprint`."""
     return InputFile(name).fingerprint(rules)
+
+
+def without_scan(planned: str) -> str:
+    """The fingerprint of a file alone, without what its table's deletes and renames add."""
+    return planned.partition(" scan ")[0]
+
+
+def planned_size(split: Split) -> int:
+    """The size of its whole file."""
+    return int(split.fingerprint.partition(" ")[0])
 
 
 def check_unchanged(split: Split) -> None:
@@ -101,7 +111,7 @@ def whole_file(split: Split) -> bytes:
     """The bytes of a file. Raises what :func:`check_unchanged` raises."""
     with _still_there(split):
         file = InputFile(split.source)
-        if file.size != int(split.fingerprint.partition(" ")[0]):
+        if file.size != planned_size(split):
             raise changed(split.source)
         data, after = file.last(file.size), InputFile(split.source)
         after.tail = data[-TAIL_BYTES:]

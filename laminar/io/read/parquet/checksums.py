@@ -14,9 +14,9 @@ import pyarrow.parquet as pq
 
 from laminar.io.dialects import thrift
 from laminar.io.read.file_facts import READ_ERRORS, damaged, unreadable
-from laminar.io.read.parquet.footer import chunk_ranges, chunk_start
+from laminar.io.read.parquet.footer import MAGIC, chunk_ranges, chunk_start
 
-FIRST_PAGE: Final = len(b"PAR1")
+FIRST_PAGE: Final = len(MAGIC)
 HEADER_READS_BYTES: Final = (1 << 10, 64 << 10, 16 << 20)
 """A page header is short, unless it has long statistics. The last size is Arrow's limit."""
 

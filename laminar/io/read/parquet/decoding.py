@@ -8,9 +8,9 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from laminar.io.dialects import thrift
+from laminar.io.read.parquet.footer import MAGIC, parsed, with_trailer
 from laminar.io.schema import STORED_SCHEMA_KEY, pack_schema, physical_schema
 from laminar.partition.gather import array_of, is_view
 from laminar.partition.hashing import raw_values
@@ -18,7 +18,6 @@ from laminar.partition.hashing import raw_values
 SORTED_VALUES_MAX: Final = 256
 """A batch is unlikely to contain every value of a larger dictionary."""
 
-_MAGIC: Final = b"PAR1"
 _INT64_DIGITS: Final = range(10, 19)
 
 
@@ -57,8 +56,7 @@ def with_stored_schema(raw: Any, schema: pa.Schema) -> Any:
     size = int.from_bytes(raw.read_at(4, end), "little")
     footer = raw.read_at(size, end - size)
     footer = thrift.with_only_entry(footer, STORED_SCHEMA_KEY, pack_schema(schema).encode())
-    file = _MAGIC + footer + len(footer).to_bytes(4, "little") + _MAGIC
-    return pq.read_metadata(pa.BufferReader(file))
+    return parsed(MAGIC + with_trailer(footer))
 
 
 def with_sorted_dictionaries(batch: pa.RecordBatch, names: Collection[str]) -> pa.RecordBatch:

@@ -176,13 +176,11 @@ class ColumnTypes:
             return text.cast(kind)
         if pa.types.is_string(kind):
             return text if self._keeps_nulls else typed(text, kind)
-        if name not in self._given:
-            plain = self._plain(text)
-            short = (
-                usual_values(plain, pa.decimal64(kind.precision, kind.scale)) if is_short else None
-            )
-            return typed(plain, kind, self._rules) if short is None else short
         plain = self._plain(text)
+        if name not in self._given:
+            short = pa.decimal64(kind.precision, kind.scale) if is_short else None
+            values = None if short is None else usual_values(plain, short)
+            return typed(plain, kind, self._rules) if values is None else values
         convert: Any = text_as if name in self._exact else pa.Array.cast
         try:
             with suppress(pa.ArrowInvalid):
