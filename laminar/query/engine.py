@@ -13,11 +13,12 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import ConfigError, LaminarError, QueryError
+from laminar.extras import install_command
 from laminar.io.memory_budget import MIB
 from laminar.io.schema import conform
 from laminar.query.memory import MERGED_RUNS_MAX, Memory
+from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Plan, Read
 from laminar.query.plan.protobuf import Message
 from laminar.query.script import Session
@@ -73,15 +74,17 @@ _encoded_fields: dict[bytes, Message] = {}
 
 def check_version() -> None:
     """Raise :class:`~laminar.errors.ConfigError` unless the supported DataFusion is installed."""
-    remedy = "pip install 'laminar-fabric[sql]'"
     try:
         found = metadata.version("datafusion")
         metadata.version("sqloxide")
     except metadata.PackageNotFoundError as error:
-        raise ConfigError(f"SQL queries require DataFusion and sqloxide: {remedy}") from error
+        raise ConfigError(
+            f"SQL queries require DataFusion and sqloxide: {install_command('sql')}"
+        ) from error
     if found.partition(".")[0] != str(MAJOR_VERSION):
         raise ConfigError(
-            f"SQL queries require DataFusion {MAJOR_VERSION}, but {found} is installed: {remedy}"
+            f"SQL queries require DataFusion {MAJOR_VERSION}, but {found} is installed: "
+            + install_command("sql")
         )
 
 
@@ -167,9 +170,9 @@ class Engine:
         """The schema of a stage, with all columns nullable: DataFusion's batches vary in that."""
 
         def no_rows(leaf: Exchange | Read) -> ops.Operator:
-            return ops.empty(self.encoded_schema(leaf.schema))
+            return building.empty(self.encoded_schema(leaf.schema))
 
-        [batch] = self.execute(self.load(ops.encode(ops.schema_probe(plan), no_rows)), 0)
+        [batch] = self.execute(self.load(ops.encode(building.schema_probe(plan), no_rows)), 0)
         return pa.schema([field.with_nullable(True) for field in batch.schema])
 
     def encoded_schema(self, schema: pa.Schema) -> Message:

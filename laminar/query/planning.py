@@ -38,8 +38,9 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.cutting import cut, spread
 from laminar.query.plan.demands import Demand, with_demands
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.in_place import marked, scanned_key
-from laminar.query.plan.operators import Exchange, Kind, NotDistributableError, Operator, Plan
+from laminar.query.plan.operators import Exchange, NotDistributableError, Operator, Plan
 from laminar.query.plan.stages import StagePlanner
 from laminar.shuffle.arrow.codec import empty_batch
 

@@ -30,8 +30,8 @@ from laminar.query.engine import Engine
 from laminar.query.inputs.tables import table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
+from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
 from laminar.query.plan.demands import limited_scan
 from laminar.query.plan.operators import Plan
 from laminar.query.plan.stages import Size, Stage, StagePlanner
@@ -238,7 +238,9 @@ class _Run:
         with temporary_folder() as folder:
             engine = Engine(folder, self._memory, 1, self._plan.batch_rows, self._plan.session)
             return len(
-                engine.schema_of(ops.with_subqueries(part, ops.without_subqueries(stage)[1]))
+                engine.schema_of(
+                    building.with_subqueries(part, building.without_subqueries(stage)[1])
+                )
             )
 
 

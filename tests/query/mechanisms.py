@@ -7,9 +7,10 @@ import pyarrow.parquet as pq
 from laminar.io.naming import part_name
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query import planning
-from laminar.query.plan import key_filters, stages
+from laminar.query.plan import key_filters, properties, stages
 from laminar.query.plan import operators as ops
-from laminar.query.plan.operators import JoinType, Kind, Operator, Read
+from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan.operators import Operator, Read
 from laminar.query.worker.feeds import Fetch
 
 
@@ -17,7 +18,7 @@ def with_filters(monkeypatch, *, bloom, broadcasts=False):
     """Every build side that may do so filters the probe side, by its keys or by a Bloom filter."""
 
     def is_allowed(join, _):
-        return ops.join_type(join) in key_filters.MATCHED_PROBE_ROWS_ONLY
+        return properties.join_type(join) in key_filters.MATCHED_PROBE_ROWS_ONLY
 
     monkeypatch.setattr(stages, "can_filter", is_allowed)
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
@@ -61,7 +62,7 @@ def mechanisms(stages, added):
     builds = [
         it.inputs[0]
         for it in operators
-        if it.kind is Kind.HASH_JOIN and ops.join_type(it) is JoinType.RIGHT_SEMI
+        if it.kind is Kind.HASH_JOIN and properties.join_type(it) is JoinType.RIGHT_SEMI
     ]
     tasks = {stage.number: len(stage.arguments) for stage in added}
     feeds = (feed for stage in added for task in stage.arguments for feed in task.feeds)

@@ -6,7 +6,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.query.plan import operators, stages
-from laminar.query.plan.operators import Kind, Operator
+from laminar.query.plan.fields import Kind
+from laminar.query.plan.operators import Operator
 from laminar.query.plan.protobuf import Message
 from tests.query.small_tables import write_tables
 from tests.query.workers import assert_same, datafusion_alone, duckdb_alone, run

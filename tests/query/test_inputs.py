@@ -13,7 +13,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 from laminar.query.plan import operators
-from laminar.query.plan.operators import Kind
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.scans import file_groups, scanned_columns
 from tests.io.test_input_options import read
 from tests.query.workers import assert_same, run

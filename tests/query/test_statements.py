@@ -12,7 +12,8 @@ import pytest
 import laminar
 from laminar.errors import ConfigError, QueryError
 from laminar.query.plan import operators
-from laminar.query.plan.operators import Kind
+from laminar.query.plan.fields import AggregateExpr, Kind
+from laminar.query.plan.properties import aggregate_functions
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
 HOSTILE = ["'; drop table wide; --", "a''b\\", "$2 {0} {", '" or 1=1', "\0", "é\n😀", ""]
@@ -241,4 +242,6 @@ def test_distinct_values_and_not_in_gather_only_totals(text, keys):
 
 def _keeps_values(node):
     is_aggregate = getattr(node, "kind", None) is Kind.AGGREGATE
-    return is_aggregate and any(it.message(4).integer(3) for it in node.message.messages(2))
+    return is_aggregate and any(
+        it.integer(AggregateExpr.DISTINCT) for it in aggregate_functions(node)
+    )

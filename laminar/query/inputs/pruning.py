@@ -14,8 +14,8 @@ from laminar.errors import QueryError
 from laminar.io.read.where.bounds import Known, bounds_of
 from laminar.query.engine import Engine, engine_errors
 from laminar.query.inputs.tables import Table, table_of, write_arrow
+from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
 from laminar.query.plan.demands import Demand, Rewriter
 from laminar.query.plan.expressions import UNKNOWN
 
@@ -52,7 +52,7 @@ def possible(engine: Engine, table: Table, demand: Demand, parts: Sequence[Known
         for test in tests:
             try:
                 with engine_errors("a filter"):
-                    plan = engine.load(ops.encode(ops.project(scan, [("may", test)])))
+                    plan = engine.load(ops.encode(building.project(scan, [("may", test)])))
                     outcomes = [
                         it for batch in engine.execute(plan, 0) for it in batch[0].to_pylist()
                     ]

@@ -42,6 +42,7 @@ from laminar.query.engine import Engine
 from laminar.query.memory import divided
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
+from laminar.query.plan.fields import Kind
 from laminar.query.script import shared_name
 
 _PLAIN_TYPES: Final = (
@@ -345,7 +346,7 @@ def table_of(scan: ops.Operator, tables: Mapping[int, Table]) -> Table | None:
 
 def shared_number(plan: ops.Plan) -> int | None:
     """The shared query whose result an operator scans."""
-    if isinstance(plan, ops.Operator) and plan.kind is ops.Kind.ARROW_SCAN:
+    if isinstance(plan, ops.Operator) and plan.kind is Kind.ARROW_SCAN:
         return _number_of(plan, _SHARED)
     return None
 

@@ -6,9 +6,11 @@ with those values from the output. An operator for which that is not known ends 
 
 from __future__ import annotations
 
+from laminar.query.plan import expressions, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
-from laminar.query.plan.operators import Column, Exchange, JoinType, Kind, Operator, Plan
+from laminar.query.plan.expressions import Column
+from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan.operators import Exchange, Operator, Plan
 
 _EMITTED_SIDES = {
     JoinType.LEFT_SEMI: 0,
@@ -27,27 +29,31 @@ def source(plan: Plan, column: Column) -> tuple[int, Column] | None:
     if isinstance(plan, Exchange):
         names = plan.schema.names[column.position : column.position + 1]
         return (0, column) if names == [column.name] else None
-    if not isinstance(plan, Operator) or ops.stops_early(plan):
+    if not isinstance(plan, Operator) or properties.stops_early(plan):
         return None
     if plan.kind is Kind.COOPERATIVE:
         return 0, column
     if plan.kind in (Kind.FILTER, Kind.HASH_JOIN):
-        if kept := ops.kept_columns(plan):
+        if kept := properties.kept_columns(plan):
             if column.position >= len(kept):
                 return None
             column = column._replace(position=kept[column.position])
         return _in_join(plan, column) if plan.kind is Kind.HASH_JOIN else (0, column)
-    outputs = scans.output_columns(plan) if plan.kind in ops.FILE_SCANS else ops.named_outputs(plan)
+    outputs = (
+        scans.output_columns(plan)
+        if plan.kind in ops.FILE_SCANS
+        else properties.named_outputs(plan)
+    )
     if column.position >= len(outputs) or outputs[column.position][0] != column.name:
         return None
-    found = ops.as_column(outputs[column.position][1])
+    found = expressions.as_column(outputs[column.position][1])
     return found and (0, found)
 
 
 def _in_join(join: Operator, column: Column) -> tuple[int, Column] | None:
-    kind = ops.join_type(join)
+    kind = properties.join_type(join)
     if kind in _EMITTED_SIDES:
-        return None if ops.is_null_aware(join) else (_EMITTED_SIDES[kind], column)
+        return None if properties.is_null_aware(join) else (_EMITTED_SIDES[kind], column)
     if (width := _width(join.inputs[0])) is None:
         return None
     side = int(column.position >= width)
@@ -60,4 +66,4 @@ def _width(plan: Plan) -> int | None:
     """The number of its columns, where the plan itself shows that."""
     if not isinstance(plan, Operator):
         return len(plan.schema)
-    return len(ops.named_outputs(plan)) if plan.kind is Kind.PROJECTION else None
+    return len(properties.named_outputs(plan)) if plan.kind is Kind.PROJECTION else None

@@ -15,16 +15,16 @@ import pyarrow as pa
 
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
+from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
 from laminar.query.plan.estimates import has_smaller_probe_side
+from laminar.query.plan.expressions import Column
+from laminar.query.plan.fields import JoinType, Kind
 from laminar.query.plan.leaves import corrected_leaf
 from laminar.query.plan.operators import (
     Distribution,
     Exchange,
     Expression,
-    JoinType,
-    Kind,
     NotDistributableError,
     Operator,
     Plan,
@@ -62,18 +62,18 @@ def cut(
 
     The order of a result is that of its partitions, so it need not have just one.
     """
-    plan, subqueries = ops.without_subqueries(plan)
+    plan, subqueries = building.without_subqueries(plan)
     # A second row is an error, which the operator that takes the value raises.
     values = [
-        ops.limit(cut(one, schema_of, batch_rows, table_rows, is_ordered=False), 2)
+        building.limit(cut(one, schema_of, batch_rows, table_rows, is_ordered=False), 2)
         for one in subqueries
     ]
     scalars = [Exchange(rows, "broadcast", _checked(schema_of(rows))) for rows in values]
     cutter = _Cutter(
-        lambda stage: schema_of(ops.with_subqueries(stage, scalars)), batch_rows, table_rows
+        lambda stage: schema_of(building.with_subqueries(stage, scalars)), batch_rows, table_rows
     )
     ranged = cutter.in_ranges(plan) if is_result else None
-    return ops.with_subqueries(ranged or cutter.visit(plan, _Needs(order=is_ordered)), scalars)
+    return building.with_subqueries(ranged or cutter.visit(plan, _Needs(order=is_ordered)), scalars)
 
 
 def spread(plan: Plan, schema: pa.Schema) -> Exchange:
@@ -119,26 +119,28 @@ class _Cutter:
             return below and plan.over(below)
         if not (isinstance(plan, Operator) and plan.kind is Kind.SORT_PRESERVING_MERGE):
             return None
-        if ops.stops_early(plan):
+        if properties.stops_early(plan):
             return None
         rows = self.visit(_unsorted(plan.inputs[0]), _Needs())
-        exchange, keys, order = self._exchange(rows, "range"), ops.required_order(plan), []
-        own = [(name, ops.column(name, at)) for at, name in enumerate(exchange.schema.names)]
+        exchange, keys, order = self._exchange(rows, "range"), properties.required_order(plan), []
+        own = [
+            (name, expressions.column(name, at)) for at, name in enumerate(exchange.schema.names)
+        ]
         columns = own.copy()
-        for index, (value, *direction) in enumerate(map(ops.sort_key, keys)):
+        for index, (value, *direction) in enumerate(map(properties.sort_key, keys)):
             # A computed key becomes a column, so that the range and the sort see the same value.
-            if (found := ops.as_column(value)) is None:
-                found = ops.Column(f"sort key {index}", len(columns))
+            if (found := expressions.as_column(value)) is None:
+                found = Column(f"sort key {index}", len(columns))
                 columns.append((found.name, value))
-            keys[index] = ops.key_on(keys[index], ops.column(*found))
+            keys[index] = building.key_on(keys[index], expressions.column(*found))
             order.append(ops.SortKey(found.position, *direction))
         if columns != own:
-            exchange = self._exchange(ops.project(rows, columns), "range")
+            exchange = self._exchange(building.project(rows, columns), "range")
         types = exchange.schema.types
         if not (order := list(takewhile(lambda key: _has_ranges(types[key.position]), order))):
             return None
-        ordered = ops.sort(replace(exchange, order=tuple(order)), keys)
-        return ops.project(ordered, own) if columns != own else ordered
+        ordered = building.sort(replace(exchange, order=tuple(order)), keys)
+        return building.project(ordered, own) if columns != own else ordered
 
     def _visit(self, plan: Plan, needs: _Needs) -> Plan:
         if not isinstance(plan, Operator):
@@ -157,41 +159,43 @@ class _Cutter:
         if plan.kind is Kind.SORT:
             return self._sort(plan, self.visit(below, needs._replace(order=False)))
         if plan.kind is Kind.WINDOW:
-            ops.check_window(plan)
+            properties.check_window(plan)
         inner = _Needs(
-            needs.partitioning or ops.needs_partitioning(plan),
-            needs.order or ops.needs_order(plan),
+            needs.partitioning or properties.needs_partitioning(plan),
+            needs.order or properties.needs_order(plan),
         )
         if plan.kind is Kind.WINDOW and not inner.order:
             return plan.over(self._sorted_input(plan, inner))
-        if ops.is_partitioned_join(plan):
+        if properties.is_partitioned_join(plan):
             return self._partitioned_join(plan, needs, inner)
         if plan.kind in ops.JOINS:
             return self._shared_join(plan, inner)
         return plan.over(*(self.visit(one, inner) for one in plan.inputs))
 
     def _sort(self, sort: Operator, rows: Plan) -> Plan:
-        if ops.emits_slices(rows):  # the sort would be charged the whole batch for each of them
-            rows = ops.copied(rows, len(self.schema_of(rows)), self.batch_rows)
-        return ops.spillable(sort.over(rows), self.batch_rows)
+        if properties.emits_slices(
+            rows
+        ):  # the sort would be charged the whole batch for each of them
+            rows = building.copied(rows, len(self.schema_of(rows)), self.batch_rows)
+        return building.spillable(sort.over(rows), self.batch_rows)
 
     def _repartition(self, plan: Operator, needs: _Needs) -> Plan:
-        below, keys = plan.inputs[0], ops.hash_keys(plan)
+        below, keys = plan.inputs[0], properties.hash_keys(plan)
         if not keys:
             raise NotDistributableError("a repartition that does not hash")
         is_sorted = any(
-            isinstance(it, Operator) and ops.declares_order(it) for it in ops.walk(below)
+            isinstance(it, Operator) and properties.declares_order(it) for it in ops.walk(below)
         )
-        if needs.order and is_sorted and (ops.preserves_order(plan) or is_single(below)):
+        if needs.order and is_sorted and (properties.preserves_order(plan) or is_single(below)):
             raise NotDistributableError("a repartition that keeps the order of its input")
         return self._hash(self.visit(below, _Needs()), keys)
 
     def _hash(self, rows: Plan, keys: tuple[Expression, ...]) -> Exchange:
         exchange = self._exchange(rows, "hash")
-        columns = list(filter(None, map(ops.as_column, keys)))
+        columns = list(filter(None, map(expressions.as_column, keys)))
         types = tuple(exchange.schema.field(column.position).type for column in columns)
         if len(columns) < len(keys):
-            computed = ops.project(exchange, ((f"key {n}", key) for n, key in enumerate(keys)))
+            computed = building.project(exchange, ((f"key {n}", key) for n, key in enumerate(keys)))
             types = tuple(_checked(self.schema_of(computed)).types)
         for kind in types:
             try:
@@ -202,27 +206,27 @@ class _Cutter:
 
     def _sorted_input(self, plan: Operator, needs: _Needs) -> Plan:
         """State the order explicitly: DataFusion may have derived it from below an exchange."""
-        below, keys = self.visit(plan.inputs[0], needs), ops.required_order(plan)
-        return ops.sort(below, keys) if keys else below
+        below, keys = self.visit(plan.inputs[0], needs), properties.required_order(plan)
+        return building.sort(below, keys) if keys else below
 
     def _partitioned_join(self, join: Operator, needs: _Needs, inner: _Needs) -> Plan:
-        if ops.is_null_aware(join):
+        if properties.is_null_aware(join):
             raise NotDistributableError("a partitioned join for NOT IN")
         build = self.visit(join.inputs[0], _Needs(partitioning=True))
         probe = self.visit(join.inputs[1], inner)
         if not inner.order and has_smaller_probe_side(join, self.table_rows):
-            join = ops.swapped(join, *(len(self.schema_of(side)) for side in (build, probe)))
+            join = building.swapped(join, *(len(self.schema_of(side)) for side in (build, probe)))
             build, probe = probe, build
-        if isinstance(probe, Exchange) and ops.join_type(join) in BY_PROBE_ROW:
+        if isinstance(probe, Exchange) and properties.join_type(join) in BY_PROBE_ROW:
             probe = replace(probe, is_optional=not needs.partitioning)
-        keys, exchanges = ops.join_keys(join, 0), ops.hash_exchanges(join.over(build, probe))
+        keys, exchanges = properties.join_keys(join, 0), ops.hash_exchanges(join.over(build, probe))
         if all(len(exchange.keys) == len(keys) for exchange in exchanges):
             # No row moves in these exchanges. One lets the build keys filter the probe side.
             filters = ops.contains(build, Kind.FILTER) and ops.hash_exchanges(probe)
             if _is_deep(build) or (filters and not isinstance(build, Exchange)):
                 build = self._hash(build, keys)
             if _is_deep(probe) and not needs.order:
-                probe = self._hash(probe, ops.join_keys(join, 1))
+                probe = self._hash(probe, properties.join_keys(join, 1))
         return join.over(build, probe)
 
     def _shared_join(self, join: Operator, needs: _Needs) -> Plan:
@@ -230,10 +234,10 @@ class _Cutter:
         build, probe = join.inputs
         if is_single(probe):
             return join.over(self._gather(build, _Needs()), self.visit(probe, needs))
-        if ops.join_type(join) in BY_PROBE_ROW and not ops.is_null_aware(join):
+        if properties.join_type(join) in BY_PROBE_ROW and not properties.is_null_aware(join):
             rows = self.visit(build, _Needs())
             return join.over(self._exchange(rows, "broadcast"), self.visit(probe, needs))
-        if needs.partitioning or (needs.order and ops.join_type(join) in BY_PROBE_ROW):
+        if needs.partitioning or (needs.order and properties.join_type(join) in BY_PROBE_ROW):
             raise NotDistributableError("a join that needs all rows and keeps their partitions")
         return join.over(self._gather(build, _Needs()), self._gather(probe, _Needs()))
 
@@ -248,7 +252,9 @@ class _Cutter:
 def _unsorted(plan: Plan) -> Plan:
     if isinstance(plan, Operator) and plan.kind is Kind.PROJECTION:
         return plan.over(_unsorted(plan.inputs[0]))
-    is_sort = isinstance(plan, Operator) and plan.kind is Kind.SORT and not ops.stops_early(plan)
+    is_sort = (
+        isinstance(plan, Operator) and plan.kind is Kind.SORT and not properties.stops_early(plan)
+    )
     return plan.inputs[0] if is_sort and isinstance(plan, Operator) else plan
 
 

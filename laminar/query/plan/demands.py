@@ -12,19 +12,20 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from laminar.io.exact import is_number
+from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
 from laminar.query.plan.expressions import (
     UNKNOWN,
     UTC_NAMES,
-    Node,
+    Column,
     Parsed,
     binary,
     boolean,
     columns_in,
     substituted,
 )
-from laminar.query.plan.operators import Column, Expression, Kind, Operator, Plan
+from laminar.query.plan.fields import Kind, Node
+from laminar.query.plan.operators import Expression, Operator, Plan
 
 LIST_VALUES_MAX: Final = 256
 """DataFusion evaluates a chain of ``OR`` recursively."""
@@ -76,7 +77,7 @@ def with_demands(
 
 def limited_scan(plan: Plan) -> tuple[Operator, int] | None:
     """The scan of a stage that only filters rows and stops early, and the rows that it needs."""
-    node, above = ops.without_subqueries(plan)[0], list[Operator]()
+    node, above = building.without_subqueries(plan)[0], list[Operator]()
     while isinstance(node, Operator) and node.kind in _PASSING:
         above.append(node)
         [node] = node.inputs
@@ -93,7 +94,7 @@ def limited_scan(plan: Plan) -> tuple[Operator, int] | None:
 def _demand(scan: Operator, above: Sequence[Operator], functions: Collection[str]) -> Demand:
     """``above`` are the operators that its rows pass one by one, the nearest first."""
     own = (value for _, value in scans.output_columns(scan))
-    values = [substituted(it, lambda column: ops.column(*column), functions) for it in own]
+    values = [substituted(it, lambda column: expressions.column(*column), functions) for it in own]
     conditions: list[Expression] = []
 
     def over_table(expression: Expression) -> Expression:
@@ -101,18 +102,22 @@ def _demand(scan: Operator, above: Sequence[Operator], functions: Collection[str
 
     for operator in (scan, *above):
         if operator.kind is Kind.PROJECTION:
-            values = [over_table(value) for _, value in ops.named_outputs(operator)]
+            values = [over_table(value) for _, value in properties.named_outputs(operator)]
         elif operator.kind is Kind.FILTER:
-            condition = Parsed.of(whole := over_table(ops.condition(operator)))
+            condition = Parsed.of(whole := over_table(properties.condition(operator)))
             conditions += condition.operands if condition.operator == "And" else [whole]
-            values = [values[it] for it in ops.kept_columns(operator)] or values
+            values = [values[it] for it in properties.kept_columns(operator)] or values
         if (rows := _fetch(operator)) is not None:
             return Demand(tuple(conditions), rows)
     return Demand(tuple(conditions))
 
 
 def _fetch(operator: Operator) -> int | None:
-    return scans.limit_of(operator) if operator.kind in ops.FILE_SCANS else ops.rows_taken(operator)
+    return (
+        scans.limit_of(operator)
+        if operator.kind in ops.FILE_SCANS
+        else properties.rows_taken(operator)
+    )
 
 
 class Rewriter:
@@ -156,7 +161,7 @@ class Rewriter:
                 [self._compared(operands[0], test, it) for it in operands[1:]], every=not inside
             )
         if node is (Node.IS_NULL if outcome else Node.IS_NOT_NULL):
-            return self._on("nulls", operands[0]) if ops.as_column(operands[0]) else UNKNOWN
+            return self._on("nulls", operands[0]) if expressions.as_column(operands[0]) else UNKNOWN
         return self._compared(condition, "Eq", boolean(outcome)) if node is Node.COLUMN else UNKNOWN
 
     def _compared(self, value: Expression, operator: str, constant: Expression) -> Expression:
@@ -170,7 +175,9 @@ class Rewriter:
     def _keeps_order(self, value: Expression) -> bool:
         """Whether it is a column, or a cast of one under which its bounds stay bounds."""
         parsed = Parsed.of(value)
-        if parsed.node is not Node.CAST or not (column := ops.as_column(parsed.operands[0])):
+        if parsed.node is not Node.CAST or not (
+            column := expressions.as_column(parsed.operands[0])
+        ):
             return parsed.node is Node.COLUMN
         kind = self._types[column.name]
         if is_number(kind):
@@ -181,7 +188,7 @@ class Rewriter:
     def _on(self, part: str, expression: Expression) -> Expression:
         def bound(column: Column) -> Expression:
             position = self._positions[column.name] + PARTS.index(part)
-            return ops.column(str(position), position)
+            return expressions.column(str(position), position)
 
         return substituted(expression, bound)
 

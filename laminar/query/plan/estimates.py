@@ -7,7 +7,9 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from laminar.query.plan import operators as ops
-from laminar.query.plan.operators import JoinType, Kind, Operator, Plan
+from laminar.query.plan import properties
+from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan.operators import Operator, Plan
 
 FILTER_SHARE: Final = 1 / 3
 """The share of its rows that any filter is taken to keep."""
@@ -33,7 +35,7 @@ def has_smaller_probe_side(join: Operator, table_rows: Callable[[Operator], floa
             return None
         if plan.kind in ops.FILE_SCANS:
             return _Estimate(table_rows(plan), 1.0)
-        is_join = plan.kind is Kind.HASH_JOIN and ops.join_type(plan) in _NARROWING
+        is_join = plan.kind is Kind.HASH_JOIN and properties.join_type(plan) in _NARROWING
         if not (is_join or plan.kind is Kind.FILTER or plan.kind in _PASSING):
             return None
         inputs = [found for one in plan.inputs if (found := estimate(one))]

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from laminar.query.plan import expressions, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
 from laminar.query.plan.columns import source
 from laminar.query.plan.operators import Exchange, Operator, Plan
 
@@ -17,7 +17,7 @@ DEPTH_MAX: Final = 6
 
 def scanned_key(exchange: Exchange) -> tuple[Operator, tuple[str, ...]] | None:
     """The scan below a hash exchange, and its columns that are the key, if they are unchanged."""
-    plan, columns = exchange.input, [ops.as_column(key) for key in exchange.keys]
+    plan, columns = exchange.input, [expressions.as_column(key) for key in exchange.keys]
     while columns and isinstance(plan, Operator) and ops.depth(plan) <= DEPTH_MAX:
         columns = [found and found[1] for found in (it and source(plan, it) for it in columns)]
         if None in columns or len(plan.inputs) > 1:

@@ -6,9 +6,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from laminar.query.plan import building, expressions, properties
 from laminar.query.plan import operators as ops
 from laminar.query.plan.columns import source
-from laminar.query.plan.operators import Exchange, Expression, JoinType, Kind, Operator, Plan, Read
+from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan.operators import Exchange, Expression, Operator, Plan, Read
 
 MATCHED_PROBE_ROWS_ONLY: Final = (
     JoinType.INNER,
@@ -27,7 +29,7 @@ def can_filter(join: Operator, build: Plan) -> bool:
     has_keys = any(
         isinstance(it, Read) or (isinstance(it, Exchange) and it.filters) for it in nodes
     )
-    return ops.join_type(join) in MATCHED_PROBE_ROWS_ONLY and (
+    return properties.join_type(join) in MATCHED_PROBE_ROWS_ONLY and (
         has_keys or ops.contains(build, Kind.FILTER)
     )
 
@@ -62,16 +64,16 @@ class KeyFilter:
 
     def _lowest(self, plan: Plan, keys: Sequence[Expression]) -> tuple[Plan, bool]:
         """``plan`` with the semi join as low as possible, and whether that is in a build side."""
-        found = [column and source(plan, column) for column in map(ops.as_column, keys)]
+        found = [column and source(plan, column) for column in map(expressions.as_column, keys)]
         sides = {it[0] if it else None for it in found}
         side = sides.pop() if len(sides) == 1 else None
         if side is None or isinstance(plan, Read) or _is_scan(plan):
             pairs = zip(self.keys, keys, strict=True)
-            return ops.semi_join(self.join, self.rows, plan, pairs), False
-        columns = [ops.column(*it[1]) for it in found if it]
+            return building.semi_join(self.join, self.rows, plan, pairs), False
+        columns = [expressions.column(*it[1]) for it in found if it]
         below = plan.input if isinstance(plan, Exchange) else plan.inputs[side]
         if isinstance(below, Read) or (isinstance(plan, Exchange) and not _has_room(below)):
-            return ops.semi_join(
+            return building.semi_join(
                 self.join, self.rows, plan, zip(self.keys, keys, strict=True)
             ), False
         filtered, is_build_side = self._lowest(below, columns)

@@ -4,7 +4,19 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from laminar.query.plan.operators import Kind, NotDistributableError, Operator, project
+from laminar.query.plan import scans
+from laminar.query.plan.building import project
+from laminar.query.plan.fields import (
+    ArrowType,
+    Field,
+    FileScanExecConf,
+    GenerateSeries,
+    Kind,
+    PartitionedFile,
+    Schema,
+    Statistics,
+)
+from laminar.query.plan.operators import NotDistributableError, Operator
 from laminar.query.plan.protobuf import Message
 
 
@@ -12,27 +24,35 @@ def corrected_leaf(leaf: Operator) -> Operator:
     """Raises :class:`NotDistributableError`."""
     if leaf.kind is Kind.PARQUET_SCAN:
         return _without_float_statistics(leaf)
-    if leaf.kind is not Kind.GENERATE_SERIES or leaf.message.message(1).has(1):
+    if leaf.kind is not Kind.GENERATE_SERIES:
+        return leaf
+    if leaf.message.message(GenerateSeries.SCHEMA).has(Schema.COLUMNS):
         return leaf
     # Serialization loses the projection of a series whose rows are only counted.
-    if not leaf.message.has(4):
+    if not leaf.message.has(GenerateSeries.INT64_ARGS):
         raise NotDistributableError("a series of times whose values are not used")
-    schema = Message.of((1, Message.of((1, "value"), (2, Message.of((10, b""))))))
-    return project(replace(leaf, message=leaf.message.replace(1, schema)), ())
+    integer = Message.of((Field.ARROW_TYPE, Message.of((ArrowType.INT64, b""))))
+    message = leaf.message.replace(GenerateSeries.SCHEMA, scans.schema_of([("value", integer)]))
+    return project(replace(leaf, message=message), ())
 
 
 def _without_float_statistics(scan: Operator) -> Operator:
     """They omit NaN, and a column with one other value would be read as that constant."""
-    config = scan.message.message(1)
-    types = (field.message(2) for field in config.message(2).messages(1))
-    floats = {index for index, kind in enumerate(types) if kind.has(12) or kind.has(13)}
+    types = (field.message(Field.ARROW_TYPE) for field in scans.file_fields(scan))
+    floats = {
+        index
+        for index, kind in enumerate(types)
+        if kind.has(ArrowType.FLOAT32) or kind.has(ArrowType.FLOAT64)
+    }
 
-    def stripped(owner: Message) -> Message:
-        columns = enumerate(owner.message(6).repeated(3))
-        kept = owner.message(6).replace(3, *(b"" if n in floats else it for n, it in columns))
-        return owner.replace(6, kept) if owner.has(6) else owner
+    def stripped(owner: Message, field: int) -> Message:
+        if not owner.has(field):
+            return owner
+        columns = enumerate(owner.message(field).repeated(Statistics.COLUMN_STATS))
+        kept = (b"" if index in floats else it for index, it in columns)
+        return owner.replace(field, owner.message(field).replace(Statistics.COLUMN_STATS, *kept))
 
     if not floats:
         return scan
-    groups = (group.replace(1, *map(stripped, group.messages(1))) for group in config.messages(1))
-    return replace(scan, message=scan.message.replace(1, stripped(config).replace(1, *groups)))
+    scan = scans.with_config(scan, stripped(scans.config_of(scan), FileScanExecConf.STATISTICS))
+    return scans.with_each_file(scan, lambda file: stripped(file, PartitionedFile.STATISTICS))

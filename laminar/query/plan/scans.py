@@ -8,7 +8,24 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from laminar.batch.task_sizes import consecutive
-from laminar.query.plan.operators import FILE_SCANS, STORE, Expression, Kind, Operator, column
+from laminar.query.plan.expressions import column
+from laminar.query.plan.fields import (
+    EmptyExec,
+    Field,
+    FileGroup,
+    FileRange,
+    FileScanExec,
+    FileScanExecConf,
+    Kind,
+    MemoryScanExec,
+    PartitionedFile,
+    ProjectionExpr,
+    ProjectionExprs,
+    ScanLimit,
+    Schema,
+    Statistics,
+)
+from laminar.query.plan.operators import FILE_SCANS, STORE, Expression, Operator
 from laminar.query.plan.protobuf import Message
 
 
@@ -25,49 +42,71 @@ class ScannedFile(NamedTuple):
 def leaf_partitions(leaf: Operator) -> int:
     """The partition count of an operator without inputs."""
     if leaf.kind in FILE_SCANS:
-        return len(leaf.message.message(1).repeated(1))
+        return len(config_of(leaf).repeated(FileScanExecConf.FILE_GROUPS))
     if leaf.kind is Kind.MEMORY_SCAN:
-        return len(leaf.message.repeated(1))
-    return 1 if leaf.kind is Kind.GENERATE_SERIES else max(1, leaf.message.integer(2))
+        return len(leaf.message.repeated(MemoryScanExec.PARTITIONS))
+    if leaf.kind is Kind.GENERATE_SERIES:
+        return 1
+    return max(1, leaf.message.integer(EmptyExec.PARTITIONS))
+
+
+def config_of(scan: Operator) -> Message:
+    """The ``FileScanExecConf`` of a file scan."""
+    return scan.message.message(FileScanExec.BASE_CONF)
+
+
+def with_config(scan: Operator, config: Message) -> Operator:
+    """The scan with another ``FileScanExecConf``."""
+    return replace(scan, message=scan.message.replace(FileScanExec.BASE_CONF, config))
 
 
 def file_groups(scan: Operator) -> list[list[str]]:
     """The paths of each partition of a file scan."""
-    groups = scan.message.message(1).messages(1)
-    return [[file.text(1) for file in group.messages(1)] for group in groups]
+    return [list(map(_path, group)) for group in _groups(scan)]
 
 
 def first_path(scan: Operator) -> str:
     """That of a file scan, without decoding the others; empty if it has no file."""
-    groups = map(Message.decode, scan.message.message(1).repeated(1))
-    return next((Message.decode(file).text(1) for it in groups for file in it.repeated(1)), "")
+    groups = map(Message.decode, config_of(scan).repeated(FileScanExecConf.FILE_GROUPS))
+    files = (file for group in groups for file in group.repeated(FileGroup.FILES))
+    return next((_path(Message.decode(file)) for file in files), "")
+
+
+def file_fields(scan: Operator) -> list[Message]:
+    """The fields of the files of a scan."""
+    return config_of(scan).message(FileScanExecConf.SCHEMA).messages(Schema.COLUMNS)
 
 
 def scanned_columns(scan: Operator) -> list[str]:
     """The columns that a file scan may use."""
-    config = scan.message.message(1)
-    names = [field.text(1) for field in config.message(2).messages(1)]
-    if not config.has(13):
+    config = config_of(scan)
+    names = [field.text(Field.NAME) for field in file_fields(scan)]
+    if not config.has(FileScanExecConf.PROJECTION_EXPRS):
         return names
-    expressions = b"".join(config.repeated(13))
+    expressions = b"".join(config.repeated(FileScanExecConf.PROJECTION_EXPRS))
     return [name for index, name in enumerate(names) if column(name, index) in expressions]
 
 
 def output_columns(scan: Operator) -> list[tuple[str, Expression]]:
     """The name and value of each column that a file scan emits."""
-    config = scan.message.message(1)
-    if config.has(13):
-        return [(it.text(1), it.repeated(2)[0]) for it in config.message(13).messages(1)]
-    return [(name, column(name, position)) for position, name in enumerate(scanned_columns(scan))]
+    config = config_of(scan)
+    if not config.has(FileScanExecConf.PROJECTION_EXPRS):
+        return [(name, column(name, index)) for index, name in enumerate(scanned_columns(scan))]
+    projection = config.message(FileScanExecConf.PROJECTION_EXPRS)
+    return [
+        (it.text(ProjectionExpr.ALIAS), it.repeated(ProjectionExpr.EXPR)[0])
+        for it in projection.messages(ProjectionExprs.PROJECTIONS)
+    ]
 
 
 def files_of(scan: Operator) -> list[ScannedFile]:
     """Each file of a scan, whole, in the order of the table."""
-    files = (file for group in scan.message.message(1).messages(1) for file in group.messages(1))
-    by_path = {
-        it.text(1): ScannedFile(it.text(1), it.integer(2), None, it.replace(5)) for it in files
-    }
-    return sorted(by_path.values(), key=lambda file: file.path.rpartition("/")[2])
+    by_path = {_path(file): file for group in _groups(scan) for file in group}
+    files = (
+        ScannedFile(path, it.integer(PartitionedFile.SIZE), None, it.replace(PartitionedFile.RANGE))
+        for path, it in by_path.items()
+    )
+    return sorted(files, key=lambda file: file.path.rpartition("/")[2])
 
 
 def divided_files(
@@ -81,62 +120,76 @@ def divided_files(
             parts.append(file)
             continue
         for start, stop in pairwise(file.size_bytes * n // pieces for n in range(pieces + 1)):
-            message = file.message.replace(5, Message.of((1, start), (2, stop)))
+            offsets = Message.of((FileRange.START, start), (FileRange.END, stop))
+            message = file.message.replace(PartitionedFile.RANGE, offsets)
             parts.append(ScannedFile(file.path, stop - start, range(start, stop), message))
     return [parts[it.start : it.stop] for it in consecutive([it.size_bytes for it in parts], count)]
 
 
 def with_file_groups(scan: Operator, groups: Sequence[Sequence[ScannedFile]]) -> Operator:
     """The scan with other partitions."""
-    encoded = (Message.of(*((1, file.message) for file in group)) for group in groups)
-    return replace(
-        scan, message=scan.message.replace(1, scan.message.message(1).replace(1, *encoded))
-    )
+    return _with_groups(scan, ([file.message for file in group] for group in groups))
+
+
+def with_each_file(scan: Operator, change: Callable[[Message], Message]) -> Operator:
+    """The scan with a changed copy of each ``PartitionedFile``."""
+    return _with_groups(scan, (map(change, group) for group in _groups(scan)))
 
 
 def fields_of(memory_scan: Operator) -> list[Message]:
     """The fields of an in-memory table."""
-    return memory_scan.message.message(2).messages(1)
+    return memory_scan.message.message(MemoryScanExec.SCHEMA).messages(Schema.COLUMNS)
 
 
 def schema_of(fields: Iterable[tuple[str, Message]]) -> Message:
     """A schema of fields with other names, which may repeat."""
-    return Message.of(*((1, field.replace(1, name)) for name, field in fields))
+    return Message.of(*((Schema.COLUMNS, it.replace(Field.NAME, name)) for name, it in fields))
 
 
 def arrow_scan(schema: Message, paths: Sequence[str]) -> Operator:
     """Read one Arrow IPC file per partition; it need only exist once its partition is executed."""
-    config = Message.of((2, schema), (8, STORE), (6, _unknown_statistics(schema)), (11, b""))
-    return with_files(Operator(Kind.ARROW_SCAN, Message.of((1, config))), paths)
+    unknown = Message.of(*((Statistics.COLUMN_STATS, b"") for _ in schema.repeated(Schema.COLUMNS)))
+    config = Message.of(
+        (FileScanExecConf.SCHEMA, schema),
+        (FileScanExecConf.OBJECT_STORE_URL, STORE),
+        (FileScanExecConf.STATISTICS, unknown),
+        (FileScanExecConf.CONSTRAINTS, b""),
+    )
+    return with_files(with_config(Operator(Kind.ARROW_SCAN, Message()), config), paths)
 
 
 def with_files(scan: Operator, paths: Sequence[str]) -> Operator:
     """An Arrow scan of other files, one per partition."""
-    groups = [Message.of((1, Message.of((1, path)))) for path in paths]
-    config = scan.message.message(1).replace(1, *groups)
-    return replace(scan, message=scan.message.replace(1, config))
+    return _with_groups(scan, ([Message.of((PartitionedFile.PATH, path))] for path in paths))
 
 
 def limit_of(scan: Operator) -> int | None:
     """After how many rows a file scan stops, if it does."""
-    config = scan.message.message(1)
-    return config.message(5).integer(1) if config.has(5) else None
+    config = config_of(scan)
+    if not config.has(FileScanExecConf.LIMIT):
+        return None
+    return config.message(FileScanExecConf.LIMIT).integer(ScanLimit.LIMIT)
 
 
 def renamed(file: ScannedFile, path: str) -> ScannedFile:
     """The same file at another path."""
-    return file._replace(path=path, message=file.message.replace(1, path))
+    return file._replace(path=path, message=file.message.replace(PartitionedFile.PATH, path))
 
 
 def with_prefix(scan: Operator, prefix: str) -> Operator:
     """A scan of the same files, whose paths start with ``prefix``."""
-    config = scan.message.message(1)
-    groups = (
-        group.replace(1, *(file.replace(1, prefix + file.text(1)) for file in group.messages(1)))
-        for group in config.messages(1)
-    )
-    return replace(scan, message=scan.message.replace(1, config.replace(1, *groups)))
+    return with_each_file(scan, lambda it: it.replace(PartitionedFile.PATH, prefix + _path(it)))
 
 
-def _unknown_statistics(schema: Message) -> Message:
-    return Message.of(*((3, b"") for _ in schema.repeated(1)))
+def _path(file: Message) -> str:
+    return file.text(PartitionedFile.PATH)
+
+
+def _groups(scan: Operator) -> list[list[Message]]:
+    groups = config_of(scan).messages(FileScanExecConf.FILE_GROUPS)
+    return [group.messages(FileGroup.FILES) for group in groups]
+
+
+def _with_groups(scan: Operator, groups: Iterable[Iterable[Message]]) -> Operator:
+    encoded = (Message.of(*((FileGroup.FILES, file) for file in group)) for group in groups)
+    return with_config(scan, config_of(scan).replace(FileScanExecConf.FILE_GROUPS, *encoded))

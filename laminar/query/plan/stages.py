@@ -20,19 +20,13 @@ import pyarrow as pa
 
 from laminar.io.schema import physical_schema
 from laminar.query.memory import Memory, hash_table_bytes
+from laminar.query.plan import building, expressions, properties
 from laminar.query.plan import operators as ops
 from laminar.query.plan.estimates import FILTER_SHARE
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.in_place import by_partition
 from laminar.query.plan.key_filters import KeyFilter, can_filter, with_filters
-from laminar.query.plan.operators import (
-    Distribution,
-    Exchange,
-    Kind,
-    Operator,
-    Plan,
-    Read,
-    SortKey,
-)
+from laminar.query.plan.operators import Distribution, Exchange, Operator, Plan, Read, SortKey
 from laminar.query.worker.bloom import word_count
 
 T = TypeVar("T")
@@ -175,7 +169,7 @@ class StagePlanner:
             main = yield from self._resolve(plan.inputs[0], scope)
             scope.scalars = ()
             return plan.over(main, *scalars)
-        if ops.is_partitioned_join(plan):
+        if properties.is_partitioned_join(plan):
             build, probe = plan.inputs
             if isinstance(build, Exchange) and not self._stays_in_place(build, probe, scope):
                 return (yield from self._join(plan, build, probe, scope))
@@ -242,7 +236,7 @@ class StagePlanner:
         if size and isinstance(probe, Read):
             other = yield from self._measure(probe)
             if other and other.size_bytes < size.size_bytes:
-                return ops.swapped(joined, len(built.schema), len(probe.schema))
+                return building.swapped(joined, len(built.schema), len(probe.schema))
         return joined
 
     def _is_worth_sending(self, build: Size, probe: Plan, *, filters: bool) -> bool:
@@ -276,7 +270,7 @@ class StagePlanner:
             probe = filtered
         scope.depth += ops.depth(probe.input)
         rows = yield from self._resolve(probe.input, scope)
-        return ops.with_shared_build_side(join).over(build, rows)
+        return building.with_shared_build_side(join).over(build, rows)
 
     def _is_tiny(self, build: Exchange, scope: _Scope) -> bool:
         """Whether it is part of a table that is too small to be worth measuring first."""
@@ -315,16 +309,18 @@ class StagePlanner:
             if isinstance(read, Read) and (size := self.sizes.get(read.stage)):
                 scope.reserve(size)  # keys that filter these rows
         plan, schema = (yield from self._resolve(exchange.input, scope)), exchange.schema
-        columns = [(name, ops.column(name, position)) for position, name in enumerate(schema.names)]
+        columns = [
+            (name, expressions.column(name, position)) for position, name in enumerate(schema.names)
+        ]
         positions = []
         for key, kind in zip(exchange.keys, exchange.key_types, strict=True):
-            found = ops.as_column(key)
+            found = expressions.as_column(key)
             positions.append(len(columns) if found is None else found.position)
             if found is None:
                 columns.append(("computed key", key))
                 schema = schema.append(pa.field("computed key", kind))
         if len(schema) > len(exchange.schema):
-            plan = ops.project(plan, columns)
+            plan = building.project(plan, columns)
         stage = Stage(0, plan, schema, exchange.distribution, tuple(positions))
         read = yield from self._run(
             replace(stage, order=exchange.order, filters=exchange.filters), scalars
@@ -335,7 +331,7 @@ class StagePlanner:
         """Complete ``stage``, which has no number yet."""
         number, plan = (
             len(self._stages) + 1,
-            stage.plan and ops.with_subqueries(stage.plan, scalars),
+            stage.plan and building.with_subqueries(stage.plan, scalars),
         )
         releases = self._release(plan, stage.filters)
         self._stages.append(

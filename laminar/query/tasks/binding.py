@@ -17,9 +17,10 @@ from laminar.io.read.plan import estimated_bytes
 from laminar.query.inputs.tables import Table, shared_number, table_of
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory, hash_table_bytes
+from laminar.query.plan import building, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
-from laminar.query.plan.operators import Exchange, Kind, Operator, Plan, Read
+from laminar.query.plan.fields import Kind
+from laminar.query.plan.operators import Exchange, Operator, Plan, Read
 from laminar.query.plan.stages import Stage
 from laminar.query.tasks.groups import Group, Grouping, Measured, partitioned_reads
 from laminar.query.worker.downloads import Download
@@ -109,7 +110,7 @@ class Binding:
 
     def _check_windows(self, plan: Plan) -> None:
         """A window copies its partition once, so it can take half of the limit."""
-        for read in ops.buffered_reads(plan):
+        for read in properties.buffered_reads(plan):
             sizes = Measured(self.outputs[read.stage]).size_bytes.values()
             size = max(sizes, default=0) if read.distribution == "hash" else sum(sizes)
             if size > self.memory.engine_bytes:
@@ -140,14 +141,16 @@ class Binding:
         if not plan.inputs:
             return self._leaf(plan, groups)
         # Each task emits its state as one row, and some aggregates merge only a batch's first.
-        by_row = ops.merges_totals(plan) or (by_row and plan.kind is Kind.COALESCE_PARTITIONS)
+        by_row = properties.merges_totals(plan) or (
+            by_row and plan.kind is Kind.COALESCE_PARTITIONS
+        )
         sides = [self._bind(one, groups, by_row=by_row) for one in plan.inputs]
         bound, each = plan.over(*(one for one, _ in sides)), [slots for _, slots in sides]
         if plan.kind is Kind.UNION:
             return bound, [slot for slots in each for slot in slots]
-        if ops.is_partitioned_join(plan):
+        if properties.is_partitioned_join(plan):
             if groups and id(plan) in groups[0].swapped:
-                bound = ops.swapped(bound, *map(self.width, plan.inputs))
+                bound = building.swapped(bound, *map(self.width, plan.inputs))
             return bound, [_together(pair) for pair in zip(*each, strict=True)]
         if plan.kind in ops.JOINS:  # the build side is a broadcast, or both sides are single
             return bound, [_together([each[0][0], slot]) for slot in each[1]]

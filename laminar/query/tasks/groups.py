@@ -17,8 +17,10 @@ from laminar.batch.protocol import Output
 from laminar.batch.task_sizes import consecutive, task_count
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
+from laminar.query.plan import properties
 from laminar.query.plan.cutting import BY_PROBE_ROW
-from laminar.query.plan.operators import JoinType, Kind, Operator, Plan, Read
+from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan.operators import Operator, Plan, Read
 
 BY_BUILD_ROW: Final = (
     JoinType.INNER,
@@ -113,8 +115,8 @@ class Grouping:
     def _of_large(self, partitions: range, size_bytes: float) -> Iterator[Group]:
         """Only the build side must fit in memory: a hot key streams through on the other side."""
         operators = [it for it in ops.walk(self.plan) if isinstance(it, Operator)]
-        joins = [it for it in operators if ops.is_partitioned_join(it)]
-        can_split = len(joins) == sum(map(ops.needs_partitioning, operators)) == 1 and (
+        joins = [it for it in operators if properties.is_partitioned_join(it)]
+        can_split = len(joins) == sum(map(properties.needs_partitioning, operators)) == 1 and (
             len({side.stage for side in joins[0].inputs if isinstance(side, Read)}) == 2
         )
         swapped = frozenset(
@@ -135,7 +137,7 @@ class Grouping:
         # An operator above may rely on the order of the probe side.
         if build <= limit or ops.contains(join.inputs[1], Kind.SORT, Kind.WINDOW):
             return False
-        kind = ops.join_type(join)
+        kind = properties.join_type(join)
         if can_split and probe > limit and (kind in BY_BUILD_ROW) != (kind in BY_PROBE_ROW):
             return kind in BY_PROBE_ROW  # neither fits, so build the one that can be split
         return probe < build
@@ -144,7 +146,7 @@ class Grouping:
         self, join: Operator, partitions: range, *, is_swapped: bool
     ) -> dict[int, list[range]]:
         """Split each side whose rows the join treats one by one; a piece meets all of the other."""
-        kind, (build, probe) = ops.join_type(join), partitioned_reads(join)
+        kind, (build, probe) = properties.join_type(join), partitioned_reads(join)
         can_split = [kind in BY_BUILD_ROW, kind in BY_PROBE_ROW]
         if is_swapped:
             build, probe, can_split = probe, build, can_split[::-1]

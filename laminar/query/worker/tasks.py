@@ -25,7 +25,7 @@ from laminar.query.engine import Engine, engine_errors, with_types
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
+from laminar.query.plan import properties, scans
 from laminar.query.plan.operators import Operator, Plan, Read, SortKey
 from laminar.query.script import Session
 from laminar.query.worker import bloom
@@ -129,7 +129,7 @@ class StageWork:
             attempt.inputs[it.source].digest for it in bound.shared if isinstance(it, Fetch)
         )
         # A top-k would drop rows in favour of those of another attempt, which may not count.
-        owner = attempt.number if ops.has_top_k(bound.plan) else None
+        owner = attempt.number if properties.has_top_k(bound.plan) else None
         key = attempt.job.number, task.plan, broadcasts, owner
         only_scans = not any(isinstance(feed, Fetch) for feed in task.feeds)
         need = Need(key, attempt.task.stage, bound.broadcast_bytes, only_scans)
