@@ -6,6 +6,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
+from laminar.extras import install_command
 from laminar.hosting.capacity import IMPATIENT, Patience
 from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions
 
@@ -83,7 +84,5 @@ def cluster_host(
         else:
             raise ConfigError(f"--on must be one of {', '.join(KINDS)}, got {on!r}")
     except ImportError as error:
-        raise ConfigError(
-            f"{on} requires an extra (pip install 'laminar-fabric[{on}]'): {error}"
-        ) from error
+        raise ConfigError(f"{on} requires an extra ({install_command(on)}): {error}") from error
     return RemoteHost(cluster, advertise, options=options, patience=patience)

@@ -7,6 +7,7 @@ import random
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.config import EtcdConfig
 from laminar.errors import ConfigError
+from laminar.extras import install_command
 from laminar.model import NodeId
 
 
@@ -24,7 +25,7 @@ async def published(config: EtcdConfig) -> dict[NodeId, str]:
         from laminar.cluster.etcd.statistics import EtcdCounters
     except ImportError as error:
         raise ConfigError(
-            f"etcd requires the extra `etcd` (pip install 'laminar-fabric[etcd]'): {error}"
+            f"etcd requires the extra `etcd` ({install_command('etcd')}): {error}"
         ) from error
     counters = EtcdCounters()
     async with EtcdClient(config, None, random.Random(), counters) as client:

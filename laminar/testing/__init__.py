@@ -7,6 +7,6 @@
 - :mod:`laminar.testing.network`: ``SimulatedNetwork``, in-memory hosts and connections with fault
   injection, configured by :mod:`laminar.testing.faults`.
 - :mod:`laminar.testing.simulation`: ``simulate``, which runs a program in virtual time,
-  deterministically for each seed. It needs trio: ``pip install 'laminar-fabric[testing]'``.
+  deterministically for each seed. It requires the extra ``testing``.
 - :mod:`laminar.testing.certificates`: an ``Authority`` that certifies nodes, for TLS in tests.
 """

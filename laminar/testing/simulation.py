@@ -13,7 +13,7 @@ deadline, so a simulated hour takes only as long as processing its events. The s
 task scheduling order and all randomness in the network. Anything that does not come from
 :attr:`Simulation.rng` (threads, real sockets, ``time``, set iteration order) is not reproducible.
 
-trio is an optional dependency: ``pip install 'laminar-fabric[testing]'``.
+It requires the extra ``testing``, which installs trio.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from typing import Any, Generic, TypeVar
 import anyio
 
 from laminar.errors import ConfigError
+from laminar.extras import install_command
 from laminar.testing.faults import NO_FAULTS, FaultCounts, Faults
 from laminar.testing.network import SimulatedNetwork
 from laminar.testing.trace import Trace
@@ -146,9 +147,7 @@ def _load_trio() -> tuple[ModuleType, ModuleType]:
         import trio.testing
         from trio._core import _run
     except ImportError as error:
-        raise ConfigError(
-            "simulations require trio: pip install 'laminar-fabric[testing]'"
-        ) from error
+        raise ConfigError(f"simulations require trio: {install_command('testing')}") from error
     # trio has no public API for deterministic scheduling; Hypothesis uses the same hook.
     if not (hasattr(_run, "_r") and hasattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING")):
         raise ConfigError(

@@ -13,5 +13,5 @@ from tests.wiring import limited
 @limited
 async def test_missing_etcd_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "laminar.cluster.etcd.client", None)
-    with pytest.raises(ConfigError, match=r"pip install 'laminar-fabric\[etcd\]'"):
+    with pytest.raises(ConfigError, match=r"pip install 'httpx2"):
         await published(EtcdConfig())

@@ -99,4 +99,4 @@ def test_without_trio_the_error_names_the_extra():
     done = subprocess.run(
         [sys.executable, "-c", WITHOUT_TRIO], capture_output=True, text=True, check=True
     )
-    assert "laminar-fabric[testing]" in done.stdout
+    assert "pip install 'trio" in done.stdout

@@ -14,6 +14,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError, OutputError
+from laminar.extras import install_command
 from laminar.flow.kafka.avro_decoder import RecordDecoder
 from laminar.flow.kafka.avro_encoder import RecordEncoder
 from laminar.flow.kafka.conversion import convert, interleave
@@ -103,7 +104,7 @@ def avro(
         import_module("confluent_kafka.schema_registry")
         import_module("fastavro")
     except ImportError as error:
-        raise ConfigError(f"kafka.avro requires {error.name}: install the extra `avro`") from error
+        raise ConfigError(f"kafka.avro requires {error.name}: {install_command('avro')}") from error
     text = json.dumps(dict(writer_schema)) if isinstance(writer_schema, Mapping) else writer_schema
     client = client_settings({"url": registry, **(settings or {})})
     return AvroFormat(as_schema(schema), text, client)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from laminar.backoff import backoff_s
 from laminar.errors import ConfigError, LaminarError, OutputError
+from laminar.extras import install_command
 from laminar.io.commit.replacement import LiveFile, Removal
 from laminar.io.library_errors import library_reason
 from laminar.io.naming import IN_A_TABLE
@@ -82,9 +83,7 @@ def table_errors(writing: OutputOptions) -> Iterator[None]:
         yield
     except ImportError as error:
         extra = name.partition(":")[0]
-        raise ConfigError(
-            f"{name} needs an extra (pip install 'laminar-fabric[{extra}]'): {error}"
-        ) from error
+        raise ConfigError(f"{name} needs an extra ({install_command(extra)}): {error}") from error
     except LaminarError:
         raise
     except Exception as error:  # they have no common base class

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from laminar.errors import ConfigError
+from laminar.extras import install_command
 from laminar.redaction import with_escaped_password
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.bucket import Bucket
@@ -31,7 +32,5 @@ def open_bucket(uri: str, *, known: bool = False) -> Bucket:
 
             return AzureBucket(uri, known=known)
     except ImportError as error:
-        raise ConfigError(
-            f"{uri} requires {error.name}: pip install 'laminar-fabric[{extra}]'"
-        ) from error
+        raise ConfigError(f"{uri} requires {error.name}: {install_command(extra)}") from error
     raise ConfigError(f"{uri}: unsupported URI scheme for output")

@@ -18,6 +18,7 @@ import pyarrow as pa
 
 from laminar.backoff import backoff_s
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
+from laminar.extras import install_command
 from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import open_obstore
 from laminar.storage.store import Data, check_name, check_same, parts_of
@@ -44,9 +45,7 @@ class ObjectStore:
             import obstore
             from obstore.exceptions import AlreadyExistsError, BaseError
         except ImportError as error:
-            raise ConfigError(
-                f"{bucket} requires obstore: pip install 'laminar-fabric[objects]'"
-            ) from error
+            raise ConfigError(f"{bucket} requires obstore: {install_command('objects')}") from error
         self._api: Any = obstore
         self._exists: type[Exception] = AlreadyExistsError
         self._failed: tuple[type[Exception], ...] = (BaseError, OSError)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from laminar.errors import ConfigError, InputError, LaminarError
+from laminar.extras import install_command
 from laminar.io.library_errors import library_reason
 from laminar.io.location import is_uri
 from laminar.io.read.tables.versions import TableKind, TableLog, TableVersion
@@ -51,7 +52,7 @@ def guarded(kind: TableKind, table: str, read: Callable[[], T]) -> T:
         return with_retries(table, read) if is_remote else read()
     except ImportError as error:
         raise ConfigError(
-            f"{table} requires an extra (pip install 'laminar-fabric[{kind.lower()}]'): {error}"
+            f"{table} requires an extra ({install_command(kind.lower())}): {error}"
         ) from error
     except LaminarError:
         raise
