@@ -9,8 +9,11 @@ import pyarrow.dataset as ds
 import pytest
 
 import laminar
+from laminar.batch.driver import pool
 from laminar.batch.scheduling.durations import SLOW_MIN_S
-from laminar.errors import WorkerError
+from laminar.errors import OutputError, WorkerError
+from laminar.hosting.supervisor import Timeouts
+from tests.repartition.worker_hooks import worker_hook
 
 IDS = list(range(4000))
 
@@ -99,6 +102,38 @@ def test_a_job_goes_on_after_sigterm_to_its_only_worker(numbers, tmp_path, marks
     summary = laminar.map_partitions(terminate_first, numbers, on_progress=watch, **options)
     assert ids_in(tmp_path / "out") == IDS
     assert "received SIGTERM, and no other worker could take its outputs" in summary.notes[0]
+
+
+def test_a_frozen_worker_is_replaced(numbers, tmp_path, marks, monkeypatch):
+    monkeypatch.setattr(pool, "TIMEOUTS", Timeouts(0.25, warning_s=1.0, kill_s=3.0))
+
+    def freeze_first(t):
+        if marks.take("frozen"):
+            os.kill(os.getpid(), signal.SIGSTOP)
+        return t
+
+    out, shown = tmp_path / "out", []
+    laminar.map_partitions(
+        freeze_first, numbers, by="id", out=out, workers=2, on_progress=shown.append
+    )
+    assert ids_in(out) == IDS
+    assert any("has been unresponsive for 3 s" in loss for loss in shown[-1].losses)
+
+
+def test_a_full_output_disk_fails_the_job_at_once(numbers, tmp_path):
+    full = """
+import errno, os
+import pyarrow.parquet as pq
+def refuse(*_, **__):
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+pq.ParquetWriter.write_table = pq.ParquetWriter.write_batch = refuse
+"""
+    shown = []
+    options = {"by": "id", "out": tmp_path / "out", "workers": 2, "on_progress": shown.append}
+    with worker_hook(full), pytest.raises(OutputError, match="No space left on device"):
+        laminar.map_partitions(lambda t: t, numbers, **options)
+    assert not any(attempt.is_retry for snapshot in shown for attempt in snapshot.attempts)
+    assert not os.listdir(tmp_path)
 
 
 def test_a_slow_call_runs_once_unless_it_is_idempotent(numbers, tmp_path, marks):

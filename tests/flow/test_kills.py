@@ -68,7 +68,7 @@ def test_rolled_files_and_tables_are_exactly_once_after_kills(
 
 
 @lan.missing
-@pytest.mark.nightly
+@pytest.mark.slow
 def test_a_job_fails_on_a_full_disk_and_resumes_when_space_is_freed(tmp_path):
     state = tmp_path / "job" / "state"
     with lan.Lan("a") as hosts:
