@@ -12,7 +12,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from benchmarks import document, namespace
+from benchmarks import document, namespace, saved
 from benchmarks.contest import log, run_contest
 from benchmarks.process import PeerMissing, descendants, terminate_all
 from benchmarks.report import to_text
@@ -21,7 +21,6 @@ from tests import no_metadata
 
 ISOLATED = ("repartition", "objects", "fabric.join", "inputs.pruning", "inputs.tables")
 """These start Ray or cloud SDKs, which probe instance metadata addresses."""
-DOCS = Path("docs")
 
 
 def arguments() -> argparse.Namespace:
@@ -36,7 +35,7 @@ def arguments() -> argparse.Namespace:
     add("--quick", action="store_true", help="smoke test on small inputs; saves nothing")
     add("--write-docs", action="store_true", help="rebuild the pages after the run")
     add("--docs-only", action="store_true", help="rebuild the pages without running anything")
-    add("--results", type=Path, default=Path("benchmarks/results"), help="saved results and notes")
+    add("--results", type=Path, default=Path("benchmarks/results"), help="saved results")
     add("--cache", type=Path, default=Path("build/bench-data"), help="generated inputs")
     add("--scratch", type=Path, default=Path("build/bench-scratch"), help="outputs and logs")
     add("--isolated", help=argparse.SUPPRESS)  # the one section that a subprocess runs
@@ -68,7 +67,7 @@ def run(name: str, options: argparse.Namespace) -> bool:
             print(to_text(outcome), flush=True)
             log(f"   took {time.monotonic() - started:.0f} s")
             if not options.quick:
-                document.save(options.results, name, outcome)
+                saved.save(options.results, name, outcome)
             passed &= not outcome.failed
     return passed
 
@@ -91,8 +90,8 @@ def main() -> int:
         # An interrupt may come between the start of a child and the line that registers it.
         terminate_all(descendants(os.getpid())[1:])
     if options.docs_only or (options.write_docs and not options.isolated):
-        for path, page in document.build(options.results).items():
-            (DOCS / path).write_text(page)
+        for path, page in document.build(options.results, Path()).items():
+            path.write_text(page)
     return 0 if all(passed) else 1
 
 

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 from benchmarks.contest import Contest, Contestant, Measure, Sample, Trial
 from benchmarks.process import Child, ChildError
 from benchmarks.settings import Settings
-from benchmarks.stalled import KERNEL_BYTES_MIN, stopped
 
 PEERS = 8
+KERNEL_BYTES_MIN = 64 * 1024
 TRIPS = 5_000
 MESSAGES = 60_000
 STEP_TIMEOUT_SECONDS = 60.0
@@ -87,7 +89,7 @@ def _start_peers(
         hub = start("hub", addresses=addresses, trips=trips, count=count)
         hub.expect(STEP_TIMEOUT_SECONDS)
         if stop:
-            stack.enter_context(stopped(echoes[names[-1]]))
+            stack.enter_context(_stopped(echoes[names[-1]]))
             hub.send(stopped=names[-1])
             kernel = hub.expect(STEP_TIMEOUT_SECONDS)["in_kernel"]
             if kernel < KERNEL_BYTES_MIN:
@@ -99,3 +101,14 @@ def _trial(hub: Child) -> Sample:
     hub.send(go=True)
     report = hub.expect(STEP_TIMEOUT_SECONDS)
     return Sample(report["p50"] * 1e6, {P99: report["p99"] * 1e6, RATE: report["rate"] / 1000})
+
+
+@contextmanager
+def _stopped(child: Child) -> Iterator[None]:
+    """Pause the process with SIGSTOP, so that it does not even read its socket buffers."""
+    os.kill(child.pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        with suppress(ProcessLookupError):
+            os.kill(child.pid, signal.SIGCONT)

@@ -45,7 +45,6 @@ def _cost(engines: Engines) -> Contest:
         title="Checkpoint overhead",
         unit="M rows/s",
         higher_is_better=True,
-        has_peers=False,
         groups=[[replace(often, name=EVERY_SECOND), replace(once, name=NONE, ours=False)]],
         targets={(EVERY_SECOND, NONE): 0.95},
         remark=f"The running sum of {TASK.rows:,} Nexmark bids, checked against DuckDB.",

@@ -72,8 +72,6 @@ class Contest:
     repeats: int | None = None
     """Trials per contestant; overrides the command line."""
     warm_ups: int = 1
-    has_peers: bool = True
-    """False if all contestants are variants of Laminar, although their names do not say so."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +94,13 @@ class Outcome:
     comparisons: list[Comparison] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)
     failed: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def notes(self) -> list[str]:
+        """The names of the notes of all samples."""
+        return sorted(
+            {note for taken in self.samples.values() for it in taken for note in it.notes}
+        )
 
 
 def run_contest(contest: Contest, repeats: int) -> Outcome:

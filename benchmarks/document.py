@@ -1,28 +1,21 @@
-"""Saved results, and the pages in ``docs/`` that are built from them."""
+"""The benchmark pages and the README's table: methods from the code, and saved results."""
 
 from __future__ import annotations
 
 import importlib
-import os
-import platform
 import re
-import shutil
-import subprocess
 import tempfile
-from contextlib import suppress
-from dataclasses import dataclass
-from functools import cache
-from importlib import metadata
+import tomllib
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
-import psutil
-
-from benchmarks import data
-from benchmarks.contest import Comparison, Outcome, Sample
-from benchmarks.report import summary_row, to_markdown
+from benchmarks import data, headlines, saved
+from benchmarks.contest import Outcome
+from benchmarks.saved import Result
 from benchmarks.settings import Settings
+from benchmarks.tables import to_markdown
 
 
 class Topic(NamedTuple):
@@ -64,13 +57,10 @@ TOPICS = {
         "batch.sql_clusters": "SQL on many workers",
         "batch.driver": "The driver on a large cluster",
         "batch.sql_memory": "SQL beyond memory",
-        "batch.engines": "Distributed engines",
     },
     Topic("streams", "Streams"): {
         "nexmark": "Stream processing",
         "streaming.long": "Stream processing on long inputs",
-        "streaming.windows": "Hopping windows",
-        "streaming.rows": "Row-at-a-time Bytewax",
         "kafka": "Kafka",
         "outage": "Stream recovery",
         "state": "Keyed state",
@@ -78,12 +68,10 @@ TOPICS = {
     },
     Topic("transport", "Transport"): {
         "repartition": "In-memory shuffle",
-        "batch.split": "Splitting rows",
         "stream": "Transport throughput",
         "small": "Small messages",
         "bus": "Control bus",
         "barrier": "Barriers",
-        "stalled": "Head-of-line blocking",
         "cuts": "Connection loss",
         "shards": "Shards",
     },
@@ -94,116 +82,69 @@ TOPICS = {
 }
 """The benchmark modules of each page, with their headings."""
 SECTIONS = {name: heading for sections in TOPICS.values() for name, heading in sections.items()}
-PACKAGES = (
-    "pyarrow polars duckdb datafusion dask ray pyspark bytewax quixstreams pyzmq rocksdict uvloop "
-    "trio"
-)
-INTRODUCTION = "[Benchmarks](../benchmarks.md) has the summary, and explains the tables."
+INTRODUCTION = "[Benchmarks](../benchmarks.md) explains the tables, and how to run a section."
 TEMPLATE = Path(__file__).with_name("docs_template.md")
+BOTTLENECKS = Path(__file__).with_name("bottlenecks.toml")
+README_TABLE = re.compile(r"(?<=<!-- from benchmarks/results -->\n)(\|.*\n)*")
 
 
-@dataclass(frozen=True, slots=True)
-class Result:
-    """The saved part of an outcome."""
-
-    environment: str
-    samples: dict[str, list[Sample]]
-    comparisons: list[Comparison]
-
-
-def save(folder: Path, name: str, outcome: Outcome) -> None:
-    """Replace the saved result of this contest, unless nothing was measured."""
-    if outcome.samples:
-        results = load(folder, name)
-        results[outcome.contest.title] = Result(environment(), outcome.samples, outcome.comparisons)
-        folder.mkdir(parents=True, exist_ok=True)
-        unfinished = folder / f".{name}.json"
-        unfinished.write_bytes(msgspec.json.encode(results, enc_hook=float) + b"\n")
-        unfinished.replace(folder / f"{name}.json")
-
-
-def load(folder: Path, name: str) -> dict[str, Result]:
-    """The saved results of a module, by contest title."""
-    file = folder / f"{name}.json"
-    return msgspec.json.decode(file.read_bytes(), type=dict[str, Result]) if file.exists() else {}
+def build(results: Path, project: Path) -> dict[Path, str]:
+    """The new text of each page of ``project``, with the results in that folder."""
+    bottlenecks = tomllib.loads(BOTTLENECKS.read_text())
+    pages, index, sections, links = {}, [], {}, {}
+    for topic, headings in TOPICS.items():
+        path = f"benchmarks/{topic.name}.md"
+        parts = [f"# {topic.title}", INTRODUCTION]
+        for name, heading in headings.items():
+            found = saved.load(results, name)
+            sections[name] = outcomes(name, found)
+            links[name] = f"docs/{path}#{heading.lower().replace(' ', '-')}"
+            parts += [f"## {heading}", *_method(name, sections[name]), to_markdown(sections[name])]
+            parts += [bottlenecks[name].strip(), f"`--only {name}`. {_environments(found)}"]
+        pages[project / "docs" / path] = "\n\n".join(parts) + "\n"
+        index.append(f"| [{topic.title}]({path}) | {'; '.join(headings.values())} |")
+    contents = "\n".join(f"benchmarks/{topic.name}" for topic in TOPICS)
+    text = TEMPLATE.read_text().format(index="\n".join(index), contents=contents)
+    table, readme = headlines.table(sections, links), project / "README.md"
+    return pages | {
+        project / "docs" / "benchmarks.md": text,
+        readme: README_TABLE.sub(lambda _: f"{table}\n", readme.read_text()),
+    }
 
 
-def build(folder: Path) -> dict[str, str]:
-    """The pages by their paths in ``docs/``: methods from the code, results from ``folder``."""
-    pages, rows = {}, []
+def outcomes(name: str, results: Mapping[str, Result]) -> list[Outcome]:
+    """Each contest of a module, with its result if it has one."""
+    unmeasured = Result("", {}, {}, [])
     with tempfile.TemporaryDirectory() as scratch, data.not_generated():
         settings = Settings(Path(scratch), Path(scratch), repeats=1, quick=False)
-        for topic, names in TOPICS.items():
-            path = f"benchmarks/{topic.name}.md"
-            saved = {name: load(folder, name) for name in names}
-            environments = [it.environment for results in saved.values() for it in results.values()]
-            usual = max(environments, key=environments.count, default="")
-            parts = [f"# {topic.title}", INTRODUCTION, usual]
-            rows.append(f"| **[{topic.title}]({path})** | | | | |")
-            for name, heading in names.items():
-                outcomes = _outcomes(name, saved[name], settings)
-                parts.append(_section(folder, name, saved[name], outcomes, usual))
-                link = f"{path}#{heading.lower().replace(' ', '-')}"
-                rows += filter(None, (summary_row(it, link) for it in outcomes))
-            pages[path] = "\n\n".join(filter(None, parts)) + "\n"
-    contents = "\n".join(path.removesuffix(".md") for path in pages)
-    summary = TEMPLATE.read_text().format(summary="\n".join(rows), contents=contents)
-    return {"benchmarks.md": summary} | pages
+        contests = list(importlib.import_module(f"benchmarks.{name}").contests(settings))
+    found = ((it, results.get(it.title, unmeasured)) for it in contests)
+    return [Outcome(contest, result.samples, result.comparisons) for contest, result in found]
 
 
-def _outcomes(name: str, results: dict[str, Result], settings: Settings) -> list[Outcome]:
-    unmeasured = Result("", {}, [])
-    outcomes = []
-    for contest in importlib.import_module(f"benchmarks.{name}").contests(settings):
-        result = results.get(contest.title, unmeasured)
-        outcomes.append(Outcome(contest, result.samples, result.comparisons))
-    return outcomes
+def _method(name: str, section: Sequence[Outcome]) -> Iterator[str]:
+    """That of the module, and each remark once, after the title of its first contest."""
+    if method := getattr(importlib.import_module(f"benchmarks.{name}"), "METHOD", ""):
+        yield method
+    titles: dict[str, str] = {}
+    for outcome in section:
+        titles.setdefault(outcome.contest.remark, outcome.contest.title)
+    if len(titles) == 1:
+        yield from filter(None, titles)
+    else:
+        yield "\n".join(f"- *{title}.* {remark}" for remark, title in titles.items() if remark)
 
 
-def _section(
-    folder: Path, name: str, results: dict[str, Result], outcomes: list[Outcome], usual: str
-) -> str:
-    module = importlib.import_module(f"benchmarks.{name}")
-    parts = [f"## {SECTIONS[name]}", f'```sh\nmake bench BENCH_ARGS="--only {name}"\n```']
-    parts.append(getattr(module, "METHOD", ""))
-    environments = {result.environment for result in results.values()}
-    if len(environments) == 1 and environments != {usual}:
-        parts.append(usual := environments.pop())
-    previous = None
-    for outcome in outcomes:
-        contest = outcome.contest
-        repeated, previous = previous and contest.remark == previous, contest.remark
-        parts += [f"### {contest.title}", "As above." if repeated else contest.remark]
-        if result := results.get(contest.title):
-            parts.append(to_markdown(outcome))
-            parts.append(result.environment if result.environment != usual else "")
-    if (notes := folder / f"{name}.md").exists():
-        parts.append(notes.read_text().strip())
-    return "\n\n".join(filter(None, parts))
-
-
-@cache
-def environment() -> str:
-    """The hardware and the versions of the installed peers, as a sentence."""
-    cpu = platform.machine()
-    with suppress(OSError, IndexError):
-        cpu = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())[0]
-    versions = [f"Python {platform.python_version()}"]
-    for package in PACKAGES.split():
-        with suppress(metadata.PackageNotFoundError):
-            versions.append(f"{package} {metadata.version(package)}")
-    program = "import sys, importlib.metadata as m; print(m.version(sys.argv[1]))"
-    for name, command in {
-        "Flink": [os.environ.get("FLINK_PYTHON", ""), "-c", program, "apache-flink"],
-        "DuckDB for S3": [os.environ.get("DUCKDB_S3_PYTHON", ""), "-c", program, "duckdb"],
-        "Sail": [os.environ.get("PYSAIL_PYTHON", ""), "-c", program, "pysail"],
-        "etcd": ["etcd", "--version"],
-        "serf": ["serf", "version"],
-    }.items():
-        if shutil.which(command[0]):
-            printed = subprocess.run(command, capture_output=True, text=True, check=False).stdout
-            versions += [f"{name} {it}" for it in re.findall(r"\d+\.\d+\.\d+", printed)[:1]]
-    return (
-        f"Measured on {psutil.cpu_count()} cores ({cpu}) with "
-        f"{psutil.virtual_memory().total / (1 << 30):.0f} GiB of memory: {', '.join(versions)}."
-    )
+def _environments(results: Mapping[str, Result]) -> str:
+    """The machine and the versions; the contests are named for all but the most usual machine."""
+    titles, versions = defaultdict(list), defaultdict(dict)
+    for title, result in results.items():
+        key = result.machine, result.versions["Laminar"], result.versions["pyarrow"]
+        titles[key].append(f"*{title}*")
+        versions[key] |= result.versions
+    sentences = []
+    for key in sorted(titles, key=lambda key: -len(titles[key])):
+        subject = f"{', '.join(titles[key])}: on" if sentences else "Measured on"
+        named = ", ".join(map(" ".join, versions[key].items()))
+        sentences.append(f"{subject} {key[0]}, with {named}.")
+    return " ".join(sentences)

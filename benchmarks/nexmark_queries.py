@@ -89,10 +89,10 @@ def q4(read: Read) -> flow.Stream:
     return _winners(read, final=True).key_by("category").aggregate(mean=("price", "mean"))
 
 
-def q5(read: Read, window_s: int = 10) -> flow.Stream:
+def q5(read: Read) -> flow.Stream:
     """The auctions with the most bids in ten seconds, every two."""
     bids = read("bid", "auction", "date_time").event_time("date_time")
-    counts = bids.key_by("auction").window(window_s, every=2).aggregate(bids="count")
+    counts = bids.key_by("auction").window(10, every=2).aggregate(bids="count")
     return counts.key_by("window").window().top(1, "bids", ties=True)
 
 

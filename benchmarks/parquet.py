@@ -35,7 +35,7 @@ WRITTEN = "MB written"
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """Few and many partitions against polars and DuckDB, and many columns against DuckDB."""
-    yield lineitem(settings, SCALE, PARTITIONS, TARGETS)
+    yield lineitem(settings, SCALE, PARTITIONS, TARGETS | {DASK: 4.0, SPARK: 4.0})
     yield replace(lineitem(settings, SCALE, 1024, TARGETS), warm_ups=0)  # the caches are warm
     yield _wide(settings)
 
@@ -50,17 +50,11 @@ def lineitem(
     scale: float,
     partitions: int,
     targets: Mapping[str, float],
-    workers: int | None = None,
 ) -> Contest:
-    """Laminar against the peers in ``targets``; without ``workers``, each uses all cores."""
+    """Laminar against the peers in ``targets``; each uses all cores."""
     scale = scaled(settings, scale)
     job = (data.lineitem(settings.cache, scale), KEY, settings, partitions)
-    threads = workers or default_workers()
-    sizes = (
-        f"with {workers} threads or workers each"
-        if workers
-        else "Laminar with its default options and the others with a thread per core"
-    )
+    threads = default_workers()
     peers = [
         Contestant.from_trial(name, partial(peer_trial, f"{ENTRIES[name]}:parquet", *job, threads))
         for name in targets
@@ -69,14 +63,13 @@ def lineitem(
         title=f"Parquet to Parquet: lineitem SF {scale:g} by {KEY} into {partitions:,}",
         unit="seconds",
         higher_is_better=False,
-        groups=[
-            [Contestant.from_trial(OURS, partial(our_trial, *job, workers), ours=True), *peers]
-        ],
+        groups=[[Contestant.from_trial(OURS, partial(our_trial, *job, None), ours=True), *peers]],
         targets={(OURS, peer): times for peer, times in targets.items()},
         remark=(
-            f"Whole processes, {sizes}, until the files are on the disk; "
-            "snappy. Outputs are compared with the input by a checksum of all values, and each "
-            "key must be in one partition."
+            "Whole processes are timed, until the files are on the disk: Laminar with its default "
+            "options, and the others with a thread or worker per core; snappy. Outputs are "
+            "compared with the input by a checksum of all values, and each key must be in one "
+            "partition."
         ),
     )
 

@@ -25,7 +25,8 @@ from benchmarks.streaming.engines import OURS, Engines, Task
 
 CURRENT, RELEASED = "this code", "release"
 TARGET = 0.97
-QUERIES = (*long.EVENTS, *long.ORDERED)
+QUERIES = long.EVENTS | {"unique": 40_000_000, "timer": 40_000_000}
+"""The number of events of each; the last two put their rows into event-time order."""
 DEFAULT_PARTS = ("connection", "files", "q5", "q8", "unique")
 
 
@@ -43,7 +44,7 @@ def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
     elif part == "tpch":
         yield contest("TPC-H SF 1", "seconds", partial(_tpch, settings))
     else:
-        task = Task(part, long.EVENTS.get(part, long.ORDERED_EVENTS))
+        task = Task(part, QUERIES[part])
         with ExitStack() as stack:
 
             def job(code: Path) -> Contestant:

@@ -1,22 +1,17 @@
-"""Earlier releases as contestants, unpacked from the git history."""
+"""Runs Laminar from this project, or from a commit that is unpacked from the git history."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 
-from benchmarks.contest import Contestant, Sample, Trial
 from benchmarks.errors import PeerMissing
 
 PROJECT = Path(__file__).parents[1]
-BASELINE = "d677ae3"
-"""The last release without worker threads, wire compression and encryption."""
-PREVIOUS = "Laminar 0.2.0"
 
 
 @contextmanager
@@ -40,17 +35,3 @@ def importing(*folders: Path) -> list[str]:
 def command(*folders: Path) -> list[str]:
     """The command ``laminar``, imported from ``folders`` first."""
     return [*importing(*folders), sys.executable, "-m", "laminar.cli"]
-
-
-def previous(trial: Callable[[Path], Sample], name: str = PREVIOUS) -> Contestant:
-    """The baseline release; ``trial`` is given the folder that contains its package."""
-
-    @contextmanager
-    def start() -> Iterator[Trial]:
-        with unpacked(BASELINE) as root:
-            # Compiled as an installed package is, or the first trial would pay for it.
-            compile_all = [sys.executable, "-m", "compileall", "-q", str(root)]
-            subprocess.run(compile_all, check=True)
-            yield partial(trial, root)
-
-    return Contestant(name, start)

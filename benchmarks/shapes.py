@@ -1,4 +1,4 @@
-"""Inputs of unusual shape: many columns, long values, one huge record batch, noise."""
+"""Inputs of unusual shape: many columns, long values, one huge record batch."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from benchmarks.data import must_generate
 COLUMNS = 800
 LONG_VALUE_BYTES = 100_000
 BATCH_ROW_BYTES = 24
-NOISE_COLUMNS = 8
 KEY = "id"
 
 
@@ -65,19 +64,6 @@ def one_batch(cache: Path, size_bytes: int) -> Path:
             writer.write_batch(batch)
 
     return _cached(cache / f"batch-{size_bytes}", "batch.arrow", write)
-
-
-def noise(cache: Path, size_bytes: int) -> Path:
-    """A folder with one Parquet file of random integers, which no encoding can shrink."""
-
-    def write(path: Path) -> None:
-        rows = size_bytes // (8 * NOISE_COLUMNS)
-        random = np.random.default_rng(1)
-        names = [KEY, *(f"c{number}" for number in range(1, NOISE_COLUMNS))]
-        table = pa.table({name: np.frombuffer(random.bytes(8 * rows), np.int64) for name in names})
-        pq.write_table(table, path, row_group_size=100_000, use_dictionary=False)
-
-    return _cached(cache / f"noise-{size_bytes}", "noise.parquet", write)
 
 
 def _cached(folder: Path, name: str, write: Callable[[Path], None]) -> Path:

@@ -34,7 +34,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title=f"{count} shards behind one address, or {count} nodes with a port each",
         unit="MiB/s exchanged",
         higher_is_better=True,
-        has_peers=False,
         groups=[
             [
                 Contestant.from_trial("shards", partial(_trial, settings, count, True), ours=True),

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from benchmarks import data, release, shapes
+from benchmarks import data, release
 from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Measure, Sample
 from benchmarks.lan import Lan, probe_support
@@ -22,14 +22,12 @@ from benchmarks.parquet import (
     our_trial,
     scaled,
 )
-from benchmarks.process import Child, ChildError, PeerMissing
-from benchmarks.release import PREVIOUS, PROJECT
+from benchmarks.process import Child, PeerMissing
 from benchmarks.settings import Settings
 
 HOSTS = ("a", "b", "c")
 HEAD = HOSTS[0]
-MBIT, SLOW_MBIT = 100, 25
-NOISE_BYTES = 300_000_000
+MBIT = 100
 START_TIMEOUT_SECONDS = 120.0
 DASK = {"Dask P2P": None, "Dask P2P, zstd": "zstd"}
 """By name: its ``distributed.comm.compression``."""
@@ -45,87 +43,46 @@ METHOD = (
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Two cases that compression is for, and two in which it must cost nothing."""
+    """The one contest."""
     scale = scaled(settings, 1)
     lineitem = data.lineitem(settings.cache, scale)
+    ours = Contestant.from_trial(OURS, partial(_cluster_trial, lineitem, settings), ours=True)
     dask = [Contestant.from_trial(it, partial(_dask_trial, it, lineitem, settings)) for it in DASK]
     yield Contest(
         title=f"Three hosts at {MBIT} Mbit/s: lineitem SF {scale:g} into {PARTITIONS}",
         unit="seconds",
         higher_is_better=False,
-        groups=[[*_both(partial(_cluster_trial, lineitem, KEY, settings)), *dask]],
-        targets={(OURS, PREVIOUS): 2.2, **{(OURS, name): 4.0 for name in DASK}},
+        groups=[[ours, *dask]],
+        targets={(OURS, name): 4.0 for name in DASK},
         measures=[Measure(WIRE)],
         ceilings={WIRE: 0.6},
         remark=(
             "From the start of the client process to its end. Laminar has its default options, so "
-            "it encrypts; the others do not. Dask uses Arrow-backed columns, and its cluster has "
+            "it encrypts; Dask does not. Dask uses Arrow-backed columns, and its cluster has "
             "already imported `dask.dataframe`. It runs with its default of uncompressed "
             "connections, and with zstd."
         ),
         warm_ups=0,
     )
-    yield Contest(
-        title=f"Three hosts at {SLOW_MBIT} Mbit/s: lineitem SF {scale:g} into {PARTITIONS}",
-        unit="seconds",
-        higher_is_better=False,
-        groups=[_both(partial(_cluster_trial, lineitem, KEY, settings, mbit=SLOW_MBIT))],
-        measures=[Measure(WIRE)],
-        remark="The same job where the link, not the shared cores, limits the compressed rows too.",
-        warm_ups=0,
-    )
-    size = int(scaled(settings, NOISE_BYTES))
-    noise = shapes.noise(settings.cache, size)
-    yield Contest(
-        title=f"Three hosts at {MBIT} Mbit/s: {size / 1e6:g} MB of incompressible rows",
-        unit="seconds",
-        higher_is_better=False,
-        groups=[_both(partial(_cluster_trial, noise, shapes.KEY, settings))],
-        targets={(OURS, PREVIOUS): 0.97},
-        measures=[Measure(WIRE)],
-        remark=f"{shapes.NOISE_COLUMNS} columns of random 64-bit integers; default options.",
-        warm_ups=0,
-    )
-    yield Contest(
-        title=f"Loopback: lineitem SF {scale:g} into {PARTITIONS}",
-        unit="seconds",
-        higher_is_better=False,
-        groups=[_both(partial(_loopback_trial, lineitem, settings))],
-        targets={(OURS, PREVIOUS): 0.97},
-        remark="Two local workers, without a cluster or a rate limit.",
-    )
 
 
-def _both(trial: Callable[[Path], Sample]) -> list[Contestant]:
-    return [
-        Contestant.from_trial(OURS, partial(trial, PROJECT), ours=True),
-        release.previous(trial),
-    ]
-
-
-def _loopback_trial(source: Path, settings: Settings, root: Path) -> Sample:
-    return our_trial(source, KEY, settings, laminar=release.command(root))
-
-
-def _cluster_trial(
-    source: Path, by: str, settings: Settings, root: Path, mbit: int = MBIT
-) -> Sample:
-    with _cluster(settings, root, mbit) as (lan, scheduler):
+def _cluster_trial(source: Path, settings: Settings) -> Sample:
+    with _cluster(settings) as (lan, scheduler):
         before = _sent_bytes(lan)
         sample = our_trial(
             source,
-            by,
+            KEY,
             settings,
             workers=None,
             options=["--on", "dask", "--scheduler", scheduler],
-            laminar=[*lan.inside(HEAD), *release.command(root)],
+            laminar=[*lan.inside(HEAD), *release.command()],
         )
         return _with_wire(sample.value, _sent_bytes(lan) - before, source)
 
 
 def _dask_trial(name: str, source: Path, settings: Settings) -> Sample:
     output = fresh_output(settings)
-    with _cluster(settings, PROJECT, dataframes=True, compression=DASK[name]) as (lan, scheduler):
+    with _cluster(settings, dataframes=True, compression=DASK[name]) as (lan, scheduler):
         before, started = _sent_bytes(lan), time.monotonic()
         client = Child(
             "dask_hosts:shuffle",
@@ -148,10 +105,8 @@ def _dask_trial(name: str, source: Path, settings: Settings) -> Sample:
 
 
 @contextmanager
-def _cluster(
-    settings: Settings, root: Path, mbit: int = MBIT, **options: object
-) -> Iterator[tuple[Lan, str]]:
-    """Hosts with a Dask cluster that imports Laminar from ``root``, and its address."""
+def _cluster(settings: Settings, **options: object) -> Iterator[tuple[Lan, str]]:
+    """Hosts with a Dask cluster, and its address."""
     if unsupported_reason := probe_support().unsupported_reason:
         raise PeerMissing(f"no hosts can be made: {unsupported_reason}")
     if shutil.which("tc") is None:
@@ -162,7 +117,7 @@ def _cluster(
             child = Child(
                 f"dask_hosts:{role}",
                 settings.logs,
-                inside=[*lan.inside(host), *release.importing(root)],
+                inside=[*lan.inside(host), *release.importing()],
                 host=lan.ip(host),
                 scheduler=scheduler,
                 scratch=str(settings.scratch),
@@ -173,11 +128,9 @@ def _cluster(
 
         scheduler = f"tcp://{lan.addr(HEAD, 8786)}"
         for host in HOSTS:
-            lan.limit(host, mbit)
+            lan.limit(host, MBIT)
         for child in [start("scheduler", HEAD), *(start("worker", host) for host in HOSTS)]:
-            found = Path(child.expect(START_TIMEOUT_SECONDS)["laminar"])
-            if found.parents[1] != root:
-                raise ChildError(f"{child.entry} imports {found}, expected the package in {root}")
+            child.expect(START_TIMEOUT_SECONDS)
         yield lan, scheduler
 
 

@@ -13,4 +13,5 @@ from benchmarks.settings import Settings
 def contests(settings: Settings) -> Iterator[Contest]:
     """Without a warm-up, because a trial takes half a minute."""
     for partitions in (PARTITIONS, 1024):
-        yield replace(lineitem(settings, 10, partitions, TARGETS), warm_ups=0)
+        contest = lineitem(settings, 10, partitions, TARGETS)
+        yield replace(contest, warm_ups=0, remark="The method is that of the shuffle above.")

@@ -36,7 +36,7 @@ The value is the sum over the 22 queries, each run once on Parquet files in the 
 {WORKER_MEMORY_BYTES >> 30} GiB each. No engine's start is counted: Laminar runs in a `Context`.
 Only its single calls start workers for every query. DuckDB is limited to 2 GiB and Spark to 8 GiB.
 DataFusion and Sail have their default settings, without a memory limit. Spark and Sail run in local
-mode."""
+mode. Ballista 54.1 has no wheel for this machine, and Daft 0.7.26 fails six of the queries."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:

@@ -76,7 +76,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
         groups=[[Contestant.from_trial(sql.OURS, partial(_largest, settings), ours=True)]],
         ceilings={sql.MEMORY: (WORKER_MEMORY_BYTES + FIXED_PART_BYTES) >> 20},
         repeats=1,
-        has_peers=False,
         remark="All 22 queries, on two workers with 1 GiB each.",
     )
 

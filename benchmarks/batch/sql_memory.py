@@ -50,7 +50,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
         ceilings={None: LIMIT_MIB + FIXED_PART_BYTES // MIB},
         repeats=1,
         warm_ups=0,
-        has_peers=False,
     )
 
 

@@ -55,7 +55,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title=f"Many workers on the same cores: lineitem SF {scale:g} into {MANY}",
         unit="seconds",
         higher_is_better=False,
-        has_peers=False,
         groups=[[many, few]],
         targets={(many.name, few.name): 1 / 2},
         warm_ups=0,

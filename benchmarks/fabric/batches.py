@@ -35,7 +35,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
             title=f"Small batches into {PARTITIONS:,} partitions: {kind}",
             unit="ns per row",
             higher_is_better=False,
-            has_peers=False,
             groups=[[small, Contestant(LARGE, partial(_trials, kind, rows, rows))]],
             targets={(SMALL, LARGE): 0.5},
             measures=[Measure(WRITING)],

@@ -38,7 +38,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title=f"Handles of {OUTPUTS:,} outputs with {PARTITIONS:,} partitions",
         unit="MB pickled",
         higher_is_better=False,
-        has_peers=False,
         groups=[group],
         ceilings={None: CEILING_MB, IN_MEMORY: CEILING_MB},
         repeats=1,

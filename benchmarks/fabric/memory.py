@@ -41,7 +41,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title=f"Memory during a stall: {peers} peers, default settings",
         unit="MiB allocated",
         higher_is_better=False,
-        has_peers=False,
         groups=[group],
         ceilings={None: CEILING_MIB, RESIDENT: CEILING_MIB},
         warm_ups=0,

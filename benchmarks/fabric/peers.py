@@ -49,7 +49,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
             title=f"CPU per row by number of peers: {kind}",
             unit="sending, ns per row",
             higher_is_better=False,
-            has_peers=False,
             groups=[group],
             targets={(_name(peers), _name(BASELINE)): ratio for peers, ratio in TARGETS.items()},
             measures=[Measure(RECEIVING)],

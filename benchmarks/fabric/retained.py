@@ -41,7 +41,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
             title=f"Write and read lineitem SF {scale:g} on two processes, {where}",
             unit="seconds",
             higher_is_better=False,
-            has_peers=False,
             groups=[group],
             targets={(RETAINED, COLLECTIVE): 0.9},
             remark=f"`memory_limit` is {limit_mib:,} MiB per node.",

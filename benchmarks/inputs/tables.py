@@ -47,7 +47,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
             ],
             targets={(kind, PLAIN): 0.85},
             warm_ups=0,
-            has_peers=False,
         )
 
 

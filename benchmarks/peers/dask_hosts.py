@@ -7,7 +7,6 @@ import os
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -43,7 +42,7 @@ def _serve(
 ) -> None:
     async def serve() -> None:
         async with make():
-            link.report(laminar=find_spec("laminar").origin)
+            link.report(ready=True)
             await asyncio.to_thread(link.receive)
 
     dask.config.set({"temporary-directory": scratch})

@@ -1,4 +1,4 @@
-"""Jobs of :mod:`laminar.flow`. The previous release imports this module too."""
+"""Jobs of :mod:`laminar.flow`. ``benchmarks.regression`` runs them on a release too."""
 
 from __future__ import annotations
 
@@ -13,34 +13,12 @@ import polars as pl
 import pyarrow as pa
 
 from benchmarks.child import Link
-from benchmarks.nexmark_queries import QUERIES, Read, q5
+from benchmarks.nexmark_queries import QUERIES, Read
 from benchmarks.peers.ticks import TICK_S, emit, tick
 from laminar import flow
 from laminar.node.settings import read_config
 
 DAY = timedelta(days=1)
-
-
-def _q5_with_fold(read: Read, window_s: int) -> flow.Stream:
-    """Query 5 for the previous release, which has no ``top``."""
-
-    def hottest(state: flow.KeyedState, batch: pa.RecordBatch) -> None:
-        counts = pl.DataFrame(batch).group_by("window", "bids").agg("auction")
-        before = pl.DataFrame(state.get(batch.select(["window"]))).unique("window").drop_nulls()
-        both = pl.concat([counts.select(before.columns), before])
-        best = both.filter(pl.col("bids") == pl.col("bids").max().over("window"))
-        state.put(best.group_by("window", "bids").agg(pl.col("auction").explode()))
-
-    bids = read("bid", "auction", "date_time").event_time("date_time")
-    return (
-        bids.key_by("auction")
-        .window(window_s, every=2)
-        .aggregate(bids="count")
-        .key_by("window")
-        .window()
-        .fold(hottest, {"bids": pa.int64(), "auction": pa.large_list(pa.int64())})
-        .map(lambda batch: pl.DataFrame(batch).explode("auction")["auction", "window", "bids"])
-    )
 
 
 def _unique(read: Read) -> flow.Stream:
@@ -60,21 +38,18 @@ def _timer(read: Read) -> flow.Stream:
     return bidders.fold(heartbeat, state, timer="due", on_timer=lambda _, due: due, **delay)
 
 
-def nexmark(link: Link, *, workers: int, previous: bool = False) -> None:
+def nexmark(link: Link, *, workers: int) -> None:
     """Run one query per request; the clock starts when the workers are ready."""
     link.report(ready=True)
     while request := link.receive():
-        link.report(**_run(request, workers, previous))
+        link.report(**_run(request, workers))
 
 
-def _run(request: dict[str, Any], workers: int, previous: bool) -> dict[str, float]:
+def _run(request: dict[str, Any], workers: int) -> dict[str, float]:
     def read(table: str, *columns: str) -> flow.Stream:
         return flow.read(flow.files(f"{request['source']}/{table}.parquet", columns=columns))
 
-    if request["query"] == "q5":
-        stream = (_q5_with_fold if previous else q5)(read, request["window_s"])
-    else:
-        stream = (QUERIES | {"unique": _unique, "timer": _timer})[request["query"]](read)
+    stream = (QUERIES | {"unique": _unique, "timer": _timer})[request["query"]](read)
     times = [time.monotonic()]
     flow.run(
         stream.write(flow.parquet(f"{request['scratch']}/out")),

@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from itertools import cycle, islice
+from pathlib import Path
 from typing import Protocol
 
 import anyio
 import anyio.to_thread
 
 from benchmarks.child import Link
-from benchmarks.errors import ChildError
-from benchmarks.peers.laminar_stalled import in_kernel
+from benchmarks.errors import ChildError, PeerMissing
 from benchmarks.stats import percentile
 
 PAYLOAD = bytes(100)
@@ -50,7 +50,7 @@ async def serve(
         if "stopped" in request:
             stalled = flowing.pop(request["stopped"])
             await _fill(stalled)
-            link.report(in_kernel=in_kernel(addresses[request["stopped"]]))
+            link.report(in_kernel=_in_kernel(addresses[request["stopped"]]))
             continue
         latencies = await _round_trips(list(flowing.values()), stalled, trips)
         began = time.perf_counter()
@@ -97,3 +97,20 @@ async def _fill(connection: Connection) -> None:
             steady_since = time.monotonic()
         else:
             await anyio.sleep(0.005)
+
+
+def _in_kernel(address: str) -> int:
+    """Bytes that wait in the kernel on their way to ``address``, at both ends.
+
+    Raises :class:`PeerMissing` where the kernel does not report it.
+    """
+    table = Path("/proc/net/tcp")
+    if not table.exists():
+        raise PeerMissing("only Linux reports socket queue sizes")
+    port = f":{int(address.rpartition(':')[2]):04X}"
+    waiting = 0
+    for line in table.read_text().splitlines()[1:]:
+        _, local, remote, _, queues, *_ = line.split()
+        to_send, received = (int(size, 16) for size in queues.split(":"))
+        waiting += to_send * remote.endswith(port) + received * local.endswith(port)
+    return waiting

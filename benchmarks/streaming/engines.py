@@ -13,18 +13,16 @@ from typing import Any
 
 import duckdb
 
-from benchmarks import release
 from benchmarks.contest import Contestant, Sample, Trial
 from benchmarks.jars import jars
 from benchmarks.nexmark_answers import ANSWERS
 from benchmarks.process import Child, ChildError, PeerMissing, run_command
-from benchmarks.release import importing, unpacked
+from benchmarks.release import importing
 from benchmarks.settings import Settings
 from benchmarks.streaming.events import WORKERS, folder_of, row_count
 
-RELEASE = "964ac68"
-OURS, PREVIOUS, FLINK = "Laminar", "Laminar 0.1.0", "PyFlink"
-BATCHES, ROWS = "Bytewax, Arrow batches", "Bytewax, single rows"
+OURS, FLINK = "Laminar", "PyFlink"
+BATCHES = "Bytewax, Arrow batches"
 ARRAYS = "Bytewax, Arrow batches, numpy state"
 HADOOP = "org.apache.hadoop:hadoop-client-runtime:3.4.1"
 EVENTS_QUICK = 50_000
@@ -43,8 +41,6 @@ class Task:
 
     query: str
     events: int
-    window_s: int = 10
-    """The window length of query 5; only Laminar's is variable."""
 
     @property
     def tables(self) -> tuple[str, ...]:
@@ -84,7 +80,7 @@ class Engines(ExitStack):
         scratch.mkdir(parents=True)
         child = self._running.pop(engine, None) or self._start(engine)  # not reused if it fails
         request = {"query": task.query, "source": str(source), "scratch": str(scratch)}
-        child.send(**request, window_s=task.window_s, **options)
+        child.send(**request, **options)
         report = child.expect(TIMEOUT_SECONDS)
         self._running[engine] = child
         check(task, source, scratch / "out")
@@ -97,12 +93,6 @@ class Engines(ExitStack):
             variables = ["env", f"HADOOP_CLASSPATH={':'.join(flink_jars(self._settings))}"]
             variables.append(f"FLINK_LOG_DIR={logs}")
             child = start("flink:nexmark", logs, python=flink_python(), inside=variables)
-        elif engine == PREVIOUS:
-            variables = importing(self.enter_context(unpacked(RELEASE)))
-            child = start("laminar_flow:nexmark", logs, inside=variables, previous=True)
-        elif engine == release.PREVIOUS:
-            variables = importing(self.enter_context(unpacked(release.BASELINE)))
-            child = start("laminar_flow:nexmark", logs, inside=variables)
         elif engine == OURS and self._code is not None:
             child = start("laminar_flow:nexmark", logs, inside=importing(self._code))
         elif engine in (BATCHES, ARRAYS):
@@ -111,9 +101,7 @@ class Engines(ExitStack):
                 "bytewax_batches:nexmark", logs, inside=variables, arrays=engine == ARRAYS
             )
         else:
-            child = start(
-                "bytewax_rows:nexmark" if engine == ROWS else "laminar_flow:nexmark", logs
-            )
+            child = start("laminar_flow:nexmark", logs)
         self.callback(child.stop)
         child.expect(TIMEOUT_SECONDS)
         return child
@@ -151,13 +139,11 @@ def check(task: Task, source: Path, output: Path) -> None:
 
 @cache
 def _answer(task: Task, source: Path) -> tuple[str, Any]:
-    query = (ANSWERS | ORDERED_ANSWERS)[task.query].replace(
-        "range(0, 10, 2)", f"range(0, {task.window_s}, 2)"
-    )
+    query = (ANSWERS | ORDERED_ANSWERS)[task.query]
     with _connect() as database:
         for table in task.tables:
             database.read_parquet(f"{source}/{table}.parquet").create_view(table)
-        if task.query == "q5":  # count first, or long windows make billions of rows
+        if task.query == "q5":  # count first, or the windows multiply the rows
             panes = (
                 "(select auction, time_bucket(interval 2 second, bid.date_time) as date_time, "
                 "count(*) as n from bid group by 1, 2)"

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from benchmarks.contest import Contest
 from benchmarks.nexmark import TITLES
-from benchmarks.release import PREVIOUS
 from benchmarks.settings import Settings
 from benchmarks.streaming.engines import ARRAYS, BATCHES, OURS, Engines, Task
 
@@ -18,29 +17,20 @@ EVENTS = {
     "q3": 900_000_000,
     "q8": 900_000_000,
 }
-ORDERED_EVENTS = 40_000_000
-ORDERED = {
-    "unique": "the first bid of each auction, with a TTL",
-    "timer": "a timer for each bidder, with min_delay",
-}
-METHOD = """\
-The method is that of the short inputs above. The previous release shows the cost of putting rows
-into event-time order. In the last two contests nothing expires before the end, so that its results
-are right too."""
+METHOD = "The method is that of the short inputs above; the rates exclude start-up."
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """One for each query, and two for the operators that order their rows."""
+    """One for each query."""
     with Engines(settings) as engines:
-        for query, title in (TITLES | ORDERED).items():
-            task = Task(query, EVENTS.get(query, ORDERED_EVENTS))
-            peers = [] if query in ORDERED else [BATCHES, *[ARRAYS] * (query == "sum")]
+        for query, title in TITLES.items():
+            task = Task(query, EVENTS[query])
+            peers = [BATCHES, *[ARRAYS] * (query == "sum")]
             yield Contest(
-                title=f"Long Nexmark: {title}",
+                title=f"{title}, {task.rows / 1e6:g} M rows",
                 unit="M rows/s",
                 higher_is_better=True,
-                groups=[[engines.contestant(name, task) for name in (OURS, *peers, PREVIOUS)]],
-                targets={(OURS, PREVIOUS): 0.9} | {(OURS, peer): 0.8 for peer in peers},
-                remark=f"{task.rows:,} input rows.",
+                groups=[[engines.contestant(name, task) for name in (OURS, *peers)]],
+                targets={(OURS, peer): 0.8 for peer in peers},
                 warm_ups=0,
             )

@@ -1,20 +1,27 @@
 """Saving results, rebuilding the pages, and isolating the contests that need it."""
 
+import re
+import shutil
 import subprocess
 import sys
+import tomllib
 from contextlib import nullcontext
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from benchmarks import __main__ as command
-from benchmarks import consensus, document, namespace
-from benchmarks.contest import Comparison, Contest, Outcome, Sample, run_contest
+from benchmarks import consensus, document, headlines, namespace, saved
+from benchmarks.contest import Contest, Contestant, Outcome, Sample, run_contest
 from benchmarks.process import child_environment
-from benchmarks.report import summary_row
 from benchmarks.settings import Settings
 from benchmarks.stats import Verdict, summarise
+from benchmarks.tables import ratio
 from tests import no_metadata
+
+ROOT = Path(__file__).parents[2]
+RESULTS = ROOT / "benchmarks" / "results"
 
 
 def failover(folder, *seconds):
@@ -26,47 +33,61 @@ def failover(folder, *seconds):
     return run_contest(replace(contest, groups=[group]), 2)
 
 
-def test_page_has_latest_results_notes_and_all_commands(tmp_path):
+def test_a_section_has_the_latest_result_without_its_target(tmp_path):
+    shutil.copytree(RESULTS, tmp_path, dirs_exist_ok=True)
+    (tmp_path / "consensus.json").unlink()
     loss = failover(tmp_path, 4.0, 1.0)
     for outcome in (failover(tmp_path, 1.0, 7.0), loss, Outcome(loss.contest)):
-        document.save(tmp_path, "consensus", outcome)
-    (tmp_path / "consensus.md").write_text("Profile: {fsync}.\n")
-    pages = document.build(tmp_path)
-    page = pages["benchmarks/cluster.md"]
-    assert "| Laminar's log / etcd | **0.25** | 0.25-0.25 |\n\nProfile: {fsync}." in page
-    assert page.count("median ratio") == page.count("Measured on") == 1
+        saved.save(tmp_path, "consensus", outcome)
+    page = document.build(tmp_path, ROOT)[ROOT / "docs/benchmarks/cluster.md"]
+    assert "| Laminar's log | 4.00 | 2 |  |\n|  | etcd | 1.00 | 2 | **0.25** (0.25-0.25) |" in page
+    assert "No result in *Replicated log: writes to three nodes* for: Laminar's log; etcd." in page
     assert "MISSED" not in page
-    assert "### Replicated log: writes to three nodes\n\nValues of 100 bytes" in page
-    assert all(f'"--only {name}"' in "".join(pages.values()) for name in document.SECTIONS)
-    row = "(benchmarks/cluster.md#consensus) | etcd | **0.25** | 0.25-0.25 | loss |"
-    assert row in pages["benchmarks.md"]
 
 
-def compared(ratios, **options):
-    comparisons = [
-        Comparison("Laminar", name, Verdict(summarise(values), None))
-        for name, values in ratios.items()
-    ]
-    return Outcome(Contest("Sort", "s", False, [], **options), comparisons=comparisons)
+def test_the_pages_and_the_readme_are_those_of_the_saved_results():
+    """If not, run ``make bench BENCH_ARGS=--docs-only``."""
+    for path, text in document.build(RESULTS, ROOT).items():
+        assert path.read_text() == text, path.name
+        assert "No result" not in text
+        if path.parent.name == "benchmarks":
+            assert not re.search(r"\b(targets?|(earlier|previous) release)\b", text)
+    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 8
+
+
+def test_no_result_or_bottleneck_outlives_its_contest():
+    assert {file.stem for file in RESULTS.iterdir()} == document.SECTIONS.keys()
+    assert tomllib.loads(document.BOTTLENECKS.read_text()).keys() == document.SECTIONS.keys()
+    for name in document.SECTIONS:
+        results = saved.load(RESULTS, name)
+        contests = [it.contest for it in document.outcomes(name, results)]
+        assert {title: set(it.samples) for title, it in results.items()} == {
+            it.title: {one.name for group in it.groups for one in group} for it in contests
+        }
 
 
 @pytest.mark.parametrize(
-    ("ratios", "cells"),
+    ("ratios", "cell"),
     [
-        ([1.1, 1.2, 1.3], "1.20 | 1.10-1.30 | win"),
-        ([0.9, 1.2, 1.3], "1.20 | 0.90-1.30 | tie"),
-        ([0.8, 0.9, 0.998], "0.90 | 0.80-1.00 | tie"),
-        ([0.7, 0.8, 0.9], "**0.80** | 0.70-0.90 | loss"),
+        ([1.1, 1.2, 1.3], "1.20 (1.10-1.30)"),
+        ([0.8, 0.9, 0.998], "0.90 (0.80-1.00)"),
+        ([0.7, 0.8, 0.9], "**0.80** (0.70-0.90)"),
     ],
 )
-def test_summary_compares_with_the_fastest_peer(ratios, cells):
-    outcome = compared({"slow": [5.0], "Laminar, idle": [0.1], "fast": ratios})
-    assert summary_row(outcome, "link") == f"| [Sort](link) | fast | {cells} |"
+def test_only_a_range_below_one_is_a_loss(ratios, cell):
+    assert ratio(Verdict(summarise(ratios), None)) == cell
 
 
-def test_summary_omits_contests_without_a_peer():
-    assert not summary_row(compared({"Laminar, idle": [0.1]}), "link")
-    assert not summary_row(compared({"2 workers": [0.1]}, has_peers=False), "link")
+def test_a_headline_names_whichever_peer_is_the_fastest():
+    sections = {it: document.outcomes(it, saved.load(RESULTS, it)) for it in document.SECTIONS}
+    for winner, seconds in {"DuckDB": (2.0, 6.0, 3.0), "polars": (2.0, 3.0, 6.0)}.items():
+        group = [
+            Contestant.from_trial(name, lambda it=it: Sample(it), ours=name == "Laminar")
+            for name, it in zip(("Laminar", "polars", "DuckDB"), seconds, strict=True)
+        ]
+        sections["parquet"] = [run_contest(Contest("", "s", False, [group]), 1)]
+        table = headlines.table(sections, dict.fromkeys(sections, "link"))
+        assert f"(link) | 1.50 × the speed of {winner} |" in table
 
 
 def test_result_is_saved_before_the_next_contest(tmp_path, monkeypatch):
@@ -80,7 +101,7 @@ def test_result_is_saved_before_the_next_contest(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "argv", ["benchmarks", "--repeats=2", f"--results={tmp_path}"])
     with pytest.raises(KeyboardInterrupt):
         command.run("consensus", command.arguments())
-    assert document.load(tmp_path, "consensus")[first.contest.title].samples == first.samples
+    assert saved.load(tmp_path, "consensus")[first.contest.title].samples == first.samples
 
 
 def test_ray_contest_runs_in_a_namespace_and_reports_failure(monkeypatch):

@@ -9,8 +9,9 @@ import pytest
 
 from benchmarks.contest import Contest, Contestant, Measure, Sample, run_contest
 from benchmarks.gossip import FALSE_POSITIVES, KILL_P99, MEASURES, REJOIN, contests, to_sample
-from benchmarks.report import to_markdown, to_text
+from benchmarks.report import to_text
 from benchmarks.settings import Settings
+from benchmarks.tables import to_markdown
 
 REPORT = {
     "join_seconds": 3.0,
@@ -83,16 +84,17 @@ def test_zero_counts_can_be_compared(counts, ratio, met) -> None:
     assert (wrong.measure, wrong.verdict.ratio.median, wrong.verdict.met) == ("wrong", ratio, met)
 
 
-def test_each_measure_is_a_row() -> None:
+def test_each_measure_is_a_row(monkeypatch) -> None:
+    monkeypatch.setattr("benchmarks.tables.MEASURE_COLUMNS_MAX", 1)
     outcome = run_contest(contest([1.0, 2.0], [4.0, 6.0], (0, 0)), 2)
-    rows = [line.split("|")[1:-1] for line in to_markdown(outcome).splitlines()]
+    rows = [line.split("|")[1:-1] for line in to_markdown([outcome]).splitlines()]
     cells = [[cell.strip() for cell in row] for row in rows if row]
-    assert cells[0] == ["median (min-max), n = 2", "us", "them", "us / them"]
+    assert cells[0] == [f"{outcome.contest.title}; 2 trials", "us", "them", "Ratio to them"]
     assert cells[2:] == [
         ["seconds", "1.50 (1.00-2.00)", "5.00 (4.00-6.00)", "3.50 (3.00-4.00)"],
-        ["rate", "10.00 (10.00-10.00)", "10.00 (10.00-10.00)", "1.00 (1.00-1.00)"],
-        ["wrong", "0.00 (0.00-0.00)", "0.00 (0.00-0.00)", "1.00 (1.00-1.00)"],
-        ["other", "1.00 (1.00-1.00)", "1.00 (1.00-1.00)", ""],
+        ["rate", "10.00", "10.00", "1.00 (1.00-1.00)"],
+        ["wrong", "0.00", "0.00", "1.00 (1.00-1.00)"],
+        ["other", "1.00", "1.00", ""],
     ]
     assert ">= 2: met" in to_text(outcome)
 

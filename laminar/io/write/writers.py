@@ -273,6 +273,7 @@ def _with_differences(encoding: Encoding) -> list[str]:
     """The columns to delta-encode: flat, stored as integers, and without a dictionary.
 
     The writer selects columns by name, so a name must be unique and not look like a nested path.
+    ``BYTE_STREAM_SPLIT`` is faster to encode, but makes integers up to three times as large.
     """
     times = Counter(encoding.physical.names)
     return [

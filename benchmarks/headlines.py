@@ -1,0 +1,64 @@
+"""The README's table, from saved results. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from benchmarks.contest import Outcome
+from benchmarks.stats import summarise
+from benchmarks.tables import fastest_peer, figures, markdown_table
+
+Sections = Mapping[str, Sequence[Outcome]]
+
+
+def table(sections: Sections, links: Mapping[str, str]) -> str:
+    """Each row links to its section; both mappings are by the names of the modules."""
+    (tpch, *_), (_, ray) = sections["batch.sql"], sections["fabric.join"]
+    layouts, *others = sections["batch.sql_clusters"]
+    ours, spark = map(_median, others[:2])
+    rows = [
+        ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(sections["parquet"][0])),
+        ("fabric.join", "Join in Ray tasks on retained output, TPC-H SF 1", _speed(ray)),
+        ("batch.sql", "SQL, the 22 queries of TPC-H SF 10, start-up excluded", _speed(tpch, 2)),
+        (
+            "streaming.long",
+            "Six Nexmark streams of ten seconds or more, start-up excluded",
+            _speeds(sections["streaming.long"]),
+        ),
+        (
+            "batch.sql_clusters",
+            "SQL that loses one of eight workers",
+            f"{ours:.2f} × the CPU time without a loss; Spark {spark:.2f} ×",
+        ),
+        ("batch.sql_clusters", "SQL on many workers, on the same two cores", _cpu_time(layouts)),
+    ]
+    cells = [[f"[{workload}]({links[name]})", result] for name, workload, result in rows]
+    return markdown_table([["Workload", "Result"], *cells], 2)
+
+
+def _speed(outcome: Outcome, peers: int = 1) -> str:
+    """Laminar's first contestant against its fastest peers."""
+    ours = outcome.comparisons[0].ours
+    compared = (it for it in outcome.comparisons if it.ours == ours and it.measure is None)
+    ratios = sorted((it.verdict.ratio.median, it.theirs) for it in compared)
+    return "; ".join(f"{ratio:.2f} × the speed of {name}" for ratio, name in ratios[:peers])
+
+
+def _speeds(outcomes: Sequence[Outcome]) -> str:
+    fastest = [fastest_peer(it, it.comparisons[0].ours) for it in outcomes]
+    ratios = summarise([it.verdict.ratio.median for it in fastest])
+    peers = " or ".join(dict.fromkeys(it.theirs.partition(",")[0] for it in fastest))
+    return f"{ratios.minimum:.2f} to {ratios.maximum:.2f} × the speed of {peers}"
+
+
+def _cpu_time(outcome: Outcome) -> str:
+    costs = (
+        f"{1 / it.verdict.ratio.median:.1f} × with {it.ours.removeprefix('Laminar, ')}"
+        for it in outcome.comparisons
+    )
+    return f"Against the CPU time of DataFusion alone: {', '.join(costs)}"
+
+
+def _median(outcome: Outcome) -> float:
+    (name,) = outcome.samples
+    return summarise(figures(outcome, name)).median

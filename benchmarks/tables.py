@@ -1,0 +1,115 @@
+"""Outcomes as Markdown tables. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+
+from benchmarks.contest import Comparison, Outcome
+from benchmarks.stats import Verdict, summarise
+
+MEASURE_COLUMNS_MAX = 2
+"""A contest that compares more measures gets a row for each."""
+
+
+def to_markdown(outcomes: Sequence[Outcome]) -> str:
+    """Consecutive contests with the same columns share a table."""
+    parts = []
+    measured = (it for it in outcomes if it.samples)
+    for (_, _, is_wide), group in groupby(measured, _layout):
+        same = list(group)
+        parts += map(_by_measure, same) if is_wide else [_by_contestant(same)]
+    for outcome in outcomes:
+        names = {it.name for group in outcome.contest.groups for it in group}
+        if absent := sorted(names - outcome.samples.keys()):
+            parts.append(f"No result in *{outcome.contest.title}* for: {'; '.join(absent)}.")
+    return "\n\n".join(parts)
+
+
+def fastest_peer(outcome: Outcome, ours: str) -> Comparison:
+    """The comparison in which ``ours`` does worst."""
+    rivals = (it for it in outcome.comparisons if it.ours == ours and it.measure is None)
+    return min(rivals, key=lambda it: it.verdict.ratio.median)
+
+
+def figures(outcome: Outcome, name: str, note: str | None = None) -> list[float]:
+    """The values of a contestant's trials, or of one of their notes."""
+    samples = outcome.samples[name]
+    return [it.notes[note] if note else it.value for it in samples if not note or note in it.notes]
+
+
+def spread(values: Sequence[float]) -> str:
+    """The median, and the range unless all are equal."""
+    summary = summarise(values)
+    low, high = _number(summary.minimum), _number(summary.maximum)
+    return _number(summary.median) + (f" ({low}-{high})" if low != high else "")
+
+
+def ratio(verdict: Verdict, loss: str = "**") -> str:
+    """The median and the range, with the median of a loss between these marks."""
+    mark, ratios = loss * (verdict.result == "loss"), verdict.ratio
+    return f"{mark}{ratios.median:.2f}{mark} ({ratios.minimum:.2f}-{ratios.maximum:.2f})"
+
+
+def markdown_table(rows: Sequence[Sequence[str]], text_columns: int) -> str:
+    """The first row is the header. Columns after the text are aligned to the right."""
+    rule = ["---" if at < text_columns else "---:" for at in range(len(rows[0]))]
+    return "\n".join(f"| {' | '.join(row)} |" for row in (rows[0], rule, *rows[1:]))
+
+
+def _layout(outcome: Outcome) -> tuple[str, list[str], bool]:
+    contest = outcome.contest
+    return contest.unit, outcome.notes, len(contest.measures) > MEASURE_COLUMNS_MAX
+
+
+def _by_contestant(outcomes: Sequence[Outcome]) -> str:
+    first = outcomes[0]
+    rows = [["Contest", "Contestant", first.contest.unit, "Trials", *first.notes, "Ratio"]]
+    for outcome in outcomes:
+        rows += _contestant_rows(outcome)
+    is_compared = any(it.comparisons for it in outcomes)
+    return markdown_table(rows if is_compared else [row[:-1] for row in rows], 2)
+
+
+def _contestant_rows(outcome: Outcome) -> Iterator[list[str]]:
+    ratios = _ratios(outcome)
+    for at, name in enumerate(outcome.samples):
+        values = figures(outcome, name)
+        noted = (figures(outcome, name, note) for note in outcome.notes)
+        medians = [_number(summarise(it).median) if it else "" for it in noted]
+        title = "" if at else outcome.contest.title
+        yield [title, name, spread(values), str(len(values)), *medians, ratios.get(name, "")]
+
+
+def _ratios(outcome: Outcome) -> dict[str, str]:
+    """By row: the first of ours against each peer, and the others against their fastest peer."""
+    compared = [it for it in outcome.comparisons if it.measure is None]
+    ours = list(dict.fromkeys(it.ours for it in compared))
+    cells = {}
+    if len(ours) == 1 or len(compared) > len(ours):  # otherwise they are variants of one baseline
+        cells = {it.theirs: ratio(it.verdict) for it in compared if it.ours == ours[0]}
+        del ours[:1]
+    for name in ours:
+        worst = fastest_peer(outcome, name)
+        cells[name] = f"{ratio(worst.verdict)} against {worst.theirs}"
+    return cells
+
+
+def _by_measure(outcome: Outcome) -> str:
+    """A row for each figure of a trial, first those that are compared."""
+    verdicts = {(it.theirs, it.measure): it.verdict for it in outcome.comparisons}
+    peers = list(dict.fromkeys(theirs for theirs, _ in verdicts))
+    trials = min(map(len, outcome.samples.values()))
+    rows = [[f"{outcome.contest.title}; {trials} trials", *outcome.samples]]
+    rows[0] += (f"Ratio to {peer}" for peer in peers)
+    compared = [measure.note for measure in outcome.contest.measures]
+    for note in (None, *compared, *(it for it in outcome.notes if it not in compared)):
+        row = [note or outcome.contest.unit]
+        row += (spread(figures(outcome, name, note)) for name in outcome.samples)
+        row += (ratio(found) if (found := verdicts.get((it, note))) else "" for it in peers)
+        rows.append(row)
+    return markdown_table(rows, 1)
+
+
+def _number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
