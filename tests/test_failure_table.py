@@ -1,0 +1,104 @@
+"""Each cell of the table in ``docs/failures.md`` has tests, and CI runs at least one of them."""
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parent.parent
+TASKS, SHUFFLE, STREAM = "`sql`, `map`", "`shuffle`", "`run` (streams)"
+TESTS = {
+    "A worker is lost": {
+        TASKS: """
+            query/test_sql.py::test_a_lost_worker_is_replaced
+            batch/test_losses.py::test_a_loss_reruns_only_the_outputs_of_that_worker""",
+        SHUFFLE: """
+            repartition/test_recovery.py::test_a_killed_worker_is_replaced
+            repartition/test_scale.py::test_a_lost_worker_causes_at_most_one_reread_per_split""",
+        STREAM: "flow/test_kills.py::test_output_is_exactly_once_after_kills",
+    },
+    "Losses repeat": {
+        TASKS: """
+            batch/test_faults.py::test_a_task_that_keeps_killing_its_worker_is_named
+            batch/test_faults.py::test_any_number_of_losses_is_survived_while_the_job_advances""",
+        SHUFFLE: """
+            repartition/test_recovery.py::test_a_repeatedly_lost_worker_fails_the_run
+            repartition/test_recovery.py::test_a_file_that_crashes_every_reader_is_named""",
+        STREAM: """
+            flow/test_faults.py::test_a_job_fails_if_its_workers_keep_crashing_before_a_checkpoint
+        """,
+    },
+    "A worker is slow": {
+        TASKS: """
+            batch/test_losses.py::test_a_query_finishes_without_a_worker_that_is_stuck
+            batch/test_faults.py::test_a_slow_call_runs_once_unless_it_is_idempotent""",
+        SHUFFLE: "repartition/test_recovery.py::test_the_splits_of_a_straggler_are_reassigned",
+        STREAM: """
+            flow/test_faults.py::test_a_slow_worker_holds_back_the_sources_and_is_not_replaced""",
+    },
+    "A worker is frozen": {
+        TASKS: "batch/test_faults.py::test_a_frozen_worker_is_replaced",
+        SHUFFLE: """
+            repartition/test_recovery.py::test_an_unresponsive_worker_is_reported_and_replaced""",
+        STREAM: "flow/test_faults.py::test_a_terminated_or_frozen_worker_is_replaced",
+    },
+    "A worker process gets SIGTERM": {
+        TASKS: "batch/test_faults.py::test_after_sigterm_the_outputs_move_and_no_task_runs_again",
+        SHUFFLE: """
+            hosting/test_remote_jobs.py::test_reclaimed_machines_do_not_count_against_a_shuffle""",
+        STREAM: "flow/test_faults.py::test_a_terminated_or_frozen_worker_is_replaced",
+    },
+    "A machine is added": {
+        TASKS: """
+            hosting/test_changing_clusters.py::test_a_query_starts_on_one_machine_and_asks_for_the_next
+            hosting/test_changing_clusters.py::test_a_job_of_the_default_size_grows_with_the_cluster
+        """,
+        SHUFFLE: "hosting/test_remote_jobs.py::test_a_late_worker_gets_its_partitions",
+        STREAM: """
+            flow/control/test_worker_membership.py::test_a_job_starts_without_late_workers_and_adds_them_later
+            flow/test_random_jobs.py::test_random_jobs_match_their_oracles_after_rescaling_real_workers
+        """,
+    },
+    "A disk fills": {
+        TASKS: """
+            batch/test_losses.py::test_a_worker_without_disk_space_is_excluded_by_name
+            batch/test_losses.py::test_a_job_fails_if_no_worker_has_disk_space
+            batch/test_faults.py::test_a_full_output_disk_fails_the_job_at_once""",
+        SHUFFLE: """
+            cli/commands/test_shuffle.py::test_a_write_error_fails_the_run_and_leaves_no_output""",
+        STREAM: """
+            flow/test_kills.py::test_a_job_fails_on_a_full_disk_and_resumes_when_space_is_freed""",
+    },
+    "The driver dies": {
+        TASKS: "batch/test_driver_loss.py::test_the_workers_exit_and_nothing_is_published",
+        SHUFFLE: """
+            batch/test_driver_loss.py::test_the_workers_exit_and_nothing_is_published
+            repartition/test_resume.py::test_a_run_resumes_from_its_checkpoint""",
+        STREAM: """
+            flow/test_kills.py::test_output_is_exactly_once_after_kills
+            flow/control/test_failover.py::test_another_node_takes_over_when_the_coordinator_dies""",
+    },
+}
+
+
+def test_the_table_has_these_cells():
+    lines = re.findall(r"^\| (.*) \|$", (ROOT / "docs/failures.md").read_text(), re.MULTILINE)
+    (_, *jobs), *rows = (line.split(" | ") for line in lines)
+    assert {event: jobs for event, *_ in rows} == {event: list(it) for event, it in TESTS.items()}
+
+
+def is_nightly(test):
+    """Raises ``KeyError`` if there is no such test."""
+    path, name = test.split("::")
+    module = ast.parse((ROOT / "tests" / path).read_text())
+    function = {getattr(it, "name", None): it for it in module.body}[name]
+    marks = [it for it in module.body if ast.unparse(it).startswith("pytestmark")]
+    marks += [it for it in function.decorator_list if not isinstance(it, ast.Call)]
+    return any("mark.nightly" in ast.unparse(it) for it in marks)
+
+
+@pytest.mark.parametrize("event", TESTS)
+def test_the_tests_exist_and_run_in_ci(event):
+    for job, tests in TESTS[event].items():
+        assert False in list(map(is_nightly, tests.split())), job
