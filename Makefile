@@ -8,6 +8,7 @@
 #   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
 #   make test-lowest  run a shuffle, a stream and the I/O tests with the oldest dependencies
 #   make test-latest  run the tests with the newest releases of all dependencies
+#   make test-install  install in each documented way, and run the README and the tutorial
 #   make nightly   run the long tests, and all simulators:
 #   make simulate  run 50,000 seeds of the fabric simulator, then its restarts, budgets and fetches
 #   make simulate-gossip  run 10,000 seeds of the gossip simulator
@@ -15,7 +16,7 @@
 #   make simulate-consensus  run 50,000 seeds of the Raft simulator
 #   make simulate-tasks  run 20,000 seeds of the task simulator
 #   make compare-sql  compare 20,000 generated queries with DuckDB
-#   make verify    check the Raft log with porcupine (Go) and stateright (Rust)
+#   make verify    check the Raft log with porcupine (Go) and stateright (Rust), and plan fields
 #   make check     format, lint, types, layers
 #   make docs      generate the reference and build the manual in build/site
 #   make bench     run the comparisons with other systems
@@ -69,8 +70,8 @@ WHEEL_DIR := $(BUILD)/wheel
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help demo test test-slow test-wheel test-clusters test-tpc test-interop test-lowest \
-    test-latest nightly simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks \
-    compare-sql verify check docs bench fuzz fmt requirements clean
+    test-latest test-install nightly simulate simulate-gossip simulate-jobs simulate-consensus \
+    simulate-tasks compare-sql verify check docs bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -203,6 +204,10 @@ test-latest: $(VENV)/dev/.ready
 	$(DEV)/uv pip install --quiet --python $(VENV)/latest/bin/python --upgrade \
 	    --editable ".[testing]" --requirements requirements/dev.in
 	$(VENV)/latest/bin/$(PYTEST) $(PYTEST_ARGS)
+
+# Installs the last commit, with the newest dependencies.
+test-install: $(VENV)/dev/.ready
+	$(DEV)/$(PYTEST) -m nightly tests/test_install.py $(PYTEST_ARGS)
 
 # --- nightly -----------------------------------------------------------------------------
 

@@ -38,6 +38,7 @@ Package layout; each layer imports only from the layers below it::
     laminar.reloading     values that are reloaded when their files change
     laminar.config        limits and settings, each with its unit in its name
     laminar.model         core value types: NodeId, Epoch, CheckpointBarrier, ...
+    laminar.extras        the remedy for a missing optional dependency
     laminar.errors        the exception hierarchy
     laminar.redaction     removes the credentials of URIs from text
 

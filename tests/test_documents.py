@@ -5,11 +5,13 @@ import pkgutil
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
 
 from tests.compat.releases import RELEASES
+from tests.page_examples import examples, missing_lines, run_examples
 from tests.test_examples import ENVIRONMENT
 
 ROOT = Path(__file__).parent.parent
@@ -39,28 +41,26 @@ def test_complete_programs_run_unmodified(code):
     assert done.stdout
 
 
-def marked_blocks(page):
-    return re.findall(r"<!-- test -->\s*```(\w+)\n(.*?)```", page.read_text(), re.DOTALL)
-
-
 @pytest.mark.nightly
-@pytest.mark.parametrize("page", list(filter(marked_blocks, PAGES)), ids=lambda page: page.name)
+@pytest.mark.parametrize("page", list(filter(examples, PAGES)), ids=lambda page: page.name)
 def test_marked_examples_run_in_order(page, tmp_path):
-    """Each block after ``<!-- test -->`` is a program; those of a page share one folder."""
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    interpreters = {"python": [sys.executable], "bash": ["bash", "-euo", "pipefail"]}
-    (tmp_path / "work").mkdir()
-    for language, code in marked_blocks(page):
-        (tmp_path / "example.py").write_text(code)
-        done = subprocess.run(
-            [*interpreters[language], tmp_path / "example.py"],
-            capture_output=True,
-            text=True,
-            cwd=tmp_path / "work",
-            env=ENVIRONMENT | {"PATH": path},
-            check=False,
-        )
-        assert done.returncode == 0, f"{code}\n{done.stderr}"
+    run_examples(page, tmp_path, ENVIRONMENT | {"PATH": path})
+
+
+def test_each_step_of_the_tutorial_shows_its_output():
+    steps = examples(ROOT / "docs" / "tutorial.md")
+    assert all(shown for *_, shown in steps)
+    assert "SIGKILL" in steps[-1][1]
+
+
+def test_shown_output_is_compared_line_by_line():
+    printed = "progress\n  7 rows in 0.3 s\na.b"
+    assert missing_lines("7  rows in …\n\n8 rows in …\n7 rows\na.*", printed) == [
+        "8 rows in …",
+        "7 rows",
+        "a.*",
+    ]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -91,3 +91,30 @@ def test_mentioned_files_and_modules_exist(page):
 def test_only_the_upgrade_page_names_the_commits_of_releases():
     naming = [it.name for it in PAGES if any(commit in it.read_text() for commit in RELEASES)]
     assert naming == ["upgrading.md"]
+
+
+@pytest.mark.skipif(not (ROOT / "laminar").exists(), reason="the sources are not here")
+def test_the_architecture_has_the_layers_and_the_imports_of_the_code():
+    rows = re.findall(
+        r"^\|[^|]*\| `(\w+)` \|[^|]*\|([^|]*)\|$",
+        (ROOT / "docs/architecture.md").read_text(),
+        re.MULTILINE,
+    )
+    shown = {package: set(re.findall(r"`(\w+)`", imports)) for package, imports in rows}
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    layers = re.findall(
+        r"\w+", " ".join(settings["tool"]["importlinter"]["contracts"][0]["layers"])
+    )
+    assert list(shown) == layers[: layers.index("net") + 1]
+    for package, imports in shown.items():
+        text = "\n".join(it.read_text() for it in (ROOT / "laminar" / package).rglob("*.py"))
+        found = re.findall(r"^ *(?:from|import) laminar(?:\.| import )(\w+)", text, re.MULTILINE)
+        assert imports == set(found) & shown.keys() - {package}, package
+
+
+def test_the_page_on_installing_names_every_extra():
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"][
+        "optional-dependencies"
+    ]
+    cells = re.findall(r"^\| (`.*?`) \|", (ROOT / "docs/install.md").read_text(), re.MULTILINE)
+    assert set(re.findall(r"\w+", " ".join(cells))) == extras.keys()
