@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from benchmarks.contest import Outcome
 from benchmarks.stats import summarise
-from benchmarks.tables import fastest_peer, figures, markdown_table
+from benchmarks.tables import fastest_peer, figures, markdown_table, ratio, spread
 
 Sections = Mapping[str, Sequence[Outcome]]
 
@@ -14,8 +14,7 @@ Sections = Mapping[str, Sequence[Outcome]]
 def table(sections: Sections, links: Mapping[str, str]) -> str:
     """Each row links to its section; both mappings are by the names of the modules."""
     (tpch, *_), (_, ray) = sections["batch.sql"], sections["fabric.join"]
-    layouts, *others = sections["batch.sql_clusters"]
-    ours, spark = map(_median, others[:2])
+    layouts, loss, *_ = sections["batch.sql_clusters"]
     rows = [
         ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(sections["parquet"][0])),
         ("fabric.join", "Join in Ray tasks on retained output, TPC-H SF 1", _speed(ray)),
@@ -28,7 +27,7 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
         (
             "batch.sql_clusters",
             "SQL that loses one of eight workers",
-            f"{ours:.2f} × the CPU time without a loss; Spark {spark:.2f} ×",
+            f"{spread(figures(loss, 'Laminar'))} × the CPU time without a loss",
         ),
         ("batch.sql_clusters", "SQL on many workers, on the same two cores", _cpu_time(layouts)),
     ]
@@ -40,25 +39,21 @@ def _speed(outcome: Outcome, peers: int = 1) -> str:
     """Laminar's first contestant against its fastest peers."""
     ours = outcome.comparisons[0].ours
     compared = (it for it in outcome.comparisons if it.ours == ours and it.measure is None)
-    ratios = sorted((it.verdict.ratio.median, it.theirs) for it in compared)
-    return "; ".join(f"{ratio:.2f} × the speed of {name}" for ratio, name in ratios[:peers])
+    fastest = sorted(compared, key=lambda it: it.verdict.ratio.median)[:peers]
+    return "; ".join(f"{ratio(it.verdict, '')} × the speed of {it.theirs}" for it in fastest)
 
 
 def _speeds(outcomes: Sequence[Outcome]) -> str:
     fastest = [fastest_peer(it, it.comparisons[0].ours) for it in outcomes]
     ratios = summarise([it.verdict.ratio.median for it in fastest])
     peers = " or ".join(dict.fromkeys(it.theirs.partition(",")[0] for it in fastest))
-    return f"{ratios.minimum:.2f} to {ratios.maximum:.2f} × the speed of {peers}"
+    return f"{ratios.minimum:.2f} to {ratios.maximum:.2f} × the speed of {peers}, by query"
 
 
 def _cpu_time(outcome: Outcome) -> str:
-    costs = (
-        f"{1 / it.verdict.ratio.median:.1f} × with {it.ours.removeprefix('Laminar, ')}"
-        for it in outcome.comparisons
-    )
-    return f"Against the CPU time of DataFusion alone: {', '.join(costs)}"
-
-
-def _median(outcome: Outcome) -> float:
-    (name,) = outcome.samples
-    return summarise(figures(outcome, name)).median
+    costs = []
+    for it in outcome.comparisons:
+        speed, layout = it.verdict.ratio, it.ours.removeprefix("Laminar, ")
+        cost = f"{1 / speed.median:.1f} ({1 / speed.maximum:.1f}-{1 / speed.minimum:.1f})"
+        costs.append(f"{layout}: {cost}")
+    return f"{'; '.join(costs)} × the CPU time of DataFusion alone"

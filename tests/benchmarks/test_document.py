@@ -87,7 +87,7 @@ def test_a_headline_names_whichever_peer_is_the_fastest():
         ]
         sections["parquet"] = [run_contest(Contest("", "s", False, [group]), 1)]
         table = headlines.table(sections, dict.fromkeys(sections, "link"))
-        assert f"(link) | 1.50 × the speed of {winner} |" in table
+        assert f"(link) | 1.50 (1.50-1.50) × the speed of {winner} |" in table
 
 
 def test_result_is_saved_before_the_next_contest(tmp_path, monkeypatch):

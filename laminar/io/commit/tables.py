@@ -83,7 +83,9 @@ def table_errors(writing: OutputOptions) -> Iterator[None]:
         yield
     except ImportError as error:
         extra = name.partition(":")[0]
-        raise ConfigError(f"{name} needs an extra ({install_command(extra)}): {error}") from error
+        raise ConfigError(
+            f"{name} requires the extra `{extra}` ({install_command(extra)}): {error}"
+        ) from error
     except LaminarError:
         raise
     except Exception as error:  # they have no common base class
