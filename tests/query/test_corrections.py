@@ -12,7 +12,7 @@ from datafusion import SessionConfig, SessionContext
 from laminar.errors import QueryError
 from laminar.query.corrections.faults import Fault
 from laminar.query.engine import SETTINGS, reason_of
-from laminar.query.plan import operators
+from laminar.query.plan import properties
 from laminar.query.worker.feeds import Fetch
 from tests.query.generated import dialect
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
@@ -294,6 +294,7 @@ def test_every_fault_has_a_query():
 
 
 @pytest.mark.parametrize(("fault", "text", "duckdb_text"), QUERIES)
+@pytest.mark.slow
 def test_the_correction_equals_duckdb(fault, text, duckdb_text, tables):
     outcome = run(text, tables, workers=2)
     assert_same(outcome.table, duckdb_alone(duckdb_text, tables), ordered=is_ordered(text))
@@ -301,6 +302,7 @@ def test_the_correction_equals_duckdb(fault, text, duckdb_text, tables):
 
 
 @pytest.mark.parametrize(("text", "duckdb_text"), [it[1:] for it in QUERIES])
+@pytest.mark.slow
 def test_datafusion_alone_is_wrong(text, duckdb_text, tables):
     assert differs(text, duckdb_alone(duckdb_text, tables), tables)
 
@@ -425,7 +427,7 @@ def test_percentile_cont_still_merges_only_the_first_state_of_a_batch(tables, mo
     fetched = Fetch.batches  # which divides the rows as they happen to arrive
     monkeypatch.setattr(Fetch, "batches", lambda *it: [pa.concat_batches(list(fetched(*it)))])
     assert rows_of(run(text, tables, workers=2).table) == [(499.5,)]
-    monkeypatch.setattr(operators, "merges_totals", lambda _: False)
+    monkeypatch.setattr(properties, "merges_totals", lambda _: False)
     assert rows_of(run(text, tables, workers=2).table) != [(499.5,)]
 
 

@@ -173,9 +173,8 @@ class _Cutter:
         return plan.over(*(self.visit(one, inner) for one in plan.inputs))
 
     def _sort(self, sort: Operator, rows: Plan) -> Plan:
-        if properties.emits_slices(
-            rows
-        ):  # the sort would be charged the whole batch for each of them
+        # The sort would be charged the whole batch for each slice.
+        if properties.emits_slices(rows):
             rows = building.copied(rows, len(self.schema_of(rows)), self.batch_rows)
         return building.spillable(sort.over(rows), self.batch_rows)
 
