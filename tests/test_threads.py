@@ -54,6 +54,7 @@ def stream_in_a_notebook():
 
 
 @pytest.mark.parametrize("call", ["node", "stream_in_a_notebook"])
+@pytest.mark.slow
 def test_ctrl_c_interrupts(call, tmp_path):
     program = f"{PRELUDE}\ntry:\n    {call}()\nexcept KeyboardInterrupt:\n    print('interrupted')"
     command = [sys.executable, "-c", program]

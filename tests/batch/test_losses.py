@@ -67,6 +67,7 @@ def flat(values):
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("query", [RANDOM_KEYS, ANY_HALF], ids=["random keys", "random filter"])
+@pytest.mark.slow
 def test_a_rerun_that_differs_never_mixes_with_the_first(query, seed, numbers, monkeypatch):
     without_memory(monkeypatch)
     hook, victims = kills(seed, 0.15, 5)

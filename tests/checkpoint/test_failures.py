@@ -88,6 +88,7 @@ async def test_a_user_exception_is_raised_on_its_node_and_reported_on_the_others
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
 def test_an_error_in_a_superseded_epoch_does_not_fail_the_job(seed):
     """A node that was cut off finds its files deleted or its transaction fenced."""
     rng = random.Random(seed)

@@ -47,6 +47,7 @@ async def test_a_release_is_a_peer_with_every_setting(commit):
 
 @pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
+@pytest.mark.slow
 async def test_a_release_replaces_a_peer_that_received_compressed_frames(commit):
     config = replace(QUICK, compression="auto", keys=(KEY,))
     async with (

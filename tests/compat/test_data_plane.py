@@ -82,6 +82,7 @@ async def with_release_peer(commit, program):
 
 @pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
+@pytest.mark.slow
 async def test_a_release_exchanges_rows_in_both_directions(commit):
     async with with_release_peer(commit, EXCHANGES) as (node, _, line):
         async with node.exchange(["new", "old"], "rows") as exchange:

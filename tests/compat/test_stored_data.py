@@ -54,6 +54,7 @@ def expected(query):
         return sorted(database.register("events", EVENTS).execute(query).fetchall())
 
 
+@pytest.mark.slow
 def test_every_operator_and_bounded_source_resumes(tmp_path, unpack):
     job = programs.operators_job(unpack("operators", tmp_path))
     done = flow.run(job, workers=1, store=tmp_path / "state")

@@ -273,6 +273,7 @@ def test_its_end_stops_the_workers_and_keeps_results(orders, is_dropped):
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("calls", [20, pytest.param(1000, marks=pytest.mark.nightly)])
+@pytest.mark.slow
 def test_resources_stay_flat(orders, calls, tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 

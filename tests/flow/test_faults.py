@@ -34,6 +34,7 @@ def run_and_check_counts(stream, folder, rows, **options):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGSTOP], ids=["SIGTERM", "SIGSTOP"])
+@pytest.mark.slow
 def test_a_terminated_or_frozen_worker_is_replaced(number, tmp_path, monkeypatch):
     monkeypatch.setattr(worker_pool, "TIMEOUTS", Timeouts(0.5, warning_s=1.0, kill_s=4.0))
     signalled, events = tmp_path / "signalled", []

@@ -17,6 +17,7 @@ __all__ = ["catalog"]
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_output_is_exactly_once_after_kills(tmp_path):
     job = KilledJob(tmp_path / "job", rows=30_000)
     kill_until_finished(job, ["worker", "all"], random.Random(1))

@@ -55,6 +55,7 @@ def tables():
 
 
 @pytest.mark.parametrize("name", QUERIES)
+@pytest.mark.slow
 def test_query_matches_duckdb(name, tables):
     inputs = []
 

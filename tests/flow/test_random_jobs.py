@@ -36,6 +36,7 @@ def run_in_process(case):
 
 
 @seeds(18, 450)
+@pytest.mark.slow
 def test_random_jobs_match_duckdb_in_one_process(seed, monkeypatch):
     case = RandomJob(seed)
     monkeypatch.setattr(grouping, "EXPANDED_ROWS_MAX", case.rng.choice([50, 10**6]))
@@ -45,6 +46,7 @@ def test_random_jobs_match_duckdb_in_one_process(seed, monkeypatch):
 
 
 @seeds(39, 1300)
+@pytest.mark.slow
 def test_rows_in_order_give_the_output_of_the_row_model(seed):
     run_in_process(ModelJob(seed))
 

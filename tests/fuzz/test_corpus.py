@@ -48,6 +48,7 @@ def test_the_corpus_and_its_mutants_break_nothing(name):
 
 
 @pytest.mark.parametrize("name", NATIVE)
+@pytest.mark.slow
 def test_the_arrow_corpus_and_its_mutants_break_nothing(name):
     """In a process of its own: pyarrow is native code."""
     command = [sys.executable, "-m", "fuzz.replay", name]

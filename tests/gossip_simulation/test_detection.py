@@ -103,6 +103,7 @@ def check_pauses(size=10, minutes=5, loss=0.0, connected=False):
         (0.1, True),
     ],
 )
+@pytest.mark.slow
 def test_short_pauses_cause_no_false_deaths(loss, connected):
     check_pauses(loss=loss, connected=connected)
 
@@ -128,6 +129,7 @@ def check_one_way_partitions(minutes=3):
     assert cluster.dead() == set()
 
 
+@pytest.mark.slow
 def test_one_way_partitions_cause_no_false_deaths():
     check_one_way_partitions()
 

@@ -130,6 +130,7 @@ class Cluster:
 
 @pytest.mark.parametrize("known", [1, 4], ids=["one", "all"])
 @pytest.mark.parametrize("forgery", FORGERIES, ids=[forgery.__name__ for forgery in FORGERIES])
+@pytest.mark.slow
 def test_forged_update_is_repaired_after_the_forger_stops(forgery, known):
     """Forged keys, incarnations or addresses do not block the victim's later updates."""
     cluster = Cluster()

@@ -38,6 +38,7 @@ async def test_output_that_waits_for_a_slow_link_is_forwarded_after_the_exit():
 
 
 @pytest.mark.parametrize(("size", "pause_s"), [(0, 60), (1, 0.01), (1 << 16, 0)])
+@pytest.mark.slow
 async def test_a_grandchild_that_keeps_the_pipe_does_not_hide_the_exit(size, pause_s):
     async def discard(_): ...
 

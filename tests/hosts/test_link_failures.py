@@ -59,6 +59,7 @@ def check_exact(nodes):
 @pytest.mark.parametrize(
     ("match", "remedy"), [(NEW_TCP, f"allow TCP port {PORT}"), (LARGE, "MTU")], ids=["port", "mtu"]
 )
+@pytest.mark.slow
 def test_a_link_that_never_works_is_named(stack, lan, match, remedy):
     lan.drop("b", match)
     a, _ = start_both(stack, lan)

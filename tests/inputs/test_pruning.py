@@ -127,6 +127,7 @@ def days(layout, request):
 
 
 @pytest.mark.parametrize("layout", [*LAYOUTS, "csv"])
+@pytest.mark.slow
 def test_a_file_that_is_ruled_out_is_not_needed(read, request, layout):
     name, paths = days(layout, request)
     for path in paths[:2] + paths[3:]:
@@ -144,6 +145,7 @@ def test_a_file_that_is_ruled_out_is_not_needed(read, request, layout):
 
 
 @pytest.mark.parametrize("layout", [*LAYOUTS, "csv"])
+@pytest.mark.slow
 def test_a_limit_needs_only_the_first_files(request, layout):
     name, paths = days(layout, request)
     for text, count in (

@@ -32,6 +32,7 @@ CODES = ["00123", "12E3", "0.12345678901234567890123", "9007199254740993.5"]
 
 
 @seeds(6, 200)
+@pytest.mark.slow
 def test_numbers_are_numbers_where_duckdb_and_polars_agree(read, tmp_path, seed):
     random = Random(seed)
     columns = {f"c{n}": random.choices(random.sample(NUMBERS, 3), k=9) for n in range(6)}
@@ -112,6 +113,7 @@ TEXTS = {
 
 @pytest.mark.parametrize("extension", TEXTS)
 @pytest.mark.parametrize("target", ["table", "output", "stream"])
+@pytest.mark.slow
 def test_text_gets_the_types_that_it_is_appended_to(tmp_path, target, extension):
     def append(price):
         (path := tmp_path / f"{price}.{extension}").write_text(

@@ -63,6 +63,7 @@ def is_found(seed):
 
 
 @pytest.mark.parametrize(("place", "seed"), BUGS.values(), ids=BUGS.keys())
+@pytest.mark.slow
 def test_a_planted_bug_is_found(monkeypatch, place, seed):
     plant(monkeypatch, *place)
     assert is_found(seed)

@@ -56,6 +56,7 @@ async def test_leadership_is_exclusive_with_increasing_terms_in_etcd(etcd):
 
 
 @etcd_server.missing
+@pytest.mark.slow
 async def test_a_leader_that_cannot_renew_its_lease_stops(etcd):
     async def lead(node):
         async with node.lead("reports"):

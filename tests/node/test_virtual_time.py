@@ -139,6 +139,7 @@ async def _watch_while_cut(hosts, changes, cut, connected, busy, interval_s, lim
 
 @pytest.mark.parametrize("interval_s", [0.2, 1.0, 5.0])
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_keepalive_alone_keeps_a_node_alive(seed, interval_s):
     limit_s = max(60, 48 * interval_s)
     watch = partial(

@@ -37,6 +37,7 @@ from tests.partition.hash_reference import (
 @pytest.mark.parametrize("name", CASES)
 @settings(max_examples=settings.default.max_examples // 3)
 @given(data=st.data())
+@pytest.mark.slow
 def test_agrees_with_the_reference_with_nulls_and_in_slices(name, data):
     make, values, reference = CASES[name]
     rows = data.draw(st.lists(st.none() | values, max_size=20))

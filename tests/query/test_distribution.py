@@ -57,6 +57,7 @@ def tables(tmp_path_factory):
 
 
 @pytest.mark.parametrize("text", DISTRIBUTED)
+@pytest.mark.slow
 def test_a_distributed_query_equals_duckdb(text, tables, spilling):
     outcome = run(text, tables)
     assert_same(outcome.table, duckdb_alone(text, tables), ordered=False)

@@ -130,6 +130,7 @@ def window_calls():
 
 @pytest.mark.parametrize("partition", ["", "partition by g"])
 @pytest.mark.parametrize("frame", ["", "rows between unbounded preceding and 2 following"])
+@pytest.mark.slow
 def test_all_window_functions(partition, frame, inputs):
     window, rows = f"over ({partition} order by id {frame})", "(select * from t where id % 40 = 0)"
     # FILTER on other functions is lost in a serialized plan, so these run in one task.

@@ -111,6 +111,7 @@ def scans(outcome):
 
 
 @pytest.mark.parametrize("name", INPUTS)
+@pytest.mark.slow
 def test_a_table_has_the_values_that_a_shuffle_reads(name, tmp_path):
     make, is_plain = INPUTS[name]
     make(tmp_path)

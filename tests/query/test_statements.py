@@ -216,6 +216,7 @@ def test_the_empty_grouping_set_has_a_row(keys):
         pytest.param("join t t{n} on t{before}.v = t{n}.k", marks=pytest.mark.nightly),
     ],
 )
+@pytest.mark.slow
 def test_fifty_joins_are_distributed(join, keys):
     joins = " ".join(join.format(n=n, before=n - 1) for n in range(1, 51))
     text = f"select {', '.join(f't{n}.v v{n}' for n in range(51))} from t t0 {joins}"

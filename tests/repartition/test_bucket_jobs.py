@@ -209,6 +209,7 @@ async def test_from_azure_to_azure(orders, multiset, write, tmp_path, monkeypatc
     assert multiset(table) == multiset(orders)
 
 
+@pytest.mark.slow
 async def test_partition_by_writes_one_folder_per_value(service, lake, orders, multiset):
     writing = OutputOptions(partition_by=("status",))
     for overwrite in (False, True):

@@ -130,6 +130,7 @@ def run_kills(source, folder, runs, seed, *, every=5):
     return hits
 
 
+@pytest.mark.slow
 def test_killed_runs_have_every_row_once(lineitem, tmp_path):
     run_kills(lineitem(0.1), tmp_path, runs=1, seed=1, every=1)
 

@@ -41,6 +41,7 @@ async def consume(receiver):
 @pytest.mark.parametrize("calls", ["one per batch", "one"])
 @pytest.mark.parametrize("share", [10, 100])
 @simulated
+@pytest.mark.slow
 async def test_a_stalled_peer_does_not_keep_the_batches_of_which_it_gets_few_rows(
     share, calls, world
 ):

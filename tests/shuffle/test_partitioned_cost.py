@@ -21,6 +21,7 @@ def table(columns):
 @pytest.mark.parametrize(
     ("columns", "partitions", "batches"), [(8, 4, 1), (8, 4096, 300), (200, 1000, 30)]
 )
+@pytest.mark.slow
 def test_memory_and_disk_follow_the_bytes(columns, partitions, batches, limit):
     rows, how = table(columns), {"by": "c0", "partitions": partitions, "memory_limit": limit}
     pieces = rows.to_batches(len(rows) // batches)

@@ -152,6 +152,7 @@ def test_any_schema_round_trips_with_its_metadata(lane, batch):
 @pytest.mark.parametrize("kind", [*FLAT, *EXTENSIONS], ids=str)
 @settings(max_examples=5)
 @given(rng=SEEDS)
+@pytest.mark.slow
 def test_every_flat_type_round_trips(lane, kind, rng):
     batch = batch_of(pa.schema([pa.field("x", kind)]), 300, rng)
     for start, rows in [(0, 300), (0, 0), (7, 9), (250, 50)]:

@@ -151,6 +151,7 @@ BUGS = {
 
 
 @pytest.mark.parametrize("patch", BUGS.values(), ids=BUGS.keys())
+@pytest.mark.slow
 def test_a_planted_bug_is_found(monkeypatch, patch):
     plant(monkeypatch, *patch)
     with pytest.raises((BaseExceptionGroup, SimulationHungError)):

@@ -17,6 +17,7 @@ CHUNK = 5
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
+@pytest.mark.slow
 def test_invariants_hold(first):
     for seed in range(first, first + CHUNK):
         run_seed(seed)

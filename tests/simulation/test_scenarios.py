@@ -16,6 +16,7 @@ from tests.simulation.test_planted_bugs import plant
 
 
 @pytest.mark.parametrize(("seed", "stride"), [(22, 1), (18, 3), (0, 20), (2, 15), (5, 15)])
+@pytest.mark.slow
 def test_restarts(seed, stride):
     restarts.run_seed(seed, stride)
 

@@ -24,6 +24,7 @@ def assigned(checkpoint, vnodes):
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
 def test_rescaling_loses_and_resurrects_nothing(seed, monkeypatch):
     for module in (chunks, row_log):
         monkeypatch.setattr(module, "BLOCK_BYTES", 256)

@@ -263,6 +263,7 @@ def shell(tmp_path, source, rest):
         ("--json > /dev/full", 3, "cannot be written: No space left on device; the output in"),
     ],
 )
+@pytest.mark.slow
 def test_closed_or_full_output_streams_do_not_stop_the_run(source, tmp_path, rest, code, message):
     done = shell(tmp_path, source, rest)
     assert done.returncode == code

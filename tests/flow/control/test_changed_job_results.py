@@ -4,6 +4,7 @@ import random
 from dataclasses import replace
 
 import pyarrow as pa
+import pytest
 
 from laminar import flow
 from tests.flow.control.changing_jobs import SHAPES, Branch, job_of
@@ -47,6 +48,7 @@ def rows(table):
 
 
 @seeds(1, 8)
+@pytest.mark.slow
 def test_reordered_and_extended_branches_keep_their_state(seed, tmp_path):
     def sink(name):
         return flow.parquet(tmp_path / name)

@@ -54,6 +54,7 @@ def rows(query):
     return sorted(duckdb.sql(query).fetchall())
 
 
+@pytest.mark.slow
 def test_windows_over_a_join_match_duckdb_after_a_worker_is_killed(tmp_path):
     rng = np.random.default_rng(1)
     views, clicks = (events(tmp_path / f"{of}.parquet", rng, 3000) for of in ("views", "clicks"))

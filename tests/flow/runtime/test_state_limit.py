@@ -12,6 +12,7 @@ BATCHES, ROWS = 30, 50_000
 
 
 @pytest.mark.fresh_processes
+@pytest.mark.slow
 def test_growing_state_warns_then_fails_the_job_which_can_resume(tmp_path):
     def job(free_bytes):
         def keys(start):

@@ -148,6 +148,7 @@ def concurrent_mode(store, mode):
 
 
 @pytest.mark.parametrize(("kind", "mode", "fault"), list(cases()))
+@pytest.mark.slow
 def test_each_row_is_committed_once(kind, mode, fault, request, tmp_path):
     steps = Steps()
     store, theirs = kind(request, steps), FAULTS[fault][1]

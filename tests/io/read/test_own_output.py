@@ -49,6 +49,7 @@ def columns(schema):
 
 
 @seeds(len(KEYS), 10 * len(KEYS))
+@pytest.mark.slow
 def test_partition_columns_round_trip(tmp_path, seed):
     random = Random(seed)
     chosen = {"k": KEYS[seed % len(KEYS)], "_é =": random.choice(KEYS), "v": random.choice(KEYS)}

@@ -13,6 +13,7 @@ from tests.arrow_memory import reachable_bytes
 
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("nested", [False, True])
+@pytest.mark.slow
 def test_open_files_retain_no_more_than_their_budget(tmp_path, seed, nested):
     rng, budget = random.Random(seed), 16 * MIB
     kind = pa.list_(pa.binary()) if nested else pa.binary()

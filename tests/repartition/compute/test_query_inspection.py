@@ -154,6 +154,7 @@ def rows_of(connection, sql):
         ),
     ],
 )
+@pytest.mark.slow
 def test_generated_queries_without_findings_are_correct_per_partition(parser, keys, seeds):
     pruned, outcomes = {}, Counter()
     whole = database(TABLES)

@@ -274,6 +274,7 @@ def table_of_long_text():
     [(wide_table, "parquet"), pytest.param(table_of_long_text, "arrow", marks=pytest.mark.nightly)],
 )
 @pytest.mark.fresh_processes
+@pytest.mark.slow
 async def test_memory_is_bounded_by_bytes_not_by_rows(write, tmp_path, make, suffix):
     source = write(make(), tmp_path / f"in.{suffix}")
     limit = 64 << 20

@@ -54,6 +54,7 @@ def random_batches(rng, first, partitions):
 
 
 @pytest.mark.parametrize("seed", range(12))
+@pytest.mark.slow
 def test_any_subset_has_its_rows_by_handle_then_partition_then_writing(monkeypatch, seed):
     rng = random.Random(seed)
     monkeypatch.setattr(blocks, "BLOCK_BYTES", rng.choice([4000, 1 << 20]))

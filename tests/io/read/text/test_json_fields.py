@@ -41,6 +41,7 @@ POOLS = []
 
 
 @pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.slow
 def test_keys_that_are_data_are_refused(tmp_path, pool, shape):
     write(tmp_path / "x.jsonl", SHAPES[shape](range(40_000)))
     where = "at the top level" if shape == "top level" else "in column 'likes'"
@@ -65,6 +66,7 @@ def plan(folder, limit_mib):
 
 
 @pytest.mark.parametrize("files", [1, 3])
+@pytest.mark.slow
 def test_the_memory_limit_that_the_error_names_is_the_least_that_is_accepted(tmp_path, files):
     for number in range(files):
         write(tmp_path / f"{number}.jsonl", SHAPES["nested"](range(number, 7_000, files)))

@@ -97,6 +97,7 @@ def groups_of(path, row_filter, constants=()):
 
 
 @pytest.mark.parametrize("where", CONDITIONS)
+@pytest.mark.slow
 def test_filtered_rows_equal_duckdb(table, tmp_path, where):
     """Also with row groups pruned by their statistics."""
     plain = table.set_column(8, "category", table["category"].cast(pa.string()))
@@ -233,6 +234,7 @@ def condition(rng, depth):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("count", [40, pytest.param(400, marks=pytest.mark.nightly)])
+@pytest.mark.slow
 def test_random_conditions_give_duckdbs_rows_or_a_refusal(table, tmp_path, count):
     """The oracle is a WHERE on DuckDB's own table; the filter prunes and works batch by batch."""
     table = table.set_column(5, "utc", table["utc"].cast(pa.timestamp("us", "Europe/Berlin")))
