@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from benchmarks.contest import Outcome
 from benchmarks.stats import summarise
-from benchmarks.tables import fastest_peer, figures, markdown_table, ratio, spread
+from benchmarks.tables import figures, markdown_table, peers_by_speed, ratio, spread
 
 Sections = Mapping[str, Sequence[Outcome]]
 
@@ -37,14 +37,12 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
 
 def _speed(outcome: Outcome, peers: int = 1) -> str:
     """Laminar's first contestant against its fastest peers."""
-    ours = outcome.comparisons[0].ours
-    compared = (it for it in outcome.comparisons if it.ours == ours and it.measure is None)
-    fastest = sorted(compared, key=lambda it: it.verdict.ratio.median)[:peers]
+    fastest = peers_by_speed(outcome, outcome.comparisons[0].ours)[:peers]
     return "; ".join(f"{ratio(it.verdict, '')} × the speed of {it.theirs}" for it in fastest)
 
 
 def _speeds(outcomes: Sequence[Outcome]) -> str:
-    fastest = [fastest_peer(it, it.comparisons[0].ours) for it in outcomes]
+    fastest = [peers_by_speed(it, it.comparisons[0].ours)[0] for it in outcomes]
     ratios = summarise([it.verdict.ratio.median for it in fastest])
     peers = " or ".join(dict.fromkeys(it.theirs.partition(",")[0] for it in fastest))
     return f"{ratios.minimum:.2f} to {ratios.maximum:.2f} × the speed of {peers}, by query"

@@ -26,10 +26,10 @@ def to_markdown(outcomes: Sequence[Outcome]) -> str:
     return "\n\n".join(parts)
 
 
-def fastest_peer(outcome: Outcome, ours: str) -> Comparison:
-    """The comparison in which ``ours`` does worst."""
+def peers_by_speed(outcome: Outcome, ours: str) -> list[Comparison]:
+    """The comparisons of ``ours``, the fastest peer first."""
     rivals = (it for it in outcome.comparisons if it.ours == ours and it.measure is None)
-    return min(rivals, key=lambda it: it.verdict.ratio.median)
+    return sorted(rivals, key=lambda it: it.verdict.ratio.median)
 
 
 def figures(outcome: Outcome, name: str, note: str | None = None) -> list[float]:
@@ -90,7 +90,7 @@ def _ratios(outcome: Outcome) -> dict[str, str]:
         cells = {it.theirs: ratio(it.verdict) for it in compared if it.ours == ours[0]}
         del ours[:1]
     for name in ours:
-        worst = fastest_peer(outcome, name)
+        worst = peers_by_speed(outcome, name)[0]
         cells[name] = f"{ratio(worst.verdict)} against {worst.theirs}"
     return cells
 
