@@ -20,8 +20,10 @@ PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
 def programs():
     for page in PAGES:
+        # The marked examples of the guides write files, or print nothing.
+        unmarked = "" if page == ROOT / "README.md" else r"(?<!-->\n)"
         for number, code in enumerate(
-            re.findall(r"(?<!-->\n)```python\n(.*?)```", page.read_text(), re.DOTALL)
+            re.findall(rf"{unmarked}```python\n(.*?)```", page.read_text(), re.DOTALL)
         ):
             if "anyio.run(" in code:
                 yield pytest.param(code, id=f"{page.name}-{number}")

@@ -13,6 +13,8 @@ from tests.page_examples import run_examples
 ROOT = Path(__file__).parent.parent
 PAGES = {"README.md": "laminar-work", "docs/tutorial.md": "laminar-tutorial"}
 """With the folder that each creates beside the clone."""
+SOURCES = ("clone", "git URL", "wheel")
+"""In the order of ``docs/install.md``."""
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900)]
 
@@ -22,14 +24,10 @@ def install_commands(page):
     return [block for block in blocks if "pip install" in block]
 
 
-@pytest.mark.parametrize(
-    ("page", "source"),
-    [("README.md", "clone"), *((page, it) for page in PAGES for it in ("git URL", "wheel"))],
-)
+@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize("page", PAGES)
 def test_the_examples_of_a_page_run_as_pasted(page, source, tmp_path):
-    ways = dict(
-        zip(("clone", "git URL", "wheel"), install_commands("docs/install.md"), strict=True)
-    )
+    ways = dict(zip(SOURCES, install_commands("docs/install.md"), strict=True))
     (setup,) = install_commands(page)
     assert ways["clone"] in setup
     clone, folder = tmp_path / "clone", tmp_path / PAGES[page]
