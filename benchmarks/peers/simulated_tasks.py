@@ -20,7 +20,7 @@ from laminar.batch import protocol
 from laminar.batch.driver.pool import open_pool
 from laminar.batch.driver.running import run_program
 from laminar.batch.inputs import reading_inputs
-from laminar.batch.planner.inputs import InputCache
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.results import TaskFiles
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Summary

@@ -35,7 +35,8 @@ from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.buffer.collector import Placing, Rows
 from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, listed_handles
-from laminar.shuffle.retained.service import ReadOptions, RetainedOutputs, WriteOptions
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.routing import Key
 
 _T = TypeVar("_T")

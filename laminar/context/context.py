@@ -12,7 +12,7 @@ from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Final, Literal, Self, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, overload
 
 import pyarrow as pa
 
@@ -39,7 +39,7 @@ from laminar.batch.options import (
     taken,
     takes,
 )
-from laminar.batch.planner.inputs import InputCache
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.results import no_result, read_result
 from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec, NamedInput
@@ -51,14 +51,14 @@ from laminar.errors import ClosedError, ConfigError
 from laminar.hosting.user_modules import module_versions
 from laminar.io.input_options import InputOptions
 from laminar.io.write.temporary_folder import temporary_folder
-from laminar.query import planning
-from laminar.query import program as query_program
-from laminar.query.job import SqlJob
 from laminar.query.script import Parameters, Session
 from laminar.query.views import Views
 from laminar.repartition.compute.function import WORKER_MODULES, PackedFunction
 from laminar.repartition.compute.keys import with_keys
 from laminar.repartition.compute.program import FunctionProgram
+
+if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
+    from laminar.query.job import SqlJob
 
 TEXT_HASHING: Final = ("polars", "polars_hash")
 """A worker otherwise imports these at its first text key, which would delay that call."""
@@ -165,6 +165,10 @@ class Context:
 
         Views stay until ``DROP VIEW``. A call without a query returns a reader without columns.
         """
+        from laminar.query import planning
+        from laminar.query import program as query_program
+        from laminar.query.job import SqlJob
+
         reading, writing = taken(ReadOptions, options), taken(WriteOptions, options)
         check_all_taken("sql", options)
         data = checked_data({} if inputs is None else inputs, self._options.on)
@@ -328,6 +332,8 @@ class Context:
         return replace(job, text=query, views=statements, spec=job.spec.with_inputs(inputs))
 
     def _check(self, job: SqlJob, views: Views, query: str) -> None:
+        from laminar.query import planning
+
         job = replace(self._on_views(job, views, query), writes_files=False)
         planning.plan_query(job, self._cache)
 
@@ -339,6 +345,8 @@ class Context:
 
     def _start(self) -> None:
         """Workers on this machine are ready when it returns; those of a cluster are requested."""
+        from laminar.query import program as query_program
+
         has_sql = find_spec("datafusion") is not None
         sizing = self._for_queries if has_sql else self._for_functions
         modules = [*(query_program.WORKER_MODULES if has_sql else WORKER_MODULES), *TEXT_HASHING]

@@ -22,8 +22,9 @@ from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.partitioned import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.reader import ShuffleReader
-from laminar.shuffle.retained.service import ReadOptions, RetainedOutputs, WriteOptions
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.routing import Key
 from laminar.shuffle.sender import ShuffleSender
 

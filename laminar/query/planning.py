@@ -14,7 +14,8 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.batch.planner.inputs import InputCache, partitioning
+from laminar.batch.planner.input_cache import InputCache
+from laminar.batch.planner.inputs import partitioning
 from laminar.batch.planner.replacing import replacement_notes
 from laminar.batch.planner.result_layout import result_layout
 from laminar.batch.sizing import PARTITIONS_MAX

@@ -17,7 +17,7 @@ from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Outcome
 from laminar.batch.driver.stage import Stage as TaskStage
 from laminar.batch.exchange.shares import Portion
-from laminar.batch.planner.inputs import InputCache
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings, Output
 from laminar.batch.publisher import Destination
 from laminar.batch.results import TaskFiles
@@ -43,7 +43,7 @@ from laminar.query.worker.bloom import word_count
 from laminar.query.worker.feeds import Fetch
 from laminar.query.worker.ranges import Ranges, sample_rows
 from laminar.query.worker.tasks import BoundPlan, Emission, StageWork, Task
-from laminar.shuffle.retained.output import WriteHints
+from laminar.shuffle.retained.options import WriteHints
 
 WORKER_MODULES: Final = (WITHOUT_PANDAS, "datafusion", "laminar.query.worker.tasks")
 

@@ -11,8 +11,9 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import messages
 from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
 from laminar.shuffle.retained.messages import PartRequest, Reassembler, Request, trailer
-from laminar.shuffle.retained.output import RowWriter, WriteHints
-from laminar.shuffle.retained.service import ReadOptions, RetainedOutputs, WriteOptions
+from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
+from laminar.shuffle.retained.output import RowWriter
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire import control
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL

@@ -15,7 +15,7 @@ from datafusion import SessionConfig, SessionContext
 
 from laminar.batch import task_sizes
 from laminar.batch.inputs import reading_inputs
-from laminar.batch.planner.inputs import InputCache
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.results import read_result
 from laminar.batch.spec import JobSpec
 from laminar.hosting.cores import WorkerSize

@@ -20,7 +20,7 @@ from laminar import (
     ShuffleConfig,
 )
 from laminar.node.settings import read_config
-from laminar.shuffle.retained.service import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from tests.arrow_memory import retained_bytes
 from tests.shuffle.star import BUDGET, simulated
 from tests.wiring import KIB, MIB

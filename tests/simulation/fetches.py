@@ -18,7 +18,8 @@ from laminar.config import ShuffleConfig
 from laminar.errors import LaminarError, OutputLostError
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
 from laminar.shuffle.buffer import blocks
-from laminar.shuffle.retained.service import ReadOptions, RetainedOutputs, WriteOptions
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import Outcome
 from laminar.wire.messages import Data

@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Lock
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -16,14 +16,15 @@ from laminar.batch.exchange.ranged_rows import RangedRows
 from laminar.batch.exchange.shares import Portion, handles_of
 from laminar.batch.protocol import DefineStage, FromWorker, Inputs, Notice, Output, RunTask
 from laminar.batch.scheduling.stages import Input
-from laminar.blocking.node import BlockingNode
 from laminar.errors import ClosedError, OutputLostError
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.buffer.segments import Step, narrowed
 from laminar.shuffle.retained.handle import Layout, Partitions, ShuffleOutput
-from laminar.shuffle.retained.output import WriteHints
+from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
 from laminar.shuffle.retained.read_plan import ALL_ROWS
-from laminar.shuffle.retained.service import ReadOptions, WriteOptions
+
+if TYPE_CHECKING:  # the driver imports this module, and has no node
+    from laminar.blocking.node import BlockingNode
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from laminar.batch.driver.pool import open_pool
 from laminar.batch.driver.running import run_program
 from laminar.batch.hosts import open_cluster, serve_if_agent
 from laminar.batch.inputs import reading_inputs
-from laminar.batch.planner.inputs import InputCache
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.results import read_result
 from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec

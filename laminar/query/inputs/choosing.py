@@ -12,8 +12,9 @@ from dataclasses import replace
 from itertools import compress
 from typing import Any, Final
 
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.input_schema import Stored
-from laminar.batch.planner.inputs import InputCache, input_files, naming_input, output_texts
+from laminar.batch.planner.inputs import input_files, naming_input, output_texts
 from laminar.batch.planner.planning import Found, InputPlanner
 from laminar.batch.planner.request import PlanRequest
 from laminar.io.read.file_facts import FileFacts

@@ -37,7 +37,7 @@ from laminar.query.worker.loaded_plans import Loaded, LoadedPlans, Need
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
 from laminar.query.worker.single_task import run_script
 from laminar.shuffle.arrow.codec import empty_batch
-from laminar.shuffle.retained.output import WriteHints
+from laminar.shuffle.retained.options import WriteHints
 
 
 class BoundPlan(NamedTuple):

@@ -15,7 +15,10 @@ from laminar.errors import ConfigError, FunctionError, LaminarError
 if TYPE_CHECKING:
     import pyarrow as pa
 
-WORKER_MODULES: Final = ("laminar.repartition.compute.tasks",)
+WORKER_MODULES: Final = (
+    "laminar.repartition.compute.tasks",
+    "laminar.repartition.compute.planning",
+)
 
 
 @dataclass(frozen=True, slots=True)

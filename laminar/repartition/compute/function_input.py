@@ -24,8 +24,7 @@ from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import conform, physical_schema, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.repartition.compute.plan import InputPlan
-from laminar.repartition.compute.planning import with_select
+from laminar.repartition.compute.plan import InputPlan, with_select
 from laminar.repartition.heavy_hitters import HeavyHitters
 from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.arrow.concatenation import Concatenator

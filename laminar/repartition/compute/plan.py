@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from laminar.batch.spec import JobSpec
 from laminar.io.read.plan import Plan
 from laminar.partition.hash_names import HashName
 from laminar.repartition.map_sql.plan import QueryPlan
@@ -32,3 +33,8 @@ class ComputePlan:
     inputs: tuple[InputPlan, ...]
     notes: tuple[str, ...]
     query: QueryPlan | None = None
+
+
+def with_select(spec: JobSpec, columns: tuple[str, ...] | None) -> JobSpec:
+    """The spec of an input that reads only ``columns``, if there are any."""
+    return replace(spec, reading=replace(spec.reading, select=columns)) if columns else spec

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import math
 from contextlib import closing
-from dataclasses import replace
 from itertools import chain
 from typing import Final
 
 import pyarrow as pa
 
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.input_schema import Stored
 from laminar.batch.planner.inputs import (
-    InputCache,
     Partitioning,
     input_files,
     naming_input,
@@ -31,7 +30,7 @@ from laminar.io.read.plan import Plan, estimated_bytes
 from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
 from laminar.repartition.compute.function import PackedFunction, Query
 from laminar.repartition.compute.key_types import aligned
-from laminar.repartition.compute.plan import ComputePlan, InputPlan
+from laminar.repartition.compute.plan import ComputePlan, InputPlan, with_select
 
 PARTITIONS_IN_MEMORY: Final = 8
 """This many partitions must fit the memory limit: an engine needs a multiple of its input."""
@@ -107,11 +106,6 @@ def plan_compute(
         ]
     notes += replacement_notes(spec, (file.name for file in chain(*files.values())))
     return ComputePlan(*chosen, tuple(inputs), tuple(notes), query)
-
-
-def with_select(spec: JobSpec, columns: tuple[str, ...] | None) -> JobSpec:
-    """The spec of an input that reads only ``columns``, if there are any."""
-    return replace(spec, reading=replace(spec.reading, select=columns)) if columns else spec
 
 
 def default_partitions(size_bytes: float, workers: int, memory_limit_bytes: int) -> int:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 import pyarrow as pa
 from xxhash import xxh3_128_digest
 
-from laminar.batch.planner.inputs import InputCache
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import Output
 from laminar.batch.publisher import Destination
 from laminar.batch.results import TaskFiles
@@ -27,9 +27,8 @@ from laminar.repartition.compute.function import PackedFunction, Query
 from laminar.repartition.compute.function_input import Argument, FunctionInput, Share
 from laminar.repartition.compute.function_results import result_batches
 from laminar.repartition.compute.plan import ComputePlan, InputPlan
-from laminar.repartition.compute.planning import plan_compute
 from laminar.shuffle.arrow.codec import size_of
-from laminar.shuffle.retained.output import WriteHints
+from laminar.shuffle.retained.options import WriteHints
 
 Call: TypeAlias = Callable[[dict[str, pa.RecordBatchReader]], object]
 
@@ -46,6 +45,8 @@ class PlanWork:
 
     def run(self, attempt: Attempt, cautious: bool) -> Output:
         """Its value is a :class:`ComputePlan`."""
+        from laminar.repartition.compute.planning import plan_compute  # not on the driver
+
         cache = attempt.worker.kept(InputCache, InputCache)
         return Output(value=plan_compute(self.spec, self.function, cache, cautious=cautious))
 

@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from itertools import accumulate
 from threading import Lock
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -24,6 +24,7 @@ from laminar.shuffle.buffer.segments import Numbers, Step, narrowed, segments_of
 from laminar.shuffle.buffer.usage import Usage
 from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
 from laminar.shuffle.retained.messages import PartRequest, Selection
+from laminar.shuffle.retained.options import WriteHints
 from laminar.shuffle.retained.origins import Origins
 from laminar.shuffle.retained.response import selection_of
 from laminar.shuffle.routing import Routing
@@ -173,15 +174,6 @@ def _shared_bytes(runs: list[Run]) -> int:
     """About a shared block in each chain of runs: half a block at each end of a range."""
     largest = max((run.shared_block_bytes() for run in runs), default=0)
     return largest * (len(chain_starts(runs)) + 1)
-
-
-class WriteHints(NamedTuple):
-    """What a job knows about its own writes. Only their cost depends on it."""
-
-    are_immutable: bool = False
-    """Whether the batches never change, so that they can be kept without a copy."""
-    neighbours: int = 1
-    """How many consecutive partitions a reader takes at once."""
 
 
 class RowWriter:

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
-from typing import Final, NamedTuple, Self
+from typing import Final, Self
 
 import anyio
 import numpy as np
@@ -17,37 +17,25 @@ import pyarrow as pa
 from laminar.errors import ConfigError
 from laminar.model import NodeId, node_id
 from laminar.net.tasks import leave
-from laminar.partition.hash_names import HashName
-from laminar.partition.hashing import VNODES_MAX
-from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.arrow.codec import ArrowData, empty_batch
 from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.arrow.fixed_schema import check_schema_argument
-from laminar.shuffle.buffer.blocks import stored
-from laminar.shuffle.buffer.collector import Placing, Rows
-from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
-from laminar.shuffle.buffer.segments import Numbers
+from laminar.shuffle.buffer.collector import Rows
 from laminar.shuffle.offload import advance, in_thread
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import (
-    Partitions,
     ShuffleOutput,
-    check_agreement,
-    check_distinct,
     checked_handle,
-    checked_partitions,
     listed_handles,
 )
 from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
-from laminar.shuffle.retained.output import Output, RowWriter, WriteHints, run_bytes
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.output import Output, RowWriter, run_bytes
 from laminar.shuffle.retained.owners import Owners
-from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.shuffle.retained.reader import ShuffleReader
 from laminar.shuffle.retained.server import BlockServer
 from laminar.shuffle.retained.store import OutputStore
-from laminar.shuffle.routing import Key, Routing
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import RetainedStatistics
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
@@ -62,68 +50,6 @@ OWNER_CHECKS: Final = 4
 
 SUCCESSOR_NEWS_S: Final = 1.0
 """After an owner is gone, the time for the news that another process has already taken its id."""
-
-
-class WriteOptions(NamedTuple):
-    """The options of :meth:`laminar.Node.write_shuffle`."""
-
-    by: Key | None = None
-    partitions: int | None = None
-    partition: Placing | None = None
-    boundaries: pa.RecordBatch | pa.Table | None = None
-    nulls: Nulls = "at_end"
-    hash: HashName = "laminar"
-    schema: pa.Schema | None = None
-    memory_limit: int | str | BufferPool = "1GiB"
-    spill_dir: SpillFolders = None
-    owner: str | None = None
-    hints: WriteHints = WriteHints()
-
-    def routing(self) -> Routing:
-        """How these options place rows. Raises ``ConfigError``."""
-        unplaced = self.by is None and self.partition is None
-        return Routing(
-            NodeId("holder"),  # the same for all, since the fingerprint names it
-            ["holder"],
-            by=self.by,
-            partitions=self.partitions,
-            hash=self.hash,
-            boundaries=self.boundaries,
-            nulls=self.nulls,
-            broadcast=unplaced and self.partitions in (None, 1),
-            gather=None,
-        )
-
-
-class ReadOptions(NamedTuple):
-    """The arguments of :meth:`laminar.Node.read_shuffle`, checked."""
-
-    outputs: list[ShuffleOutput]
-    wanted: Numbers | None
-    schema: pa.Schema
-    rows: range = ALL_ROWS
-    """The positions of the rows to deliver, among all rows of the read."""
-
-    @classmethod
-    def of(
-        cls,
-        outputs: ShuffleOutput | Iterable[ShuffleOutput],
-        partitions: Partitions | None = None,
-        schema: pa.Schema | None = None,
-    ) -> Self:
-        """Raises ``ConfigError``, ``PartitionerMismatchError`` and ``SchemaError``."""
-        handles = listed_handles(outputs)
-        check_schema_argument(schema)
-        if schema is None and not handles:
-            raise ConfigError("a read of no outputs has no schema: pass schema= to read_shuffle")
-        may_differ = schema is not None or len({handle._layout for handle in handles}) > 1
-        schema = handles[0].schema if schema is None else stored(schema)
-        if may_differ:
-            check_agreement(handles, schema)
-        count = handles[0].partitions if handles else VNODES_MAX
-        wanted = None if partitions is None else checked_partitions(partitions, count)
-        check_distinct(handles, wanted)
-        return cls(handles, wanted, schema)
 
 
 class RetainedOutputs:

@@ -14,7 +14,7 @@ import pytest
 
 from laminar import HashPartitioner, LaminarError, map_partitions
 from laminar.batch.inputs import reading_inputs
-from laminar.batch.planner.inputs import InputCache
+from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings
 from laminar.batch.spec import JobSpec
 from laminar.errors import ConfigError, FunctionError, InputError, UnsupportedKeyError

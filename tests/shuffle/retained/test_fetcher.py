@@ -6,7 +6,8 @@ import anyio
 
 from laminar.config import ShuffleConfig
 from laminar.shuffle.receiver import ShuffleReceiver
-from laminar.shuffle.retained.service import ReadOptions, RetainedOutputs, WriteOptions
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.testing.simulation import simulate
 from tests.wiring import numbered

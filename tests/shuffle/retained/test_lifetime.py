@@ -15,8 +15,9 @@ import pytest
 import laminar
 from laminar.config import ShuffleConfig
 from laminar.shuffle.receiver import ShuffleReceiver
+from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.server import BlockServer
-from laminar.shuffle.retained.service import RetainedOutputs, WriteOptions
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.testing.simulation import simulate
 from tests.hosting.clusters import wait_for

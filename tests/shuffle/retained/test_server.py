@@ -5,7 +5,8 @@ import random
 from laminar.config import ShuffleConfig
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.messages import PartRequest, Request, encode_request
-from laminar.shuffle.retained.service import RetainedOutputs, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire import control
 from laminar.wire.channel_name import FETCH_CHANNEL
