@@ -47,7 +47,7 @@ def _trial(settings: Settings, gib: int, workers: int) -> Sample:
     job = {"gib": gib, "workers": workers, "tables": tables, "scratch": str(settings.cache)}
     report = measured("simulated_tasks:run", settings.logs, TIMEOUT_SECONDS, **job)
     notes = {
-        "of that, planning": report["planning_s"],
+        "planning seconds": report["planning_s"],
         SENT: report["sent_bytes"] / 2**20,
         "MiB received": report["received_bytes"] / 2**20,
         MEMORY: report["peak_bytes"] / 2**20,

@@ -40,5 +40,5 @@ def _trial(settings: Settings, workers: int) -> Sample:
         job = {"workers": workers, "tables": tables, "queries": queries, "scratch": scratch}
         report = measured("sql_speedup:run", settings.logs, TIMEOUT_SECONDS, **job)
         sql.check_results(queries, tables, scale, settings, scratch)
-    notes = {"CPU seconds": report["cpu_s"], "of that, the driver": report["driver_s"]}
+    notes = {"CPU seconds": report["cpu_s"], "CPU seconds of the driver": report["driver_s"]}
     return Sample(report["estimate_s"], notes)

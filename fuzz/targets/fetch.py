@@ -23,9 +23,10 @@ from laminar.shuffle.buffer.blocks import BlockDecoder, BlockSlice
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import messages
 from laminar.shuffle.retained.messages import Message, PartRequest, Reassembler, Request
+from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.read_plan import ReadPlan
 from laminar.shuffle.retained.response import ResponseWriter
-from laminar.shuffle.retained.service import RetainedOutputs, WriteOptions
+from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire import control
 
