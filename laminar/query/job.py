@@ -95,7 +95,8 @@ class QueryPlan:
         """The stages that ``stage`` reads."""
         nodes = list(ops.walk(stage.plan)) if stage.plan else []
         nodes += (stage.shared[it] for it in map(shared_number, nodes.copy()) if it is not None)
-        return {*stage.filters, *(node.stage for node in nodes if isinstance(node, Read))}
+        sampled = () if stage.sample is None else (stage.sample,)
+        return {*stage.filters, *sampled, *(node.stage for node in nodes if isinstance(node, Read))}
 
     def table_rows(self, scan: Operator) -> float:
         """About the rows of the table that a scan reads."""

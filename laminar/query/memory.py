@@ -51,6 +51,11 @@ class Memory:
         return min(64 * MIB, self.engine_bytes // 8 // self.threads)
 
     @property
+    def sort_task_bytes(self) -> int:
+        """A sort reserves over twice its input, and spills beyond a third of its thread's pool."""
+        return min(self.task_bytes, self.engine_bytes // 11 // self.threads)
+
+    @property
     def build_bytes(self) -> int:
         """The part of DataFusion's pool for a task's partition of a build side."""
         return self.engine_bytes // 2 // self.threads

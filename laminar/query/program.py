@@ -200,10 +200,10 @@ class _Run:
         portions = [_portions(task, plans, emission) for task in tasks]
         spec = StageSpec(
             list(map(_task_spec, tasks, portions)),
-            is_durable=stage.output is None,
+            is_durable=stage.output in (None, "sample"),
             is_exclusive=calls_functions and not self._query.is_idempotent,
             bundle_starts=_plan_starts(tasks),
-            replaces_inputs=stage.output == "range",
+            replaces_inputs=stage.output == "range" and isinstance(stage.plan, ops.Read),
         )
         return TaskStage(
             number,
@@ -228,19 +228,25 @@ class _Run:
         emission = Emission(stage.output_schema, stage.keys, self._plan.partitions)
         if stage.output is None:
             return replace(emission, destination=self._job.request.destination)
-        if stage.output not in ("range", "bloom"):
-            filters = tuple(
-                Input(number, range(len(self._outputs[number]))) for number in stage.filters
-            )
-            return replace(emission, sampled=stage.order, filters=filters)
-        [outputs] = (self._outputs[number] for number in self._plan.inputs_of(stage))
+        if stage.sample is not None:
+            return replace(emission, ranges=self._ranges(stage, self._outputs[stage.sample]))
         if stage.output == "bloom":
+            [outputs] = (self._outputs[number] for number in self._plan.inputs_of(stage))
             words = word_count(sum(output.rows for output in outputs))
             return replace(emission, bloom_words=math.ceil(words / emission.partitions))
-        size = sum(output.size_bytes for output in outputs)
-        tasks = max(self._pool.cores, math.ceil(size / max(1 << 20, self._memory.task_bytes)))
+        filters = tuple(
+            Input(number, range(len(self._outputs[number]))) for number in stage.filters
+        )
+        keeps_rows = stage.output != "sample"
+        return replace(emission, sampled=stage.order, filters=filters, keeps_rows=keeps_rows)
+
+    def _ranges(self, stage: Stage, sampled: Sequence[Output]) -> Ranges:
+        size: float = sum(output.size_bytes for output in sampled)
+        if isinstance(stage.plan, ops.Operator):  # only its keys have been read
+            size = self._plan.scanned_bytes(stage.plan)
+        tasks = max(self._pool.cores, math.ceil(size / max(1 << 20, self._memory.sort_task_bytes)))
         count = min(PARTITIONS_MAX, RANGES_PER_TASK * tasks)
-        return replace(emission, ranges=Ranges.of(stage.order, [it.value for it in outputs], count))
+        return Ranges.of(stage.order, [output.value for output in sampled], count)
 
     def _width(self, stage: Plan, part: Plan) -> int:
         """Plans have no schema, so DataFusion is asked; only a hot partition needs that."""

@@ -56,6 +56,11 @@ def write_partitioned(table, folder, by, count, run_id="0a", hash_name="laminar"
     return folder
 
 
+def _shape(plan):
+    """What differs between the plans of a stage only if the sides of a join are swapped."""
+    return tuple(node.stage if isinstance(node, Read) else node.kind for node in ops.walk(plan))
+
+
 def mechanisms(stages, added):
     """The names of those in the planner's ``stages``, and in the stages ``added`` to the job."""
     nodes = [node for stage in stages if stage.plan for node in ops.walk(stage.plan)]
@@ -86,9 +91,10 @@ def mechanisms(stages, added):
         "reuse": any(count > 1 for count in Counter(it.stage for it in keyed).values()),
         "one task": any(it.distribution == "gather" for it in keyed),
         "ranges": any(stage.output == "range" for stage in stages),
+        "scanned sample": any(stage.output == "sample" for stage in stages),
         "in place": any(it.partitioned_by for it in operators),
         "merge": any(len(it.partitions) > 1 for it in fetches),
         "split": any(fetch.piece for fetch in fetches),
-        "swap": any(len(stage.plans) > 1 for stage in added),
+        "swap": any(len({_shape(bound.plan) for bound in stage.plans}) > 1 for stage in added),
     }
     return {name for name, is_used in used.items() if is_used}

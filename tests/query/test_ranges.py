@@ -40,6 +40,21 @@ def test_a_sort_in_ranges_equals_duckdb(seed, tmp_path, monkeypatch):
     assert "ranges" in outcome.mechanisms or "limit" in source or len(table) == 1
 
 
+@pytest.mark.parametrize("seed", seeds(4, 200))
+def test_a_sorted_table_is_shuffled_only_once(seed, tmp_path, monkeypatch):
+    rng = random.Random(seed)
+    table = keyed_table(rng, family(seed), rng.choice([90, 3000]), hot=rng.choice([0, 0.7]))
+    inputs = {"t": write(table, tmp_path / "t")}
+    keys = [*rng.sample(["j", "w"], rng.choice([0, 1, 2])), "v"]
+    order = ", ".join(key + rng.choice(DIRECTIONS) for key in keys)
+    text = f"select {', '.join(rng.sample(['j', 'v', 'v % 3 w'], 3))} from t order by {order}"
+    without_memory(monkeypatch)
+    outcome = run(text, inputs, workers=2)
+    assert_same(outcome.table, duckdb_alone(text, inputs), ordered=True)
+    assert "scanned sample" in outcome.mechanisms
+    assert [stage.size_bytes > 0 for stage in outcome.sizes[:-1]] == [False, True]
+
+
 @pytest.mark.parametrize(
     "key",
     [

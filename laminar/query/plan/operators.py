@@ -24,11 +24,11 @@ STORE: Final = "laminar://files"
 
 Expression: TypeAlias = bytes
 Distribution: TypeAlias = Literal[
-    "hash", "broadcast", "gather", "merge", "spread", "range", "bloom"
+    "hash", "broadcast", "gather", "merge", "spread", "range", "bloom", "sample"
 ]
 """``merge`` is a gather in which the output of each task remains a partition of its own.
 ``spread`` moves the output of each task to any partition. ``range`` orders the partitions.
-``bloom`` is a broadcast of a Bloom filter of the keys."""
+``bloom`` is a broadcast of a Bloom filter of the keys. ``sample`` keeps no rows."""
 
 
 FILE_SCANS: Final = (Kind.PARQUET_SCAN, Kind.ARROW_SCAN)

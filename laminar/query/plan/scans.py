@@ -99,6 +99,17 @@ def output_columns(scan: Operator) -> list[tuple[str, Expression]]:
     ]
 
 
+def with_output_columns(scan: Operator, positions: Iterable[int]) -> Operator:
+    """The file scan that emits only these of its columns."""
+    columns = output_columns(scan)
+    kept = (
+        Message.of((ProjectionExpr.ALIAS, name), (ProjectionExpr.EXPR, value))
+        for name, value in map(columns.__getitem__, positions)
+    )
+    projection = Message.of(*((ProjectionExprs.PROJECTIONS, output) for output in kept))
+    return with_config(scan, config_of(scan).replace(FileScanExecConf.PROJECTION_EXPRS, projection))
+
+
 def files_of(scan: Operator) -> list[ScannedFile]:
     """Each file of a scan, whole, in the order of the table."""
     by_path = {_path(file): file for group in _groups(scan) for file in group}

@@ -20,7 +20,7 @@ import pyarrow as pa
 
 from laminar.io.schema import physical_schema
 from laminar.query.memory import Memory, hash_table_bytes
-from laminar.query.plan import building, expressions, properties
+from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.estimates import FILTER_SHARE
 from laminar.query.plan.fields import Kind
@@ -64,6 +64,8 @@ class Stage:
     """The key of its ranges, or of those that the next stage may make."""
     filters: tuple[int, ...] = ()
     """The stages with Bloom filters that its keys must pass."""
+    sample: int | None = None
+    """For ranges: the stage whose samples give their boundaries."""
 
     @property
     def output_schema(self) -> pa.Schema:
@@ -282,13 +284,31 @@ class StagePlanner:
 
     def _ranges(self, exchange: Exchange, scope: _Scope) -> Steps[Read]:
         """Boundaries need a sample of all rows, so the rows are first kept as they are."""
+        if (sample := (yield from self._scanned_sample(exchange, scope))) is not None:
+            scanning = Stage(0, exchange.input, exchange.schema, "range", order=exchange.order)
+            return (yield from self._run(replace(scanning, sample=sample), scope.scalars))
         rows = yield from self._exchange(replace(exchange, distribution="spread"), scope.scalars)
         size = yield from self._measure(rows)
         if size and (size.size_bytes <= SINGLE_SORT_BYTES or not size.rows):
             return replace(rows, distribution="gather")
-        return (
-            yield from self._run(Stage(0, rows, rows.schema, "range", order=exchange.order), ())
-        )
+        moving = Stage(0, rows, rows.schema, "range", order=exchange.order, sample=rows.stage)
+        return (yield from self._run(moving, ()))
+
+    def _scanned_sample(self, exchange: Exchange, scope: _Scope) -> Steps[int | None]:
+        """The stage that samples a large Parquet table: its keys cost little to read twice."""
+        scan = exchange.input
+        if self._has_functions or not _is_whole_parquet_scan(scan):
+            return None
+        if self._scanned_bytes(scan) <= SINGLE_SORT_BYTES:
+            return None
+        positions = [key.position for key in exchange.order]
+        keys = scans.with_output_columns(scan, positions)
+        schema = pa.schema(map(exchange.schema.field, positions))
+        order = tuple(key._replace(position=at) for at, key in enumerate(exchange.order))
+        read = yield from self._run(Stage(0, keys, schema, "sample", order=order), scope.scalars)
+        self._held.append(read.stage)
+        size = yield from self._measure(read)
+        return read.stage if size is None or size.rows else None
 
     def _exchange(self, exchange: Exchange, scalars: Sequence[Read]) -> Steps[Read]:
         """Rows that the query needs twice are computed once."""
@@ -348,6 +368,12 @@ class StagePlanner:
         reads = [stage for stage in reads if stage not in self._held]
         self._further_reads.subtract(reads)
         return tuple(stage for stage in dict.fromkeys(reads) if self._further_reads[stage] < 0)
+
+
+def _is_whole_parquet_scan(plan: Plan) -> TypeGuard[Operator]:
+    if not isinstance(plan, Operator) or plan.kind is not Kind.PARQUET_SCAN:
+        return False
+    return scans.limit_of(plan) is None
 
 
 def _over(operators: Plan, rows: Read) -> Plan:

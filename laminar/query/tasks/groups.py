@@ -104,6 +104,8 @@ class Grouping:
 
     def _task_bytes(self, reads: Sequence[Read]) -> int:
         """Tasks are small, unless their pieces or the files of the result would then be."""
+        if any(read.distribution == "range" for read in reads):
+            return self.memory.sort_task_bytes
         if not reads or self.is_result:
             return self.memory.task_bytes
         outputs = sum(self.measured[read.stage].outputs for read in reads)

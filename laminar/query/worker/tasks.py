@@ -70,6 +70,8 @@ class Emission:
     sampled: tuple[SortKey, ...] = ()
     """The key of which each task returns a sample."""
     sample_rows: int = SAMPLE_ROWS
+    keeps_rows: bool = True
+    """Otherwise the sample is the only result."""
     filters: tuple[Input, ...] = ()
     """Bloom filters that the keys must pass."""
     bloom_words: int = 0
@@ -164,6 +166,9 @@ class StageWork:
                 "partitions": emission.ranges.count,
             }
         digest, sampler = Digest(schema), Sampler(emission.sampled, emission.sample_rows)
+        if not emission.keeps_rows:
+            count = sum(map(len, sampler.of(rows)))
+            return Output(count, value=sampler.value)
         batches = digest.of(sampler.of(rows) if emission.sampled else rows)
         handle = attempt.write(batches, emission.hints, schema=schema, **placement)
         return Output(handle.rows, handle.size_bytes, handle, digest.value, value=sampler.value)
