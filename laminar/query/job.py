@@ -107,6 +107,10 @@ class QueryPlan:
         """The estimated size in memory of the columns that are scanned at or below ``plan``."""
         return sum(it.size_bytes * len(names) / len(it.schema) for it, names in self.scanned(plan))
 
+    def scanned_bytes_max(self, plan: Plan | None) -> float:
+        """Like :meth:`scanned_bytes`, if the scanned columns hold all text of their tables."""
+        return sum(table.size_bytes * table.share_max(names) for table, names in self.scanned(plan))
+
     def scanned(self, plan: Plan | None) -> list[tuple[Table, list[str]]]:
         """The table and the columns of each scan at or below ``plan``."""
         found = []

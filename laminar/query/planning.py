@@ -282,14 +282,11 @@ def _decoded(engine: Engine, physical: Any) -> Operator:
         raise NotDistributableError(f"the operator {name}") from error
 
 
-def _scanned_bytes_max(plan: QueryPlan) -> float:
-    scanned = plan.scanned(plan.root)
-    return sum(table.size_bytes * table.share_max(columns) for table, columns in scanned)
-
-
 def _partition_count(plan: QueryPlan, memory: Memory, cores: int) -> int:
     """A partition is a fraction of a task's memory even if no filter removes a row."""
-    fitting = math.ceil(_scanned_bytes_max(plan) / (memory.engine_bytes / 4 / memory.threads))
+    fitting = math.ceil(
+        plan.scanned_bytes_max(plan.root) / (memory.engine_bytes / 4 / memory.threads)
+    )
     return min(PARTITIONS_MAX, max(PARTITIONS_MIN, cores * math.ceil(max(1, fitting) / cores)))
 
 
@@ -333,7 +330,10 @@ def _suits(job: SqlJob, plan: QueryPlan, table: Table, count: int) -> bool:
     """
     largest = max(estimated_bytes(it, table.plan.layout) for it in table.partitions().values())
     share = largest / max(1.0, table.size_bytes)
-    size, memory = _scanned_bytes_max(plan), Memory(job.spec.memory_limit_bytes, job.spec.threads)
+    size, memory = (
+        plan.scanned_bytes_max(plan.root),
+        Memory(job.spec.memory_limit_bytes, job.spec.threads),
+    )
     holds_rows = plan.root is not None and ops.contains(plan.root, Kind.HASH_JOIN, Kind.WINDOW)
     return (
         count > 1

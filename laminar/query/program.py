@@ -243,7 +243,7 @@ class _Run:
     def _ranges(self, stage: Stage, sampled: Sequence[Output]) -> Ranges:
         size: float = sum(output.size_bytes for output in sampled)
         if isinstance(stage.plan, ops.Operator):  # only its keys have been read
-            size = self._plan.scanned_bytes(stage.plan)
+            size = self._plan.scanned_bytes_max(stage.plan)
         tasks = max(self._pool.cores, math.ceil(size / max(1 << 20, self._memory.sort_task_bytes)))
         count = min(PARTITIONS_MAX, RANGES_PER_TASK * tasks)
         return Ranges.of(stage.order, [output.value for output in sampled], count)

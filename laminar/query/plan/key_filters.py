@@ -25,12 +25,16 @@ MATCHED_PROBE_ROWS_ONLY: Final = (
 
 def can_filter(join: Operator, build: Plan) -> bool:
     """Whether the keys may filter the probe side, and are likely to lack some of its keys."""
-    nodes = list(ops.walk(build, across=True))
-    has_keys = any(
-        isinstance(it, Read) or (isinstance(it, Exchange) and it.filters) for it in nodes
-    )
     return properties.join_type(join) in MATCHED_PROBE_ROWS_ONLY and (
-        has_keys or ops.contains(build, Kind.FILTER)
+        has_key_filter(build) or ops.contains(build, Kind.FILTER)
+    )
+
+
+def has_key_filter(plan: Plan) -> bool:
+    """Whether the keys of another join filter ``plan``, whose own exchanges are not planned yet."""
+    return any(
+        isinstance(node, Read) or (isinstance(node, Exchange) and node.filters)
+        for node in ops.walk(plan, across=True)
     )
 
 

@@ -25,7 +25,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.estimates import FILTER_SHARE
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.in_place import by_partition
-from laminar.query.plan.key_filters import KeyFilter, can_filter, with_filters
+from laminar.query.plan.key_filters import KeyFilter, can_filter, has_key_filter, with_filters
 from laminar.query.plan.operators import Distribution, Exchange, Operator, Plan, Read, SortKey
 from laminar.query.worker.bloom import word_count
 
@@ -244,7 +244,8 @@ class StagePlanner:
     def _is_worth_sending(self, build: Size, probe: Plan, *, filters: bool) -> bool:
         """Whether a hash table on every worker costs less than a shuffle of the probe side."""
         saved = SHUFFLE_COST * self._scanned_bytes(probe)
-        if filters or (ops.contains(probe, Kind.HASH_JOIN) and ops.contains(probe, Kind.FILTER)):
+        is_reduced = ops.contains(probe, Kind.HASH_JOIN) and ops.contains(probe, Kind.FILTER)
+        if filters or is_reduced or has_key_filter(probe):
             saved *= FILTER_SHARE  # most of its rows would not reach the shuffle
         return (self._workers - 1) * hash_table_bytes(*build) + build.size_bytes <= saved
 

@@ -39,6 +39,9 @@ SKEW_FACTOR: Final = 2
 CACHED_TASK_BYTES: Final = 16 << 20
 """With more input, a task's hash tables miss the processor's caches more often."""
 
+REQUEST_BYTES: Final = 2 << 20
+"""A request to another worker costs about a sixth of processing this much."""
+
 PIECE_BYTES_MIN: Final = 32 << 10
 """A partition that is split has two pieces, and more only while they have this size."""
 
@@ -62,7 +65,9 @@ class Measured:
         handles = [output.handle for output in outputs if output.handle]
         self.size_bytes: list[int] = partition_totals(handles, handles[0].partitions)[1].tolist()
         """By partition."""
-        self.outputs = len(outputs)
+        holders = len({handle.node for handle in handles})
+        self.read_bytes_min = len(outputs) * FETCH_BYTES + (holders - 1) * REQUEST_BYTES
+        """What a task should read, so that its fetches cost little beside its rows."""
         rows, size = sum(it.rows for it in outputs), sum(it.size_bytes for it in outputs)
         self.rows_per_byte = rows / max(1, size)
 
@@ -108,8 +113,8 @@ class Grouping:
             return self.memory.sort_task_bytes
         if not reads or self.is_result:
             return self.memory.task_bytes
-        outputs = sum(self.measured[read.stage].outputs for read in reads)
-        return min(self.memory.task_bytes, max(CACHED_TASK_BYTES, outputs * FETCH_BYTES))
+        least = sum(self.measured[read.stage].read_bytes_min for read in reads)
+        return min(self.memory.task_bytes, max(CACHED_TASK_BYTES, least))
 
     def _size(self, read: Read, partitions: range) -> int:
         return sum(self.measured[read.stage].size_bytes[partitions.start : partitions.stop])
