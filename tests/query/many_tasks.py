@@ -50,6 +50,7 @@ def scaled_down():
     with (
         patch.object(task_sizes, "SCAN_TASK_BYTES", 1),
         patch.object(groups, "FETCH_BYTES", 0),
+        patch.object(groups, "REQUEST_BYTES", 0),
         patch.object(groups, "CACHED_TASK_BYTES", 1),
         patch.object(Memory, "broadcast_bytes", 0),
     ):

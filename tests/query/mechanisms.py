@@ -58,7 +58,9 @@ def write_partitioned(table, folder, by, count, run_id="0a", hash_name="laminar"
 
 def _shape(plan):
     """What differs between the plans of a stage only if the sides of a join are swapped."""
-    return tuple(node.stage if isinstance(node, Read) else node.kind for node in ops.walk(plan))
+    return tuple(
+        node.stage if isinstance(node, Read) else node.kind.name for node in ops.walk(plan)
+    )
 
 
 def mechanisms(stages, added):
