@@ -71,7 +71,11 @@ def check_positive(config: DataclassInstance) -> None:
         value = getattr(config, limit.name)
         if value is None and limit.default is None:
             continue
-        if limit.name.endswith(_LIMITS) and not value > 0:  # also rejects NaN
+        if not limit.name.endswith(_LIMITS):
+            continue
+        if isinstance(value, str):
+            raise ConfigError(f"{limit.name} must be a number, got the text {value!r}")
+        if not value > 0:  # also rejects NaN
             raise ConfigError(f"{limit.name} must be greater than 0, got {value!r}")
 
 
