@@ -284,9 +284,8 @@ def _decoded(engine: Engine, physical: Any) -> Operator:
 
 def _partition_count(plan: QueryPlan, memory: Memory, cores: int) -> int:
     """A partition is a fraction of a task's memory even if no filter removes a row."""
-    fitting = math.ceil(
-        plan.scanned_bytes_max(plan.root) / (memory.engine_bytes / 4 / memory.threads)
-    )
+    partition_bytes = memory.engine_bytes / 4 / memory.threads
+    fitting = math.ceil(plan.scanned_bytes_max(plan.root) / partition_bytes)
     return min(PARTITIONS_MAX, max(PARTITIONS_MIN, cores * math.ceil(max(1, fitting) / cores)))
 
 
@@ -330,10 +329,8 @@ def _suits(job: SqlJob, plan: QueryPlan, table: Table, count: int) -> bool:
     """
     largest = max(estimated_bytes(it, table.plan.layout) for it in table.partitions().values())
     share = largest / max(1.0, table.size_bytes)
-    size, memory = (
-        plan.scanned_bytes_max(plan.root),
-        Memory(job.spec.memory_limit_bytes, job.spec.threads),
-    )
+    size = plan.scanned_bytes_max(plan.root)
+    memory = Memory(job.spec.memory_limit_bytes, job.spec.threads)
     holds_rows = plan.root is not None and ops.contains(plan.root, Kind.HASH_JOIN, Kind.WINDOW)
     return (
         count > 1
