@@ -11,7 +11,7 @@ from benchmarks.contest import Contest, Contestant, Measure, Sample
 from benchmarks.namespace import inside
 from benchmarks.observations import RECOVERED_SECONDS, UNDISTURBED_SECONDS
 from benchmarks.peers.fleet import STAGGER_SECONDS
-from benchmarks.process import Child
+from benchmarks.process import measured
 from benchmarks.scenario import Scenario
 from benchmarks.settings import Settings
 from benchmarks.stats import percentile
@@ -99,9 +99,10 @@ def _contestant(system: str, scenario: Scenario, settings: Settings) -> Contesta
 def _trial(system: str, scenario: Scenario, seed: int, settings: Settings) -> Sample:
     folder = settings.scratch / "gossip"
     folder.mkdir(parents=True, exist_ok=True)
-    child = Child(
+    report = measured(
         "fleet:run",
         settings.logs,
+        TRIAL_SECONDS_MAX,
         inside=inside(),
         system=system,
         folder=str(folder),
@@ -111,10 +112,7 @@ def _trial(system: str, scenario: Scenario, seed: int, settings: Settings) -> Sa
         busy_seconds=scenario.seconds,
         actions=[asdict(action) for action in scenario.actions(seed)],
     )
-    try:
-        return to_sample(child.expect(TRIAL_SECONDS_MAX))
-    finally:
-        child.stop()
+    return to_sample(report)
 
 
 def to_sample(report: dict[str, Any]) -> Sample:

@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 
 from benchmarks.contest import Contest, Contestant, Sample, Trial
 from benchmarks.minio import minio
-from benchmarks.process import Child, ChildError, laminar_command, run_command
+from benchmarks.process import ChildError, laminar_command, measured, run_command
 from benchmarks.settings import Settings
 from tests.storage.relay import Relay
 
@@ -73,8 +73,5 @@ def _ours() -> int:
 
 
 def _polars(settings: Settings) -> int:
-    child = Child("polars:one_day", settings.logs, source=SOURCE, day=DAY)
-    try:
-        return child.expect(TIMEOUT_SECONDS)["total"]
-    finally:
-        child.stop()
+    report = measured("polars:one_day", settings.logs, TIMEOUT_SECONDS, source=SOURCE, day=DAY)
+    return report["total"]
