@@ -173,9 +173,11 @@ test-wheel: $(VENV)/dev/.ready $(VENV)/wheel/.installed
 
 # Ray and Dask are heavy, so they have an environment of their own. Tests share its clusters.
 # Ray queries cloud metadata addresses, so it runs in a network namespace without a route.
+# Only tests that are skipped without this environment run here: `make test` has the others.
 test-clusters: $(VENV)/clusters/.ready
 	$(VENV)/clusters/bin/python -m benchmarks.namespace \
-	    $(VENV)/clusters/bin/python -m pytest tests/hosting $(PYTEST_ARGS)
+	    $(VENV)/clusters/bin/python -m pytest -m "skipif and not (nightly or interop)" \
+	    tests/hosting $(PYTEST_ARGS)
 
 test-tpc: $(VENV)/dev/.ready $(VENV)/tpc/.installed
 	TPC_PYTHON=$(abspath $(VENV))/tpc/bin/python $(DEV)/$(PYTEST) -m tpc tests/query $(PYTEST_ARGS)
