@@ -284,7 +284,7 @@ class StagePlanner:
         return size <= TINY_BYTES and scope.reserve(Size(size // 4, size))
 
     def _ranges(self, exchange: Exchange, scope: _Scope) -> Steps[Read]:
-        """Boundaries need a sample of all rows, so the rows are first kept as they are."""
+        """Boundaries need a sample of all rows, so any but a table's are first kept as they are."""
         if (sample := (yield from self._scanned_sample(exchange, scope))) is not None:
             scanning = Stage(0, exchange.input, exchange.schema, "range", order=exchange.order)
             return (yield from self._run(replace(scanning, sample=sample), scope.scalars))
