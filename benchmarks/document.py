@@ -61,6 +61,9 @@ TOPICS = {
     Topic("large", "Large jobs"): {
         "large.share": "Cost per byte",
         "large.driver": "The driver",
+        "large.speedup": "Speed-up on 16 workers",
+        "large.sort": "Sorting beyond memory",
+        "large.many_tasks": "A join of many tasks",
     },
     Topic("streams", "Streams"): {
         "nexmark": "Stream processing",
