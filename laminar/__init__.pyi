@@ -42,6 +42,7 @@ from laminar.errors import ColumnTypeError as ColumnTypeError
 from laminar.errors import ConfigError as ConfigError
 from laminar.errors import ConflictError as ConflictError
 from laminar.errors import CorruptObjectError as CorruptObjectError
+from laminar.errors import ExtremeValueError as ExtremeValueError
 from laminar.errors import FanOutError as FanOutError
 from laminar.errors import FunctionError as FunctionError
 from laminar.errors import HandshakeRefusedError as HandshakeRefusedError

@@ -50,6 +50,7 @@
         │   └── ResumeError        the interrupted run is incompatible with this one
         ├── FunctionError          the function of ``map_partitions`` failed
         ├── QueryError             a SQL query is invalid or has failed
+        │   └── ExtremeValueError  a value does not fit the fast form of a sliding sum
         ├── StateTooLargeError     the state of a streaming job does not fit into memory
         ├── WorkerError            a worker process died or reported a failure
         └── JobTakenError          another process coordinates the job instead of this one
@@ -365,6 +366,10 @@ class FunctionError(JobError):
 
 class QueryError(JobError):
     """A query of ``laminar.sql`` is invalid, or has failed in DataFusion."""
+
+
+class ExtremeValueError(QueryError):
+    """A value does not fit the fast form of a sliding sum. The query starts again without it."""
 
 
 class OutputError(JobError):

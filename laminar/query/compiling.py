@@ -9,11 +9,13 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import QueryError
+from laminar.query.corrections.binding.macros import DEFINITIONS
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
 from laminar.query.engine import Engine, engine_errors, reason_of
 from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.positions import check_supported, with_position
+from laminar.query.remedies import with_remedy
 from laminar.query.script import Script
 
 _CORRECTABLE: Final = (
@@ -142,6 +144,10 @@ def _invalid(engine: Engine, failure: _PlanningError, obstacle: str) -> QueryErr
         return ""
 
     reason = str(failure)
-    if any(text in reason for text in _CORRECTABLE):
+    macro_errors = (f"Invalid function '{name}'" for name in DEFINITIONS)
+    if any(text in reason for text in (*_CORRECTABLE, *macro_errors)):
         reason = obstacle or reason  # the correction has that construct
-    return QueryError(f"invalid query: {with_position(failure.statement, reason, reason_for)}")
+    context = engine.context
+    functions = {*context.udfs(), *context.udafs(), *context.udwfs(), *DEFINITIONS}
+    placed = with_position(failure.statement, reason, reason_for)
+    return QueryError(f"invalid query: {with_remedy(placed, functions)}")

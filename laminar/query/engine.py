@@ -6,13 +6,14 @@ import re
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.errors import ConfigError, LaminarError, QueryError
+from laminar.errors import ConfigError, ExtremeValueError, LaminarError, QueryError
 from laminar.extras import install_command
 from laminar.io.memory_budget import MIB
 from laminar.io.schema import conform
@@ -54,6 +55,16 @@ SETTINGS: Final = {
 
 RAISED: Final = "laminar: "
 """Starts the message of an error that a corrected query raises."""
+
+EXTREME_VALUE: Final = "a sliding sum has a value above 1e21 or below 1e-26 in magnitude"
+"""The message of an :class:`~laminar.errors.ExtremeValueError`."""
+
+SPARK_FUNCTIONS: Final = (
+    *("add_months", "last_day", "next_day", "format_string", "pmod", "width_bucket", "soundex"),
+    *("base64", "unbase64", "hex", "unhex", "crc32", "sha1", "sha2"),
+    *("parse_url", "url_decode", "url_encode"),
+)
+"""From DataFusion's Spark library. Enabling all of it would change ``concat`` and others."""
 
 _CONSUMERS: Final = {
     "HashJoin": "a hash join, whose build side cannot spill",
@@ -111,10 +122,12 @@ class Engine:
         self.folder, self.memory = folder, memory
         self.batch_rows = batch_rows
         self._idle_sorts: list[Any] = []
-        self.parameters = session.parameters
+        self.session, self.parameters = session, session.parameters
         self.context: Any = SessionContext(config, runtime.with_temp_file_path(folder))
         scheme, host = ops.STORE.split("://")
         self.context.register_object_store(f"{scheme}://", LocalFileSystem(str(folder)), host)
+        for function in _spark_functions():
+            self.context.register_udf(function)
 
     def set_batch_rows(self, rows: int) -> None:
         """For the partitions that start from now on."""
@@ -197,6 +210,15 @@ class Engine:
         return scans.fields_of(ops.decode(scan))
 
 
+@cache
+def _spark_functions() -> list[Any]:
+    from datafusion import SessionContext
+
+    library = SessionContext()
+    library.enable_spark_functions()
+    return [library.udf(name) for name in SPARK_FUNCTIONS]
+
+
 def with_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """Cast between DataFusion's types and those of a shuffle; a batch may have no columns."""
     return conform(batch, schema) if len(schema) else batch
@@ -210,7 +232,10 @@ def engine_errors(where: str) -> Iterator[None]:
     except (LaminarError, MemoryError, GeneratorExit, KeyboardInterrupt, SystemExit):
         raise
     except BaseException as error:
-        raise QueryError(f"{where}: {_with_remedy(reason_of(error))}") from error
+        reason = reason_of(error)
+        if reason == EXTREME_VALUE:
+            raise ExtremeValueError(reason) from error
+        raise QueryError(f"{where}: {_with_remedy(reason)}") from error
 
 
 def reason_of(error: BaseException) -> str:
@@ -227,6 +252,8 @@ def reason_of(error: BaseException) -> str:
         text += "; to avoid an overflow, cast an operand to BIGINT, DECIMAL(38, 0) or DOUBLE"
     if "Cannot cast timezone to different" in text or "Timestamp out of range" in text:
         text += "; if a change of the clocks omits or repeats this local time, compute in UTC"
+    if text.endswith("Format error"):
+        text += "; write a strftime pattern with fields that the value has, such as %Y-%m-%d"
     if raised := re.search(r'PyErr \{ type: .*?, value: (.*), traceback: Some\("(.*)"\) }', text):
         frames = raised[2].replace("\\n", "\n").replace('\\"', '"')
         return f"a function raised {raised[1]}\n{frames}".rstrip()

@@ -29,7 +29,7 @@ from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
-from laminar.query.engine import Engine, engine_errors, reason_of
+from laminar.query.engine import SPARK_FUNCTIONS, Engine, engine_errors, reason_of
 from laminar.query.inputs.choosing import QueryInput, listed_inputs, used_inputs, uses_clock
 from laminar.query.inputs.pruning import Narrowing
 from laminar.query.inputs.tables import Table, table_of
@@ -54,6 +54,7 @@ def plan_query(job: SqlJob, cache: InputCache, *, cautious: bool = False) -> Que
 
     Raises :class:`~laminar.errors.QueryError`, and the errors of a batch job's planner.
     """
+    job = replace(job, session=replace(job.session, expects_extreme_values=cautious))
     with _planned(job, cache, cautious) as (plan, _):
         return plan
 
@@ -235,6 +236,8 @@ def _register_functions(engine: Engine, functions: Sequence[Any]) -> frozenset[s
             raise ConfigError(
                 f"udfs must be made with datafusion.udf, udaf or udwf, got {function!r}"
             )
+        if function.name in SPARK_FUNCTIONS and not isinstance(function, ScalarUDF):
+            engine.context.deregister_udf(function.name)  # DataFusion would prefer the scalar
     return frozenset(function.name for function in functions)
 
 

@@ -17,6 +17,7 @@ _SUBJECTS: Final = tuple(
         re.compile,
         (
             rf"No field named {_NAME}",
+            rf"(?:no column named|no table named|ambiguous name) {_NAME}",
             rf"unqualified field {_NAME}",
             r"table '(?:[^'.]*\.[^'.]*\.)?(.*)' not found",
             r'column "(?:[^"]*\.)?([^"]*)" must appear',

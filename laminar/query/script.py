@@ -36,6 +36,8 @@ class Session:
 
     parameters: Mapping[str, pa.Scalar[Any]] = field(default_factory=dict)
     time_zone: str | None = None
+    expects_extreme_values: bool = False
+    """Whether to plan it so that no :class:`~laminar.errors.ExtremeValueError` can occur."""
 
     @classmethod
     def of(cls, params: Parameters | None, time_zone: str | None) -> Session:
@@ -44,7 +46,7 @@ class Session:
             raise ConfigError(f"params must be a dict or a list, got {type(params).__name__}")
         named = params.items() if isinstance(params, Mapping) else enumerate(params or (), 1)
         if time_zone is not None:
-            _check_time_zone(time_zone)
+            check_time_zone(time_zone)
         values = {str(name): _in_zone(_scalar(name, value), time_zone) for name, value in named}
         return cls(values, time_zone)
 
@@ -65,7 +67,8 @@ def _scalar(name: object, value: Any) -> pa.Scalar[Any]:
         ) from error
 
 
-def _check_time_zone(name: str) -> None:
+def check_time_zone(name: str) -> None:
+    """Raise :class:`~laminar.errors.ConfigError` unless it is a zone or an offset."""
     try:
         if not name.startswith(("+", "-")):
             zoneinfo.ZoneInfo(name)

@@ -11,7 +11,7 @@ from datafusion import SessionConfig, SessionContext
 
 from laminar.errors import QueryError
 from laminar.query.corrections.faults import Fault
-from laminar.query.engine import SETTINGS, reason_of
+from laminar.query.engine import SETTINGS, engine_errors, reason_of
 from laminar.query.plan import properties
 from laminar.query.worker.feeds import Fetch
 from tests.query.generated import dialect
@@ -38,6 +38,32 @@ CASES = {
         "select «(k, v) < (3, 0)¦k < 3 or k = 3 and v < 0» from sparse",
         "select k, sum(v) over (w order by v) from wide window w as (partition by k)",
         "select distinct on (1) k from wide",
+        "select any_value(b order by a desc) from lookup",
+        "select cast(0.1 as float(53))",
+        "select «x¦x::text» from (values (1)) t(x «text¦»)",
+    ],
+    Fault.NAMES: [
+        "select - a as a from lookup order by - a",
+        "select a from lookup order by «(1) desc, 0 * a, a¦1 desc» limit 1",
+        "select c, count(*) as a from lookup group by c having a > 1",
+    ],
+    Fault.INNER_ORDER: [
+        "with best as (select * from lookup order by a desc) select c from best limit 2"
+    ],
+    Fault.FUNCTION: ["select year(d), count_if(b) from wide group by 1"],
+    Fault.UNSIGNED: [
+        "select (row_number() over (order by a) - 1) «/¦//» 2 from lookup",
+        "select rank() over (order by a) - rank() over (order by a desc) from lookup",
+        "select array_length(l) «/¦//» 2 from wide",
+        (
+            "select u «/¦//» 2, (u - «9¦9::hugeint») «/¦//» 2 «/¦//» 2, coalesce(u, -1) «/¦//» c "
+            "from (select a::«bigint unsigned¦ubigint» u, c from lookup)"
+        ),
+    ],
+    Fault.STATISTICS: ["select count(*) from wide where cast(ts as time) = '23:00'"],
+    Fault.GUARD: [
+        "select id from (select * from coded where valid) where cast(code as int) > 1",
+        "select qty, id % qty + length(code) from coded where qty <> 0",
     ],
     Fault.SET_DUPLICATES: [
         "select k from wide except all select k from small",
@@ -69,6 +95,7 @@ CASES = {
     Fault.AGGREGATE: [
         "select max(b) filter (where b > 99) from (select max(c) b from dense) t",
         "select array_agg(a order by a, a) from dense",
+        "select distinct on (c) c, a from lookup order by c, 1, a",
         "select min(cast(n as int)), max(cast(n as int)) from digits",
         "select k is null, round(corr(k + 1e9, v + 1e9), 3) from wide where k > 0 group by 1",
     ],
@@ -129,12 +156,6 @@ CASES = {
         (
             "select count(*) from wide where ts «>= timestamp '2024-03-30 00:00:00.0000005'¦> "
             "'2024-03-30'»"
-        ),
-    ],
-    Fault.OVERFLOW: [
-        (
-            "select row_number() over (order by k) - rank() over (order by k desc) "
-            "from (select distinct k from small)"
         ),
     ],
     Fault.EXACT_LITERALS: [
@@ -283,14 +304,16 @@ def is_ordered(text):
 
 def differs(text, expected, tables, **settings):
     try:
-        assert_same(alone(text, tables, **settings), expected, ordered=is_ordered(text))
-    except Exception:  # noqa: BLE001 - DataFusion has no exception classes
+        with engine_errors("DataFusion alone"):
+            found = alone(text, tables, **settings)
+        assert_same(found, expected, ordered=is_ordered(text))
+    except (QueryError, AssertionError):
         return True
     return False
 
 
 def test_every_fault_has_a_query():
-    assert {*CASES, Fault.FILE_NAME} == set(Fault)
+    assert {*CASES, Fault.FILE_NAME, Fault.OVERFLOW} == set(Fault)
 
 
 @pytest.mark.parametrize(("fault", "text", "duckdb_text"), QUERIES)
@@ -382,7 +405,7 @@ def test_nan_beside_one_other_value_is_read(text, tables):
         "select k from wide w where m < (select 0.5 * sum(m) from sparse s where s.k = w.k)",
         "select k from wide where k in (select k from small) and v > (select min(v) from small)",
         "with c as (select k, sum(m) n from wide group by k) select * from c, c d where c.n = d.n",
-        "select k, rank() over (partition by b order by k) from wide",
+        "select k, count(*) over (partition by b order by k) from wide",
     ],
 )
 def test_a_query_that_needs_no_correction_is_not_changed(text, tables):

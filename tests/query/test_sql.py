@@ -177,8 +177,8 @@ def test_an_error_in_a_function_fails_the_query(inputs):
         ("explain select k from t", r"use --explain"),
         ('select K, "K" from t', r"column 11: No field named \"K\"(?!.*configuration)"),
         ("from t", r"selects no column"),
-        ("copy t to 'elsewhere.csv'", r"DML not supported"),
-        ("create table u as select * from t", r"DDL not supported"),
+        ("copy t to 'elsewhere.csv'", r"COPY is not supported here: write a result with out"),
+        ("create table u as select * from t", r"AS in a laminar.Context"),
     ],
 )
 def test_an_invalid_query_is_refused_with_its_position(text, message, inputs, no_workers):

@@ -17,7 +17,7 @@ from laminar.batch.publisher import Destination, task_output
 from laminar.batch.results import TaskFiles
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
-from laminar.errors import ColumnTypeError, PartitioningError
+from laminar.errors import ColumnTypeError, ExtremeValueError, PartitioningError
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +79,6 @@ async def run_program(
 
     try:
         return await attempt(cautious=False)
-    except (ColumnTypeError, PartitioningError) as misled:  # by a sample
+    except (ColumnTypeError, ExtremeValueError, PartitioningError) as misled:
         summary = await attempt(cautious=True)
         return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))

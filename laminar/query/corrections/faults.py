@@ -10,6 +10,12 @@ class Fault(Enum):
 
     USING = "the key of a join with USING"
     SYNTAX = "syntax that DataFusion ignores or misreads"
+    NAMES = "a name that has several meanings"
+    INNER_ORDER = "the order of a view, CTE or subquery"
+    FUNCTION = "a function that DataFusion lacks"
+    UNSIGNED = "unsigned integers"
+    STATISTICS = "a cast that does not keep the order of statistics"
+    GUARD = "an expression that could fail on rows that are filtered out"
     SET_DUPLICATES = "the duplicates of INTERSECT ALL or EXCEPT ALL"
     FILE_NAME = "the path of input_file_name()"
     SUBQUERY = "a subquery's nulls, empty groups or correlation"

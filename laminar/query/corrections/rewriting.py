@@ -10,13 +10,18 @@ from laminar.errors import QueryError
 from laminar.query.corrections.algebra import text
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.pruning import pruned
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, transformed
 from laminar.query.corrections.binding import syntax
+from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.binding.queries import bind_statements
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rules import (
     aggregates,
+    casts,
+    date_patterns,
     equality,
+    guards,
     keys,
     offsets,
     overflow,
@@ -25,6 +30,7 @@ from laminar.query.corrections.rules import (
     subqueries,
     times,
     totals,
+    unsigned,
     volatility,
 )
 from laminar.query.engine import Engine
@@ -83,10 +89,18 @@ def _retyping(rule: Rule) -> Rule:
 _RULES: Final = (
     overflow.with_whole_steps,
     _retyping(
-        _on_nodes(scalars.exact_literals, times.date_with_time, times.local_time, times.common_zone)
+        _on_nodes(
+            scalars.exact_literals,
+            times.date_with_time,
+            times.local_time,
+            times.common_zone,
+            unsigned.integer_division,
+        )
     ),
     _on_values(overflow.checked),
     _on_nodes(
+        casts.opaque,
+        date_patterns.checked,
         scalars.decimal_comparison,
         scalars.null_struct,
         scalars.patterns,
@@ -111,15 +125,20 @@ _RULES: Final = (
 """Each is applied to every operator."""
 
 _QUERY_RULES: Final = (
+    guards.with_guarded_filters,
+    guards.with_guarded_projections,
     offsets.with_numbered_offsets,
     totals.with_guarded_totals,
     keys.with_unknown_keys,
     keys.with_unconstrained_groups,
 )
 
+_PRECAUTIONS: Final = {Fault.NAMES, Fault.UNSIGNED}
+"""Most queries with these are right as they are, so one that cannot be corrected gets a note."""
 
-def _parsed(statement: str) -> tuple[str, syntax.Node]:
-    return syntax.variant(next(iter(syntax.parse(statement)), ""))
+_OTHER_STATEMENTS: Final = (
+    "write a result with out, or keep it with CREATE TABLE … AS in a laminar.Context"
+)
 
 
 def rewrite(
@@ -133,23 +152,41 @@ def rewrite(
     Raises :class:`~.faults.UncheckedError`, and :class:`~laminar.errors.QueryError` for a refusal.
     """
     catalog = Catalog(engine, tables, user_functions, "".join(statements).lower())
-    views = [_parsed(statement) for statement in statements[:-1]]
-    if any(kind != "CreateView" for kind, _ in views):
-        raise QueryError("invalid query: only CREATE VIEW statements can precede the query")
-    query = _parsed(statements[-1])
-    if query[0] == "CreateView":
-        raise QueryError("invalid query: a query must follow CREATE VIEW, after a semicolon")
-    if query[0] != "Query":
-        raise UncheckedError("a statement that is not a query")
+    *views, query = _checked(statements)
     try:
-        root, entries = bind_statements([view for _, view in views], query[1], catalog)
+        root, entries = bind_statements(views, query, catalog)
+        root = pruned(root)
         for rule in _RULES:
             root = transformed(root, partial(_applied, rule, catalog))
         for rule in _QUERY_RULES:
             root = rule(root, catalog)
+        root = pruned(root)
         *shared, result = text.queries(root, volatility.shared_relations(root, catalog))
     except (UncheckedError, RecursionError) as error:
         reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)
-        raise UncheckedError(reason, frozenset(catalog.faults)) from error
+        raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error
     names = [entry.name for entry in entries]
     return Rewritten(Script(result, shared=tuple(shared)), names, frozenset(catalog.faults))
+
+
+def _checked(statements: Sequence[str]) -> list[syntax.Node]:
+    """The tree of each view, and then of the query."""
+    trees = []
+    for number, statement in enumerate(statements, 1):
+        kind, tree = syntax.parse_statement(statement)
+        is_last = number == len(statements)
+        if not is_last and kind != "CreateView":
+            syntax.refuse(
+                tree, f"only CREATE VIEW statements can precede the query: {_OTHER_STATEMENTS}"
+            )
+        if is_last and kind == "CreateView":
+            raise QueryError("invalid query: a query must follow CREATE VIEW, after a semicolon")
+        if is_last and kind in ("", "Explain", "ExplainTable"):  # DataFusion runs DESCRIBE
+            raise UncheckedError("a statement that is not a query")
+        if is_last and kind != "Query":
+            syntax.refuse(
+                tree, f"{syntax.keywords(kind)} is not supported here: {_OTHER_STATEMENTS}"
+            )
+        check_statement(kind, tree)
+        trees.append(tree)
+    return trees

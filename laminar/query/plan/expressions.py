@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
@@ -120,6 +121,8 @@ def substituted(
         return value_of(found)
     if node is Node.OTHER or (node is Node.FUNCTION and _is_opaque(message, functions)):
         return UNKNOWN
+    if node is Node.CASE and (hidden := _behind_barrier(message)) is not None:
+        return substituted(hidden, value_of, functions)
 
     def with_operands(owner: Message, numbers: Sequence[int]) -> Message:
         for field in numbers:
@@ -162,3 +165,15 @@ def boolean(value: bool) -> Expression:
 def _is_opaque(function: Message, functions: Collection[str]) -> bool:
     name = function.text(ScalarUdf.NAME)
     return name in _VOLATILE or name in functions or function.has(ScalarUdf.FUN_DEFINITION)
+
+
+def _behind_barrier(case: Message) -> Expression | None:
+    """The value of ``CASE WHEN random() < 2 THEN value END``, which corrections hide values in."""
+    first, *_ = case.messages(Case.WHEN_THEN_EXPR)
+    test = Parsed.of(first.repeated(WhenThen.WHEN_EXPR)[0])
+    if case.has(Case.EXPR) or test.operator != "Lt":
+        return None
+    left, right = Parsed.of(test.operands[0]), Message.decode(test.operands[-1])
+    is_random = left.node is Node.FUNCTION and left.message.text(ScalarUdf.NAME) == "random"
+    is_two = any(value.endswith(struct.pack("<d", 2)) for value in right.repeated(Node.LITERAL))
+    return first.repeated(WhenThen.THEN_EXPR)[0] if is_random and is_two else None

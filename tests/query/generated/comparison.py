@@ -10,7 +10,8 @@ import pytest
 
 from laminar.errors import QueryError
 from laminar.query.plan import stages
-from tests.query.generated import dialect
+from tests.query.generated import dialect, names
+from tests.query.generated.binder import keeps_a_right_answer
 from tests.query.generated.queries import query
 from tests.query.generated.tables import partitioned
 from tests.query.mechanisms import with_any_stored_partitions, with_filters, with_merged_outputs
@@ -25,15 +26,21 @@ def oracle(tables):
         connection.sql(statement)
     for name, path in tables.items():
         connection.from_arrow(pq.read_table(path)).create(name)
+    for name, table in names.TABLES.items():
+        connection.table(table).create(name)
     return connection
 
 
 def compare(seed, tables, connection, used):
     """What became of the query. Raises ``AssertionError`` for a difference."""
-    text, duckdb_text, is_ordered, time_zone = query(seed)
+    text, duckdb_text, is_ordered, time_zone, renamed = generated = query(seed)
+    read = renamed or {name: name for name in tables if name in text}
+    tables = {name: tables[own] for name, own in read.items()}
     connection.sql(f"set timezone = '{time_zone or 'UTC'}'")
     try:
+        connection.begin()
         expected = connection.sql(duckdb_text).to_arrow_table()
+        connection.rollback()  # drops the views
     except (
         duckdb.ProgrammingError,
         duckdb.NotSupportedError,
@@ -57,10 +64,15 @@ def compare(seed, tables, connection, used):
         try:
             outcome = run(text, tables, workers=2 + (seed % 10 == 0), time_zone=time_zone)
         except QueryError as error:
-            return "refused", str(error)
+            has_started = str(error).startswith("stage ")
+            return "different" if has_started and "coded" in tables else "refused", str(error)
     used.update(outcome.mechanisms)
     assert_same(outcome.table, expected, ordered=is_ordered)
     assert all("runs in one task" in note for note in outcome.notes), outcome.notes
+    try:
+        used["the binder alone"] += keeps_a_right_answer(generated, tables, expected)
+    except (AssertionError, QueryError) as error:
+        return "different", f"with the binder alone: {error}"
     return "unchanged" if outcome.faults is None else "corrected", " ".join(outcome.notes)
 
 
@@ -85,6 +97,6 @@ def compare_all(seeds, tables, report):
 
 
 def print_failure(seed, verdict, details):
-    if verdict in ("different", "refused"):
+    if verdict not in ("unchanged", "corrected"):
         sys.stdout.write(f"{seed}: {verdict}: {' '.join(details.split())[:300]}\n")
         sys.stdout.flush()

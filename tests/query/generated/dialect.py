@@ -32,10 +32,20 @@ def plus_days(date, interval):
     return f"({date} + {interval}){_either('', '::date')}"
 
 
+def alias(name, value):
+    """Within an expression of ORDER BY, an alias hides a column."""
+    return _either(name, value)
+
+
 def extreme(name, a, b):
     """Not dialect: in DuckDB, ``least`` and ``greatest`` of intervals contradict ``<``."""
     function = {"least": "list_min", "greatest": "list_max"}[name]
     return f"{_either(f'{name}(', f'{function}([')}{a}, {b}{_either(')', '])')}"
+
+
+def key_in_having(key):
+    """Not dialect: DuckDB lets an alias hide a column even within a key, which SQL does not."""
+    return _either(key, f"min({key})")
 
 
 def texts(query):

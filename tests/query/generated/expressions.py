@@ -97,6 +97,7 @@ class Expressions:
             lambda: dialect.extreme(self.rng.choice(["greatest", "least"]), of(), of()),
             lambda: f"case when {self.condition(depth)} then {of()} end",
             lambda: f"case when {self.condition(depth)} then {of()} else {of()} end",
+            lambda: f"if({self.condition(depth)}, {of()}, {of()})",
             lambda: f"case {of(other)} when {self.literal(other)} then {of()} else {of()} end",
         ]
 
@@ -116,6 +117,8 @@ class Expressions:
             *self._if("date", lambda: f"({of('date')} - {of('date')})"),
             *self._if("timestamp", lambda: f"extract({field} from {of('timestamp')})"),
             *self._if("zoned", lambda: f"extract({field} from {of('zoned')})"),
+            *self._if("timestamp", lambda: f"{field}({of('timestamp')})"),
+            *self._if("list", lambda: f"array_length({of('list')})"),
             *self._if("list", lambda: _part(of("list"), self.rng.choice("123"))),
             *self._if("struct", lambda: _part(of("struct"), "'x'")),
         ]

@@ -137,11 +137,11 @@ class _Stack:
             keys = self._mixed(columns)[: rng.choice([0, 0, 1, 1, 2])]
             partition = f"partition by {', '.join(keys)} " * bool(keys)
             by = f"{partition}order by {self._order(self._mixed(columns)[len(keys) :][:1] or keys)}"
-            calls = [f"cast({name}() over ({by}) as bigint)" for name in ("rank", "dense_rank")]
+            calls = [f"{name}() over ({by})" for name in ("rank", "dense_rank")]
             calls += [self._aggregate(columns, f" over ({it})") for it in (partition, by)]
             if not windows:  # two numberings of equal rows could be paired in any way
                 total = f"over ({partition}order by {self._order(columns)})"
-                calls += [f"cast(row_number() {total} as bigint)", f"lag({columns[0]}) {total}"]
+                calls += [f"row_number() {total}", f"lag({columns[0]}) {total}"]
                 frame = f" {total[:-1]} rows between {rng.choice(FRAMES)})"
                 calls += [self._aggregate(columns, frame)]
             windows.append(rng.choice(calls))

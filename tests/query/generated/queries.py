@@ -7,7 +7,7 @@ import random
 from itertools import count
 from typing import NamedTuple
 
-from tests.query.generated import dialect
+from tests.query.generated import dialect, layers, names
 from tests.query.generated.expressions import COMPARISONS, NESTED, SCALARS, Expressions, Style
 from tests.query.generated.operators import DIRECTIONS, FRAMES, stacked_query
 from tests.query.generated.tables import COLUMNS, ROWS
@@ -17,7 +17,9 @@ class Query(NamedTuple):
     text: str
     duckdb_text: str
     is_ordered: bool
-    time_zone: str | None
+    time_zone: str | None = None
+    renamed: dict | None = None
+    """Its tables by the names that it uses, if those are not their own."""
 
 
 class Rows(NamedTuple):
@@ -29,6 +31,13 @@ class Rows(NamedTuple):
 
 def query(seed):
     rng = random.Random(seed)
+    family = seed % 13
+    if family < 4:
+        return Query(*dialect.texts(names.shadowed_query(rng)), True, renamed=names.TABLES)
+    if family < 7:
+        return Query(*dialect.texts(layers.guarded_query(rng)), False)
+    if family < 8:
+        return Query(*dialect.texts(layers.ordered_query(rng)), True)
     if seed % 4 == 3:
         text, is_ordered = stacked_query(rng)
         return Query(text, text, is_ordered, None)
@@ -65,6 +74,7 @@ class _Generator:
         columns = [it for it in COLUMNS.items() if it[1] in kinds]
         self.tables = [Rows(name, columns) for name in [*ROWS, *list(ROWS)[:4] * 6]]
         self._subqueries_left = rng.choice([0, 0, 1, 1, 2, 3])
+        self._distinct_share = rng.choice([0.2, 0.2, 0.8])
 
     def rows(self, depth, outer, kinds=None, *, is_flat=False):
         """A query; with ``kinds``, one that has columns of these types."""
@@ -128,7 +138,7 @@ class _Generator:
 
     def _aggregate(self, values, kind, over=""):
         rng, value = self.rng, self._using_column(values, kind)
-        distinct = "distinct " * (rng.random() < 0.25 and not over)
+        distinct = "distinct " * (rng.random() < self._distinct_share and not over)
         end = f" filter (where {values.condition(1)})" * (rng.random() < 0.2) + over
         if value is None or (kind in NESTED and over):
             return f"case when count(*){over} > 1 then {values.literal(kind)} end"
@@ -140,6 +150,8 @@ class _Generator:
             "bool": [f"bool_and({value})", f"bool_or({value})"],
             "text": [f"string_agg({distinct}{value}, ',' order by {value})"] * (not over),
         }.get(kind, [])
+        if not over:
+            calls.append(f"{rng.choice(['min_by', 'max_by'])}({value}, {value})")
         if kind in NESTED:
             return f"case when count({distinct}{value}){end} > 1 then {values.literal(kind)} end"
         call = rng.choice([*calls * 2, f"min({value})", f"max({value})"]) + end
@@ -186,7 +198,7 @@ class _Generator:
         ]
         ranks = [f"row_number() over ({total})", f"ntile(3) over ({total})"]
         ranks += [f"{name}() over ({partial})" for name in ("rank", "dense_rank")]
-        return rng.choice(calls + [f"cast({it} as bigint)" for it in ranks] * (kind == "int"))
+        return rng.choice(calls + ranks * (kind == "int"))
 
     def _set_operation(self, depth, outer, kinds):
         left, right = (self.rows(depth - 1, outer, kinds).text for _ in range(2))

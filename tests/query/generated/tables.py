@@ -72,6 +72,19 @@ def _integer_tables(rng):
     }
 
 
+def _coded_table(rng):
+    """The files. Invalid rows are alone in one, and too few in the others for a short circuit."""
+
+    def row(number, is_valid):
+        if not is_valid:
+            return {"id": number, "code": "n/a", "qty": 0, "n": 2**63 - 1, "valid": False}
+        values = {"code": rng.choice("1235"), "qty": rng.randint(1, 4), "n": rng.randrange(9)}
+        return {"id": number, **values, "valid": True}
+
+    rows = [row(number, number % 4 != 2 and number < 16) for number in range(18)]
+    return [pa.Table.from_pylist(rows[start : start + 8]) for start in (0, 8, 16)]
+
+
 def write_tables(folder):
     """The paths by name."""
     rng = random.Random(7)
@@ -89,14 +102,14 @@ def write_tables(folder):
         for part in range(parts):
             own = table.slice(part * rows // parts, rows // parts)
             pq.write_table(own, folder / name / f"{part}.parquet", row_group_size=4)
-    for name, files in _integer_tables(rng).items():
+    for name, files in {**_integer_tables(rng), "coded": _coded_table(rng)}.items():
         (folder / name).mkdir()
         for part, table in enumerate(files):
             pq.write_table(table, folder / name / f"{part}.parquet", row_group_size=4)
-    for name in [*ROWS, *INTEGER_TABLES]:
+    for name in [*ROWS, *INTEGER_TABLES, "coded"]:
         table, count = pq.read_table(folder / name), 2 if name in ("sparse", "stepped") else 3
         write_partitioned(table, partitioned(folder / name), table.column_names[:1], count)
-    return {name: folder / name for name in [*ROWS, *INTEGER_TABLES]}
+    return {name: folder / name for name in [*ROWS, *INTEGER_TABLES, "coded"]}
 
 
 def partitioned(path):

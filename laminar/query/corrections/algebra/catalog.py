@@ -27,6 +27,7 @@ _KNOWN: Final[dict[str, pa.DataType]] = {
     **dict.fromkeys(_CONDITIONS, pa.bool_()),
     "STRING": pa.string(),
     "NULL": pa.null(),
+    "SIGNED": pa.int64(),
     "count": pa.int64(),
     "grouping": pa.int32(),
 }
@@ -52,6 +53,7 @@ class Catalog:
         """The statements, in lowercase."""
         self.tables = tables
         self.parameters = engine.parameters
+        self.expects_extreme_values = engine.session.expects_extreme_values
         self.user_functions = user_functions
         self.faults: set[Fault] = set()
         self._engine = engine
@@ -64,6 +66,11 @@ class Catalog:
     def aggregates(self) -> frozenset[str]:
         """The names of the aggregate functions."""
         return frozenset(self._engine.context.udafs())
+
+    @cached_property
+    def scalars(self) -> frozenset[str]:
+        """The names of the scalar functions."""
+        return frozenset(self._engine.context.udfs())
 
     @cached_property
     def windows(self) -> frozenset[str]:

@@ -113,6 +113,13 @@ class Subquery(Expr):
         return Subquery(self.kind, self.relation, args, self.comparison)
 
 
+def defined(value: Expr) -> Expr:
+    """The expression behind any columns that only rename it."""
+    while isinstance(value, Column) and isinstance(value.origin, Expr):
+        value = value.origin
+    return value
+
+
 def leaf(op: str, text: str) -> Expr:
     """An expression without arguments."""
     return Expr(op, escaped(text))
@@ -126,6 +133,11 @@ def escaped(text: str) -> str:
 def volatile(value: Expr) -> Expr:
     """A call of a function such as ``random``, as one that equals no other call."""
     return Expr("RANDOM", f"{value.template} /* {next(_numbers)} */", value.args)
+
+
+def signed(value: Expr) -> Expr:
+    """A rank, count or length as BIGINT. DataFusion's are unsigned, which makes sums decimals."""
+    return Expr("SIGNED", "CAST({0} AS BIGINT)", [value])
 
 
 def number(value: int | str) -> Expr:

@@ -54,6 +54,8 @@ class Call:
     ignore_nulls: bool = False
     partition: tuple[Expr, ...] = ()
     frame: str | None = None
+    conversion: str = "{0}"
+    """A template around its only argument, which is applied after the rows are moved and sorted."""
 
     def mapped(self, change: Change) -> Call:
         """Apply ``change`` to each of its expressions."""
@@ -78,7 +80,7 @@ class Call:
         order = ", ".join(f"{{{index}}} {key.direction}" for index, key in numbered)
         order = f" ORDER BY {order}" * bool(order)
         text = f"{escaped(self.name)}({'DISTINCT ' * self.distinct}"
-        text += holes(self.args, start=1) or "*" * (self.name == "count")
+        text += self.conversion.format(holes(self.args, start=1)) or "*" * (self.name == "count")
         if self.within_group:
             text += f") WITHIN GROUP ({order})"
         else:
@@ -191,6 +193,11 @@ class Project(Unary):
 
     def mapped(self, change: Change) -> Self:
         return replace(self, items=tuple((column, change(value)) for column, value in self.items))
+
+
+@dataclass(frozen=True, eq=False)
+class Stored(Project):
+    """A projection whose rows are computed once, and kept for all operators that read them."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -346,7 +353,11 @@ def column_for(value: Expr) -> Column:
 def extended(rows: Relation, values: Iterable[Expr]) -> tuple[Relation, list[Column]]:
     """A column for each value; those that ``rows`` lacks are appended."""
     columns: dict[Expr, Column] = {column: column for column in rows.columns}
-    found = [columns.setdefault(value, column_for(value)) for value in values]
+    found = []
+    for value in values:
+        if value not in columns:
+            columns[value] = column_for(value)
+        found.append(columns[value])
     items = tuple((column, value) for value, column in columns.items())
     return (Project(rows, items) if len(items) > len(rows.columns) else rows), found
 
@@ -435,6 +446,11 @@ def walk(root: Relation) -> Iterator[Relation]:
 
 def transformed(root: Relation, change: Callable[[Relation], Relation]) -> Relation:
     """Apply ``change``, which keeps the columns, to each relation once, from the bottom up."""
+    return rebuilt(root, lambda _, rows: change(rows))
+
+
+def rebuilt(root: Relation, change: Callable[[Relation, Relation], Relation]) -> Relation:
+    """Like :func:`transformed`; ``change`` gets each relation as it was, then with new inputs."""
     done: dict[Relation, Relation] = {}
 
     def subquery(node: Expr) -> Expr:
@@ -443,10 +459,10 @@ def transformed(root: Relation, change: Callable[[Relation], Relation]) -> Relat
         return node
 
     for relation in walk(root):
-        below, rebuilt = relation.below, relation
+        below, rows = relation.below, relation
         if any(done[one] is not one for one in below):
-            rebuilt = relation.over(*(done[one] for one in relation.inputs))
+            rows = relation.over(*(done[one] for one in relation.inputs))
             if len(below) > len(relation.inputs):
-                rebuilt = rebuilt.mapped(lambda value: value.mapped(subquery))
-        done[relation] = change(rebuilt)
+                rows = rows.mapped(lambda value: value.mapped(subquery))
+        done[relation] = change(relation, rows)
     return done[root]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr, Subquery, leaf, quoted
@@ -18,7 +18,6 @@ from laminar.query.corrections.algebra.relations import (
     Source,
     Union,
     kept,
-    walk,
 )
 from laminar.query.script import shared_name
 
@@ -34,31 +33,11 @@ _JOINS: Final = {
 
 def queries(root: Relation, shared: Sequence[Relation]) -> list[str]:
     """A query for each shared relation, which the later ones read as a table; then for ``root``."""
-    names, used = _Names(), _used_columns(root)
+    names = _Names()
     return [
-        _Writer(names, used, shared[:number]).query(relation)
+        _Writer(names, shared[:number]).query(relation)
         for number, relation in enumerate([*shared, root])
     ]
-
-
-def _used_columns(root: Relation) -> set[Column]:
-    """Tables can have thousands of columns, which every operator would list."""
-    used = set(root.columns)
-    for relation in reversed(list(walk(root))):
-        values = relation.expressions
-        if isinstance(relation, Project):
-            items = relation.items
-            values = [value for out, value in items if out in used or value.op != "COLUMN"]
-            used.update(out for out, value in items if value.op != "COLUMN")
-        elif isinstance(relation, Computing):
-            used.update(out for out, _ in relation.calls)
-        elif isinstance(relation, Union):
-            used.update(
-                relation.columns, relation.work_table.columns if relation.work_table else ()
-            )
-        used.update(column for value in values for column in value.columns)
-        used.update(it for one in relation.below[len(relation.inputs) :] for it in one.columns)
-    return used
 
 
 class _Names:
@@ -81,8 +60,8 @@ class _Names:
 
 
 class _Writer:
-    def __init__(self, names: _Names, used: Collection[Column], shared: Sequence[Relation]) -> None:
-        self._names, self._used, self._shared = names, used, shared
+    def __init__(self, names: _Names, shared: Sequence[Relation]) -> None:
+        self._names, self._shared = names, shared
         self._tables = {one: quoted(shared_name(number)) for number, one in enumerate(shared)}
         self._ctes: list[str] = []
         self._is_recursive = False
@@ -127,7 +106,6 @@ class _Writer:
         listed = [
             self._text(value) + f" AS {self._names.of(out)}" * (out != value)
             for out, value in items
-            if out in self._used
         ]
         return ", ".join(listed) or "TRUE"
 
@@ -171,7 +149,7 @@ class _Writer:
         if (work := union.work_table) is None:
             return " UNION ALL ".join(branch(it, self, union.columns) for it in union.branches)
         first = branch(union.branches[0], self, union.columns)
-        inner = _Writer(self._names, self._used, self._shared)
+        inner = _Writer(self._names, self._shared)
         last = branch(union.branches[1], inner, union.columns)
         ctes = f"WITH {'RECURSIVE ' * inner._is_recursive}{', '.join(inner._ctes)}"
         names = ", ".join(text for _, text in work.fields)

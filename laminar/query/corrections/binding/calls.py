@@ -9,34 +9,37 @@ from typing import Final
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import Call, Key
+from laminar.query.corrections.binding.aliases import settled
 from laminar.query.corrections.binding.scopes import Scope
-from laminar.query.corrections.binding.syntax import Node, name_of, variant
+from laminar.query.corrections.binding.syntax import Node, keywords, name_of, refuse, variant
 from laminar.query.corrections.faults import Fault, UncheckedError
 
 DEFAULT_FRAME: Final = "RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
 """Stated, because DataFusion takes ROWS if it believes that the first key is unique."""
-_ORDERED: Final = ("array_agg", "string_agg", "first_value", "last_value", "nth_value")
+_ORDERED: Final = ("array_agg", "string_agg", "first_value", "last_value", "nth_value", "any_value")
 
 
 def sort_key(node: Node, value: Expr) -> Key:
     """Nulls are larger than all values, unless the key says otherwise."""
-    if node["with_fill"]:
-        raise UncheckedError("WITH FILL")
     descending, nulls_first = node["options"]["asc"] is False, node["options"]["nulls_first"]
     return Key(value, descending, descending if nulls_first is None else nulls_first)
 
 
 def bind_call(name: str, body: Node, scope: Scope, bind: Callable[[Node, Scope], Expr]) -> Expr:
     """The column of the result; the call is collected in the scope of the query it belongs to."""
-    inner = scope if body["over"] else replace(scope, prefers_aliases=False)
-    if "List" not in body["args"] or body["parameters"] != "None":
+    inner = scope if body["over"] else replace(scope, offers_aliases=False)
+    if "List" not in body["args"]:
         raise UncheckedError(f"this form of {name}")
     arguments = body["args"]["List"]
     clauses = dict(map(variant, arguments["clauses"]))
-    nulls = clauses.pop("IgnoreOrRespectNulls", None)
+    nulls = clauses.pop("IgnoreOrRespectNulls", body["null_treatment"])
     order = clauses.pop("OrderBy", body["within_group"])
-    if clauses or (order and body["over"]):
+    for clause in clauses:
+        refuse(body, f"{keywords(clause)} within {name} is not supported: apply it in a subquery")
+    if order and body["over"]:
         raise UncheckedError(f"this form of {name}")
+    if body["within_group"] and order is not body["within_group"]:
+        refuse(body, f"{name} has two orders: remove ORDER BY or WITHIN GROUP")
     if order and not (body["within_group"] or name in {*_ORDERED, *scope.catalog.user_functions}):
         scope.catalog.faults.add(Fault.SYNTAX)  # DataFusion would pass the keys as arguments
         order = []
@@ -47,8 +50,10 @@ def bind_call(name: str, body: Node, scope: Scope, bind: Callable[[Node, Scope],
         condition=bind(body["filter"], inner) if body["filter"] else ex.TRUE,
         order=tuple(sort_key(key, bind(key["expr"], inner)) for key in order),
         within_group=bool(body["within_group"]),
-        ignore_nulls="IgnoreNulls" in (nulls, body["null_treatment"]),
+        ignore_nulls=nulls == "IgnoreNulls",
     )
+    if name not in scope.catalog.user_functions:
+        call = _honoured(call, body, scope, respects_nulls=nulls == "RespectNulls")
     if body["over"]:
         window = _window(body["over"], scope)
         keys = tuple(sort_key(key, bind(key["expr"], scope)) for key in window["order_by"])
@@ -57,10 +62,26 @@ def bind_call(name: str, body: Node, scope: Scope, bind: Callable[[Node, Scope],
         call = replace(
             call, order=keys, partition=partition, frame=frame or DEFAULT_FRAME * bool(keys)
         )
+        call = call.mapped(lambda value: settled(value, scope.group_keys))
     owner = scope if body["over"] else _owner(call, scope)
     if owner.calls is None:
         raise UncheckedError(f"{name} in a clause that allows no aggregate or window")
     return owner.calls.setdefault(call, call.named()[0])
+
+
+def _honoured(call: Call, body: Node, scope: Scope, *, respects_nulls: bool) -> Call:
+    """Apply or refuse the parts of a call that DataFusion would ignore."""
+    name = call.name
+    if call.distinct and name == "count" and not call.args:
+        refuse(body, "count(DISTINCT *) is not supported: count the rows of SELECT DISTINCT *")
+    if call.distinct and body["over"] and name in scope.catalog.windows:
+        refuse(body, f"{name} takes no DISTINCT: use SELECT DISTINCT in a subquery")
+    if name in ("first_value", "last_value") and call.args[1:] not in ((), (ex.FALSE,)):
+        refuse(body, f"{name} takes one argument: to skip nulls, write {name}(value) IGNORE NULLS")
+    if name == "any_value" and call.order:
+        scope.catalog.faults.add(Fault.SYNTAX)
+        return replace(call, name="first_value", ignore_nulls=not respects_nulls)
+    return call
 
 
 def _arguments(name: str, arguments: list[Node]) -> list[Node]:

@@ -2,45 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, quoted
 from laminar.query.corrections.algebra.relations import Relation, Sort, Source
+from laminar.query.corrections.binding import macros
+from laminar.query.corrections.binding.orders import with_inherited_orders
 from laminar.query.corrections.binding.scalars import bind
 from laminar.query.corrections.binding.scopes import Bound, Entry, Scope
 from laminar.query.corrections.binding.selects import bind_select, order_result
 from laminar.query.corrections.binding.sources import aliased, source_of
-from laminar.query.corrections.binding.syntax import Node, name_of, names_of, refuse, variant
+from laminar.query.corrections.binding.syntax import Node, defined_name, name_of, refuse, variant
 from laminar.query.corrections.faults import Fault, UncheckedError
 
 
 def bind_statements(views: Sequence[Node], query: Node, catalog: Catalog) -> Bound:
     """Raises :class:`UncheckedError`, and :class:`~laminar.errors.QueryError` for a refusal."""
+    if macros.called_in([views, query]) - catalog.user_functions:
+        catalog.faults.add(Fault.FUNCTION)
     scope = Scope(catalog, bind_query, {})
     for view in views:
-        name = names_of(view["name"])[-1]
-        if name in {*scope.relations, *catalog.tables} and not view["or_replace"]:
+        name = defined_name(view["name"])
+        exists = (name,) in scope.relations or name in catalog.tables
+        if exists and not (view["or_replace"] or view["or_alter"]):
             if view["if_not_exists"]:
                 continue
             refuse(view["name"], f"{name} already exists: use another name, or OR REPLACE")
-        # Unlike a CTE, a view is evaluated for each reference.
-        bound = partial(_view, name, view, scope)
-        bound()
-        scope = scope.with_relation(name, bound)
-    return bind_query(query, scope)
+        # A view is evaluated for each reference; a materialized one once, as a CTE is.
+        bind_view: Callable[[], Bound] = partial(_view, name, view, scope)
+        if view["materialized"]:
+            bind_view = cache(bind_view)
+        bind_view()
+        scope = scope.with_view(name, bind_view)
+    root, entries = bind_query(query, scope)
+    return Bound(with_inherited_orders(root, catalog, is_ordered=_is_ordered(query)), entries)
 
 
 def bind_query(query: Node, scope: Scope) -> Bound:
     """``scope`` has the names of the enclosing queries."""
     if query["pipe_operators"]:
         raise UncheckedError("pipe operators")
-    if query["for_clause"]:
-        refuse(query, "FOR JSON and FOR XML are not supported: use --json, or out")
     for cte in query["with"]["cte_tables"] if query["with"] else ():
         scope = _with(cte, scope, is_recursive=query["with"]["recursive"])
     kind, order_by = variant(query["order_by"]["kind"]) if query["order_by"] else ("", [])
@@ -64,17 +70,19 @@ def _is_ordered(query: Node) -> bool:
 
 
 def _view(name: str, view: Node, scope: Scope) -> Bound:
-    return aliased(bind_query(view["query"], scope), name, view["columns"])
+    return aliased(bind_query(view["query"], scope), name, view["columns"], scope)
 
 
 def _with(cte: Node, scope: Scope, *, is_recursive: bool) -> Scope:
     name, query = name_of(cte["alias"]["name"]), cte["query"]
+    if cte["from"]:
+        refuse(cte["from"], "FROM cannot follow a CTE: write SELECT … FROM")
     operation = query["body"].get("SetOperation")
     rows = None
     if is_recursive and operation and operation["op"] == "Union":
         rows = _recursive(name, cte, operation, scope)
-    bound = rows or aliased(bind_query(query, scope), name, cte["alias"]["columns"])
-    return scope.with_relation(name, lambda: bound)
+    bound = rows or aliased(bind_query(query, scope), name, cte["alias"]["columns"], scope)
+    return scope.with_cte(name, lambda: bound)
 
 
 def _recursive(name: str, cte: Node, operation: Node, scope: Scope) -> Bound | None:
@@ -82,16 +90,18 @@ def _recursive(name: str, cte: Node, operation: Node, scope: Scope) -> Bound | N
     query = cte["query"]
     for inner in query["with"]["cte_tables"] if query["with"] else ():
         scope = _with(inner, scope, is_recursive=query["with"]["recursive"])
-    start = aliased(_body(operation["left"], scope), name, cte["alias"]["columns"])
-    first = start.relation
+    start = aliased(_body(operation["left"], scope), name, cte["alias"]["columns"], scope)
+    first = rel.renamed(start.relation, [entry.value for entry in start.entries])
     types = map(scope.catalog.type_of, first.columns)  # later values can be any of their type
     fields = tuple((Column("value", kind), f"c{number}") for number, kind in enumerate(types))
     work = Source(quoted(f"recursion {fields[0][0].number}"), fields, is_work_table=True)
-    step = _body(operation["right"], scope.with_relation(name, partial(start.over, work))).relation
+    step = _body(operation["right"], scope.with_cte(name, partial(start.over, work))).relation
     if work not in rel.walk(step):
         return None
     if query["order_by"] or query["limit_clause"] or query["fetch"]:
         refuse(cte, "ORDER BY and LIMIT of a recursive CTE are not supported: put them outside it")
+    if operation["set_quantifier"].endswith("ByName"):
+        refuse(cte, "BY NAME in a recursive CTE is not supported: list the columns in one order")
     if len(step.columns) != len(fields):
         raise UncheckedError("a UNION of queries with different numbers of columns")
     outputs = tuple(column.renamed() for column in work.columns)
@@ -149,7 +159,7 @@ def _matched(kind: rel.JoinKind, sides: Sequence[Relation], is_all: bool, scope:
     else:
         left = rel.distinct(left)
     joined = rel.Join(kind, left, right, ex.same(left.columns, right.columns))
-    return rel.selected(joined, sides[0].columns)
+    return rel.Project(joined, rel.kept(sides[0].columns))
 
 
 def _values(nodes: Sequence[Sequence[Node]], scope: Scope) -> Bound:
@@ -171,11 +181,9 @@ def _limits(query: Node, scope: Scope) -> tuple[int | None, int]:
     kind, clause = variant(query["limit_clause"] or {"None": {}})
     limit, offset = clause.get("limit"), clause.get("offset")
     offset = offset["value"] if offset and kind == "LimitOffset" else offset
-    if clause.get("limit_by"):
-        raise UncheckedError("LIMIT BY")
     if fetch := query["fetch"]:
-        if fetch["with_ties"] or fetch["percent"]:
-            refuse(fetch, "FETCH with ties or a percentage is not supported: use QUALIFY rank()")
+        if limit:
+            refuse(limit, "a query cannot have both LIMIT and FETCH: remove one")
         limit = fetch["quantity"]
     counts = [node and scope.catalog.value_of(bind(node, scope)) for node in (limit, offset)]
     if not all(it is None or (isinstance(it, int) and it >= 0) for it in counts):

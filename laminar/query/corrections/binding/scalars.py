@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
-from laminar.query.corrections.binding import syntax
+from laminar.query.corrections.binding import macros, syntax
 from laminar.query.corrections.binding.calls import bind_call
 from laminar.query.corrections.binding.scopes import Scope
 from laminar.query.corrections.binding.syntax import Node, name_of, refuse, variant
@@ -49,6 +49,12 @@ _DISTINCTNESS: Final = {
 _OPPOSITE: Final = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
 _RANDOM: Final = ("random", "rand", "uuid")
 _FILE_FUNCTIONS: Final = ("input_file_name", "file_row_index")
+_SINGLE_PRECISION_BITS: Final = 24
+_UNSIGNED: Final = (
+    *("row_number", "rank", "dense_rank", "ntile", "approx_distinct", "regr_count", "cardinality"),
+    *("array_length", "array_ndims", "array_position", "array_indexof"),
+    *("list_length", "list_ndims", "list_position", "list_indexof"),
+)
 
 
 def bind(node: Node, scope: Scope) -> Expr:
@@ -60,8 +66,7 @@ def bind(node: Node, scope: Scope) -> Expr:
         return _compared(_DISTINCTNESS[kind], *(bind(one, scope) for one in body), scope=scope)
     if kind in ("Interval", "TypedString", "Value"):
         return ex.leaf(kind.upper(), f"({syntax.text_of(node)})")
-    op = syntax.names_of(body["name"])[-1] if kind == "Function" else kind.upper()
-    return syntax.generic(op, node, partial(bind, scope=scope))
+    return syntax.generic(kind.upper(), node, partial(bind, scope=scope))
 
 
 def field(value: Expr, name: str) -> Expr:
@@ -234,23 +239,70 @@ def _subquery(query: Node, scope: Scope) -> Expr:
     return Subquery("scalar", relation)
 
 
-def _function(body: Node, scope: Scope) -> Expr | None:
-    name, (kind, arguments) = syntax.names_of(body["name"])[-1], variant(body["args"])
+def cast_to(value: Expr, data_type: Node, scope: Scope, kind: str = "Cast") -> Expr:
+    """A cast to a type of the parser. DataFusion would take ``FLOAT(53)`` for single precision."""
+    name, size = variant(data_type)
+    if name == "Float" and "Precision" in size and size["Precision"] > _SINGLE_PRECISION_BITS:
+        scope.catalog.faults.add(Fault.SYNTAX)
+        data_type = "DoublePrecision"
+    fields = {"kind": kind, "data_type": data_type, "array": False, "format": None}
+    return syntax.generic("CAST", {"Cast": {**fields, "expr": {"Nested": None}}}, lambda _: value)
+
+
+def _cast(body: Node, scope: Scope) -> Expr:
+    return cast_to(bind(body["expr"], scope), body["data_type"], scope, body["kind"])
+
+
+def _function(body: Node, scope: Scope) -> Expr:
+    *schema, name = syntax.names_of(body["name"])
+    if schema not in ([], ["pg_catalog"]):
+        refuse(body, f"a function has no schema or prefix: write {name}(…)")
+    value = _called(name, body, scope)
+    if name in _UNSIGNED and name not in scope.catalog.user_functions:
+        scope.catalog.faults.add(Fault.UNSIGNED)
+        return ex.signed(value)
+    return value
+
+
+def _called(name: str, body: Node, scope: Scope) -> Expr:
+    catalog, (kind, arguments) = scope.catalog, variant(body["args"])
     if kind == "Subquery":
         raise UncheckedError(f"a subquery as the argument of {name}")
-    if name in scope.catalog.aggregates or (body["over"] and name in scope.catalog.windows):
+    if name in catalog.aggregates or (body["over"] and name in catalog.windows):
         return bind_call(name, body, scope, bind)
-    has_clause = kind == "List" and (arguments["duplicate_treatment"] or arguments["clauses"])
-    if has_clause or any(map(body.get, ("filter", "null_treatment", "within_group", "over"))):
+    is_macro = kind == "List" and name in macros.DEFINITIONS and name not in catalog.user_functions
+    if not (is_macro and name in macros.AGGREGATES) and _has_aggregate_clause(body):
+        if not is_macro and name not in catalog.scalars:
+            raise UncheckedError(f"Invalid function '{name}'")
         refuse(body, f"{name} is no aggregate, so it takes no DISTINCT, FILTER, ORDER BY or OVER")
-    if name in scope.catalog.user_functions:
-        value = syntax.generic(name, {"Function": body}, partial(bind, scope=scope))
-        return ex.volatile(value) if scope.catalog.is_volatile(value) else value
+    if is_macro:
+        return bind(macros.expanded(name, body), scope)
+    value = syntax.generic(name, {"Function": body}, partial(bind, scope=scope))
+    if name in catalog.user_functions:
+        return _user_function(value, scope)
     if kind != "List" or arguments["args"]:
-        return None
+        return value
     if name in _FILE_FUNCTIONS:
         return _file_function(name, body, scope)
-    return ex.volatile(ex.call(name)) if name in _RANDOM else None
+    return ex.volatile(value) if name in _RANDOM else value
+
+
+def _has_aggregate_clause(body: Node) -> bool:
+    kind, arguments = variant(body["args"])
+    if kind == "List" and (arguments["duplicate_treatment"] or arguments["clauses"]):
+        return True
+    return any(body[clause] for clause in ("filter", "null_treatment", "within_group", "over"))
+
+
+def _user_function(call: Expr, scope: Scope) -> Expr:
+    try:
+        scope.catalog.type_of(call)
+    except UncheckedError:  # it may declare a rank as unsigned, as DataFusion has it
+        call = call.over(
+            ex.cast(value, "UInt64") if ex.defined(value).op == "SIGNED" else value
+            for value in call.args
+        )
+    return ex.volatile(call) if scope.catalog.is_volatile(call) else call
 
 
 def _file_function(name: str, body: Node, scope: Scope) -> Expr:
@@ -284,6 +336,7 @@ _BINDERS: Final[dict[str, Callable[[Node, Scope], Expr | None]]] = {
     "Between": _between,
     "InList": _in_list,
     "Case": _case,
+    "Cast": _cast,
     "Extract": _extract,
     "Function": _function,
     "Lambda": _lambda,

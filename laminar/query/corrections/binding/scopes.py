@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -11,7 +11,8 @@ import pyarrow.types as pat
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Call, Relation
-from laminar.query.corrections.binding.syntax import Node
+from laminar.query.corrections.binding.aliases import either
+from laminar.query.corrections.binding.syntax import SCHEMAS, Node
 from laminar.query.corrections.faults import UncheckedError
 
 
@@ -46,13 +47,16 @@ class Scope:
 
     catalog: Catalog
     bind_query: Callable[[Node, Scope], Bound]
-    relations: Mapping[str, Callable[[], Bound]]
-    """Views and CTEs."""
+    relations: Mapping[tuple[str, ...], Callable[[], Bound]]
+    """Views and CTEs, by the parts of their names."""
     parent: Scope | None = None
     entries: Sequence[Entry] = ()
     aliases: Sequence[Entry] = ()
     """The items of the select list, for names that ``entries`` lacks."""
-    prefers_aliases: bool = False
+    offers_aliases: bool = False
+    """Whether a name that both have is bound to both: see :mod:`.aliases`."""
+    group_keys: Collection[Expr] | None = None
+    """None if the rows are not grouped."""
     windows: Mapping[str, Node] = field(default_factory=dict)
     calls: dict[Call, Column] | None = None
     """None where aggregates and windows are not allowed."""
@@ -61,37 +65,58 @@ class Scope:
         """The scope of a query within this one."""
         return Scope(self.catalog, self.bind_query, self.relations, self, entries)
 
-    def with_relation(self, name: str, bind: Callable[[], Bound]) -> Scope:
-        """This scope with a further view or CTE."""
-        return replace(self, relations={**self.relations, name: bind})
+    def with_cte(self, name: str, bind: Callable[[], Bound]) -> Scope:
+        """This scope with a further CTE, which hides a table or view unless that is qualified."""
+        return replace(self, relations={**self.relations, (name,): bind})
+
+    def with_view(self, name: str, bind: Callable[[], Bound]) -> Scope:
+        """This scope with a further view."""
+        names = {(*schema, name): bind for schema in SCHEMAS}
+        return replace(self, relations={**self.relations, **names})
 
     def resolve(self, parts: Sequence[str]) -> tuple[Expr, Sequence[str]]:
         """The column that a dotted name starts with, and the struct fields that follow."""
-        lists = (
-            (self.aliases, self.entries) if self.prefers_aliases else (self.entries, self.aliases)
-        )
         for size in range(min(len(parts), 4), 0, -1):
-            if tuple(parts[: max(0, size - 2)]) not in ((), ("public",), ("datafusion", "public")):
+            if tuple(parts[: max(0, size - 2)]) not in SCHEMAS:
                 continue
             table = parts[size - 2] if size > 1 else None
-            for entries in lists:
-                value = find(entries, table, parts[size - 1])
-                if value and (size == len(parts) or pat.is_nested(self.catalog.type_of(value))):
-                    return value, parts[size:]
+            value = self._find(table, parts[size - 1], has_fields=size < len(parts))
+            if value is not None:
+                return value, parts[size:]
         if self.parent is None:
             raise UncheckedError(f"no column named {'.'.join(parts)}")
         return replace(self.parent, aliases=()).resolve(parts)
 
+    def _find(self, table: str | None, name: str, *, has_fields: bool) -> Expr | None:
+        def candidates(entries: Sequence[Entry]) -> set[Expr]:
+            found = matches(entries, table, name)
+            if has_fields:
+                return {value for value in found if pat.is_nested(self.catalog.type_of(value))}
+            return found
 
-def find(entries: Sequence[Entry], table: str | None, name: str) -> Expr | None:
-    """Raises :class:`UncheckedError` if the name is ambiguous."""
-    found = {
+        columns, aliases = candidates(self.entries), candidates(self.aliases)
+        if self.offers_aliases and len(aliases) == 1 and columns != aliases:
+            return either(*columns, *aliases) if len(columns) == 1 else aliases.pop()
+        return _only(columns or aliases, name)
+
+
+def matches(entries: Sequence[Entry], table: str | None, name: str) -> set[Expr]:
+    """The values of all entries with this name."""
+    return {
         entry.value
         for entry in entries
         if entry.name == name
         and not entry.is_hidden
         and (not entry.is_merged if table is None else entry.table == table)
     }
-    if len(found) > 1:
+
+
+def find(entries: Sequence[Entry], table: str | None, name: str) -> Expr | None:
+    """Raises :class:`UncheckedError` if the name is ambiguous."""
+    return _only(matches(entries, table, name), name)
+
+
+def _only(values: set[Expr], name: str) -> Expr | None:
+    if len(values) > 1:
         raise UncheckedError(f"the ambiguous name {name}")
-    return next(iter(found), None)
+    return next(iter(values), None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import combinations, product
@@ -14,30 +14,28 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Call, Key, Relation
+from laminar.query.corrections.binding.aliases import settled
 from laminar.query.corrections.binding.calls import sort_key
 from laminar.query.corrections.binding.scalars import bind, field
-from laminar.query.corrections.binding.scopes import Bound, Entry, Scope
+from laminar.query.corrections.binding.scopes import Bound, Entry, Scope, find
 from laminar.query.corrections.binding.sources import bind_from
-from laminar.query.corrections.binding.syntax import Node, name_of, names_of, nodes, refuse, variant
+from laminar.query.corrections.binding.syntax import (
+    Node,
+    defined_name,
+    name_of,
+    names_of,
+    nodes,
+    refuse,
+    text_of,
+    variant,
+)
 from laminar.query.corrections.faults import Fault, UncheckedError
 
-_IGNORED: Final = {
-    "prewhere": "PREWHERE is not supported: use WHERE",
-    "connect_by": "CONNECT BY is not supported: use WITH RECURSIVE",
-    "value_table_mode": "SELECT AS is not supported: use named_struct",
-    "exclude": "write EXCLUDE directly after *",
-}
-_UNKNOWN: Final = ("top", "into", "lateral_views", "cluster_by", "sort_by")
 _GROUPING_SETS_MAX: Final = 4096
 
 
 def bind_select(select: Node, order_by: Sequence[Node], outer: Scope) -> Bound:
     """The result is a projection of columns, over a sort if there is an ``ORDER BY``."""
-    for key, reason in _IGNORED.items():
-        if select[key]:
-            refuse(select[key], reason)
-    for key in filter(select.get, _UNKNOWN):
-        raise UncheckedError(key.replace("_", " ").upper())
     _check_counts(select)
     source, entries = bind_from(select["from"], outer)
     scope = outer.child(entries)
@@ -50,13 +48,20 @@ def bind_select(select: Node, order_by: Sequence[Node], outer: Scope) -> Bound:
         raise UncheckedError("it selects no column")
     scope = replace(scope, aliases=items)
     sets = _grouping_sets(select["group_by"], scope)
+    if sets is not None or select["having"] or any(call.frame is None for call in calls):
+        scope = replace(scope, group_keys={key for keys in sets or () for key in keys})
+    scope = replace(scope, offers_aliases=True)
     having, qualify = (_conditions(select[key], scope) for key in ("having", "qualify"))
-    scope = replace(scope, prefers_aliases=True)
-    order = [sort_key(key, _listed(key["expr"], scope)) for key in order_by]
     mode, distinct_on = variant(select["distinct"] or "All")
-    on = [_listed(node, scope) for node in distinct_on or ()]
+    known = _known_to_keys(mode, scope)
+    order = [sort_key(key, _sort_value(key["expr"], known, scope)) for key in order_by]
+    on = [_sort_value(node, known, scope) for node in distinct_on or ()]
     if any("Value" in node for node in distinct_on or ()):  # DataFusion takes it for a constant
         scope.catalog.faults.add(Fault.SYNTAX)
+    if on and len(rel.without_repetitions(order)) < len(order):  # DataFusion panics
+        scope.catalog.faults.add(Fault.AGGREGATE)
+    if (having or qualify or order or on) and _hides_a_column(scope):
+        scope.catalog.faults.add(Fault.NAMES)
 
     grouped: Callable[[Expr], Expr] = lambda value: value  # noqa: E731
     if sets is not None or having or any(call.frame is None for call in calls):
@@ -67,11 +72,16 @@ def bind_select(select: Node, order_by: Sequence[Node], outer: Scope) -> Bound:
     rows = rel.filtered(rows, map(grouped, qualify))
     values = [*(item.value for item in items), *(key.value for key in order), *on]
     rows, columns = rel.extended(rows, map(grouped, values))
-    if rows.free & {*source.columns, *calls.values()}:
-        raise UncheckedError("a column that is neither grouped nor aggregated")
+    if ungrouped := rows.free & {*source.columns, *calls.values()}:
+        name = min(column.name for column in ungrouped)
+        raise UncheckedError(f'the column "{name}" must appear in GROUP BY, or in an aggregate')
     computed = dict(zip(values, columns, strict=True))
+    if mode == "Distinct":
+        _check_distinct_order(order, items)
+        rows = rel.Aggregate(rows, (), tuple(dict.fromkeys(columns)))
     order = [key._replace(value=computed[key.value]) for key in order]
-    rows = _deduplicated(rows, mode, columns[: len(items)], [computed[it] for it in on], order)
+    if mode == "On":
+        rows = _first_rows(rows, [computed[value] for value in on], order)
     result = rel.renamed(sorted_by(rows, order), columns[: len(items)])
     pairs = zip(items, result.columns, strict=True)
     return Bound(result, [Entry(None, item.name, column) for item, column in pairs])
@@ -109,14 +119,46 @@ def _check_counts(select: Node) -> None:
 
 
 def _conditions(node: Node, scope: Scope) -> list[Expr]:
-    return [bind(node, scope)] if node else []
+    return [settled(bind(node, scope), scope.group_keys)] if node else []
+
+
+def _hides_a_column(scope: Scope) -> bool:
+    """Whether an item has the name of another column of the input."""
+    columns = {(entry.name, entry.value) for entry in scope.entries}
+    items = {(item.name, item.value) for item in scope.aliases if item.name}
+    new_names = {name for name, _ in items - columns}
+    return any(name in new_names for name, _ in columns)
+
+
+def _known_to_keys(mode: str, scope: Scope) -> Collection[Expr] | None:
+    """The parts of a sort key in which a name means the column: see :func:`.aliases.settled`."""
+    if mode == "On" or (mode == "All" and scope.group_keys is not None):
+        return scope.group_keys
+    return {item.value for item in scope.aliases if not isinstance(item.value, Column)}
+
+
+def _sort_value(node: Node, known: Collection[Expr] | None, scope: Scope) -> Expr:
+    """A key of ``ORDER BY`` or ``DISTINCT ON``."""
+    if identifier := _without_parentheses(node).get("Identifier"):
+        item = find(scope.aliases, None, name_of(identifier))
+        if item is not None:
+            return item
+    return settled(_listed(node, scope), known)
+
+
+def _without_parentheses(node: Node) -> Node:
+    while "Nested" in node:
+        node = node["Nested"]
+    return node
 
 
 def _listed(node: Node, scope: Scope) -> Expr:
     """An expression, or the position of an item of the select list."""
     value = bind(node, scope)
-    if value.op != "NUMBER" or "Value" not in node:
+    if value.op != "NUMBER" or "Value" not in _without_parentheses(node):
         return value
+    if "Nested" in node:  # DataFusion sorts by the constant
+        scope.catalog.faults.add(Fault.NAMES)
     if not value.key.isdecimal() or not 1 <= int(value.key) <= len(scope.aliases):
         raise UncheckedError(f"no column at position {value.key}")
     return scope.aliases[int(value.key) - 1].value
@@ -130,13 +172,17 @@ def _items(item: Node, scope: Scope) -> list[Entry]:
             refuse(body, "a number cannot contain an underscore: remove it, or quote the alias")
         return _expanded(Entry(None, name_of(body["alias"]), bind(body["expr"], scope)), scope)
     if kind == "UnnamedExpr":
-        return _expanded(Entry(None, _implied_name(body, value := bind(body, scope)), value), scope)
+        value = bind(body, scope)
+        name = _implied_name(body, value)
+        if name is None and Fault.FUNCTION in scope.catalog.faults:  # DataFusion cannot name it
+            name = text_of(body)
+        return _expanded(Entry(None, name, value), scope)
     entries = [entry for entry in scope.entries if not entry.is_hidden]
     if any(entry.is_merged for entry in entries):  # DataFusion keeps the key of either side
         scope.catalog.faults.add(Fault.USING)
     if kind == "Wildcard":
         return _starred([entry for entry in entries if not entry.is_merged], body, scope)
-    table = names_of(body[0]["ObjectName"])[-1] if "ObjectName" in body[0] else ""
+    table = defined_name(body[0]["ObjectName"]) if "ObjectName" in body[0] else ""
     if not (entries := [entry for entry in entries if entry.table == table]):
         raise UncheckedError(f"no table named {table}")
     return _starred(entries, body[1], scope)
@@ -162,8 +208,6 @@ def _expanded(item: Entry, scope: Scope) -> list[Entry]:
 
 
 def _starred(entries: Sequence[Entry], options: Node, scope: Scope) -> list[Entry]:
-    if options["opt_ilike"] or options["opt_rename"]:
-        refuse(options, "ILIKE and RENAME after * are not supported: list the columns")
     excluded: list[Node] = []
     if options["opt_exclude"]:
         kind, names = variant(options["opt_exclude"])
@@ -248,14 +292,13 @@ def _aggregate(
     return aggregate, lambda value: value.replaced(keys)
 
 
-def _deduplicated(
-    rows: Relation, mode: str, items: Sequence[Column], on: Sequence[Column], order: Sequence[Key]
-) -> Relation:
-    if mode == "On":
-        rows, number = rel.numbered(rows, on, [key for key in order if key.value not in on])
-        return rel.Filter(rows, ex.infix("=", number, ex.number(1)))
-    if mode != "Distinct":
-        return rows
-    if not {key.value for key in order} <= {*items}:
+def _check_distinct_order(order: Sequence[Key], items: Sequence[Entry]) -> None:
+    """A key that follows from the items adds no row when it is made distinct with them."""
+    without_items = dict.fromkeys((item.value for item in items), ex.NULL)
+    if not all(key.value.replaced(without_items).is_constant for key in order):
         raise UncheckedError("ORDER BY an expression that SELECT DISTINCT lacks")
-    return rel.Aggregate(rows, (), tuple(dict.fromkeys(items)))
+
+
+def _first_rows(rows: Relation, on: Sequence[Column], order: Sequence[Key]) -> Relation:
+    rows, number = rel.numbered(rows, on, [key for key in order if key.value not in on])
+    return rel.Filter(rows, ex.infix("=", number, ex.number(1)))

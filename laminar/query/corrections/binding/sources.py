@@ -13,9 +13,17 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
 from laminar.query.corrections.algebra.relations import Join, JoinKind, Source
-from laminar.query.corrections.binding.scalars import bind
+from laminar.query.corrections.binding.scalars import bind, cast_to
 from laminar.query.corrections.binding.scopes import Bound, Entry, Scope, find
-from laminar.query.corrections.binding.syntax import Node, name_of, names_of, refuse, variant
+from laminar.query.corrections.binding.syntax import (
+    SCHEMAS,
+    Node,
+    keywords,
+    name_of,
+    names_of,
+    refuse,
+    variant,
+)
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.inputs.tables import FILE_COLUMN, Table
 
@@ -26,11 +34,6 @@ _KINDS: Final[dict[str, JoinKind]] = {
     **dict.fromkeys(("Semi", "LeftSemi", "RightSemi"), "semi"),
     **dict.fromkeys(("Anti", "LeftAnti", "RightAnti"), "anti"),
     "FullOuter": "full",
-}
-_IGNORED: Final = {
-    "version": "a table version is not supported: choose it in the input",
-    "partitions": "PARTITION is not supported: use WHERE",
-    "json_path": "a path in a table name is not supported: use unnest",
 }
 
 
@@ -45,8 +48,8 @@ def bind_from(tables: Sequence[Node], scope: Scope) -> Bound:
     return rows
 
 
-def aliased(rows: Bound, table: str | None, columns: Sequence[Node]) -> Bound:
-    """The columns under another table name, and the names that ``columns`` gives."""
+def aliased(rows: Bound, table: str | None, columns: Sequence[Node], scope: Scope) -> Bound:
+    """The columns under another table name, and the names and types that ``columns`` gives."""
     entries = [entry for entry in rows.entries if not (entry.is_merged or entry.is_hidden)]
     if len(columns) > len(entries):
         raise UncheckedError(f"more names than {table} has columns")
@@ -56,8 +59,15 @@ def aliased(rows: Bound, table: str | None, columns: Sequence[Node]) -> Bound:
         unique = f"{name}:{seen[name]}" if name and table and seen[name] else name  # as DataFusion
         named.append(Entry(table, unique, entry.value))
         seen[name] += 1
+    relation = rows.relation
+    for position, column in enumerate(columns):
+        if column["data_type"]:
+            scope.catalog.faults.add(Fault.SYNTAX)
+            value = cast_to(named[position].value, column["data_type"], scope)
+            relation, [typed] = rel.extended(relation, [value])
+            named[position] = named[position]._replace(value=typed)
     hidden = [entry._replace(table=table) for entry in rows.entries if entry.is_hidden]
-    return Bound(rows.relation, named + hidden)
+    return Bound(relation, named + hidden)
 
 
 def source_of(text: str, schema: pa.Schema) -> Bound:
@@ -74,7 +84,7 @@ def _joined(table: Node, scope: Scope, before: Sequence[Entry]) -> Bound:
         if alias and name_of(alias["name"]) == "positional" and constraint == "None":
             refuse(alias, "POSITIONAL JOIN is not supported: join on row_number()")
         if operator not in _KINDS:
-            raise UncheckedError(f"a join of the kind {operator}")
+            refuse(join, f"{keywords(operator)} is not supported: use JOIN, or [LEFT] JOIN LATERAL")
         right = _factor(join["relation"], scope, [*before, *rows.entries])
         if operator in ("RightSemi", "RightAnti"):
             rows, right = right, rows
@@ -119,15 +129,12 @@ def _key(side: Bound, name: str) -> Expr:
 
 def _factor(factor: Node, scope: Scope, before: Sequence[Entry]) -> Bound:
     kind, body = variant(factor)
-    for key in _IGNORED.keys() & body.keys():
-        if body[key]:
-            refuse(body, _IGNORED[key])
     name = None
     if kind == "Derived":
         rows = scope.bind_query(body["subquery"], scope.child(before) if body["lateral"] else scope)
     elif kind == "NestedJoin":
         rows = _joined(body["table_with_joins"], scope, before)
-    elif kind == "UNNEST" and not (body["with_offset"] or body["with_ordinality"]):
+    elif kind == "UNNEST":
         rows = _unnest([bind(one, scope.child(before)) for one in body["array_exprs"]], scope)
     elif kind in ("Table", "Function") and body["args"] is not None:
         rows, name = _table_function(body, scope), names_of(body["name"])[-1]
@@ -136,18 +143,18 @@ def _factor(factor: Node, scope: Scope, before: Sequence[Entry]) -> Bound:
     else:
         raise UncheckedError(f"this form of {kind} in FROM")
     if alias := body["alias"]:
-        rows = aliased(rows, name_of(alias["name"]), alias["columns"])
+        rows = aliased(rows, name_of(alias["name"]), alias["columns"], scope)
     elif name:
-        rows = aliased(rows, name, [])
+        rows = aliased(rows, name, [], scope)
     return _sampled(rows, variant(body["sample"])[1], scope) if body.get("sample") else rows
 
 
 def _named(parts: Sequence[str], scope: Scope) -> Bound:
     name, tables = parts[-1], scope.catalog.tables
-    if name in scope.relations and len(parts) == 1:
-        rows = scope.relations[name]()
+    if tuple(parts) in scope.relations:
+        rows = scope.relations[tuple(parts)]()
         return rows.over(rel.renamed(rows.relation, [entry.value for entry in rows.entries]))
-    if name not in tables or tuple(parts[:-1]) not in ((), ("public",), ("datafusion", "public")):
+    if name not in tables or tuple(parts[:-1]) not in SCHEMAS:
         raise UncheckedError(f"no table named {'.'.join(parts)}")
     return _scan(tables[name], scope)
 
@@ -167,8 +174,6 @@ def _scan(table: Table, scope: Scope) -> Bound:
 
 def _table_function(body: Node, scope: Scope) -> Bound:
     arguments = body["args"]["args"] if isinstance(body["args"], dict) else body["args"]
-    if body.get("with_ordinality"):
-        refuse(body, "WITH ORDINALITY is not supported: use row_number()")
     if not all("Expr" in one.get("Unnamed", ()) for one in arguments):
         raise UncheckedError("named arguments of a table function")
     args = [bind(one["Unnamed"]["Expr"], scope) for one in arguments]
@@ -189,7 +194,7 @@ def _unnest(lists: Sequence[Expr], scope: Scope) -> Bound:
 def _sampled(rows: Bound, sample: Node, scope: Scope) -> Bound:
     """DataFusion ignores the clause. SYSTEM may choose any rows, so it chooses as BERNOULLI."""
     quantity = sample["quantity"]
-    if sample["seed"] or sample["bucket"] or sample["offset"] or not quantity:
+    if sample["offset"] or not quantity:
         refuse(sample, "a repeatable sample is not supported: filter by md5() of a key")
     scope.catalog.faults.add(Fault.SYNTAX)
     size = bind(quantity["value"], scope)

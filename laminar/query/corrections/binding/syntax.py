@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from copy import deepcopy
 from functools import cache
@@ -13,6 +14,9 @@ from laminar.query.corrections.algebra.expressions import Expr, escaped
 from laminar.query.corrections.faults import UncheckedError
 
 Node: TypeAlias = Any
+
+SCHEMAS: Final = ((), ("public",), ("datafusion", "public"))
+"""The ways to qualify a table, all of which are in DataFusion's default schema."""
 
 _EXPRESSIONS: Final = frozenset(
     """Identifier CompoundIdentifier CompoundFieldAccess JsonAccess IsFalse IsNotFalse IsTrue
@@ -36,6 +40,16 @@ def parse(text: str) -> list[Node]:
             raise QueryError("invalid query: it is nested too deeply: use CTEs") from error
         raise UncheckedError(str(error).rpartition("sql parser error: ")[2]) from error
     return statements
+
+
+def parse_statement(text: str) -> tuple[str, Node]:
+    """The kind and content of one statement; no kind if it is empty. Raises as :func:`parse`."""
+    return variant(next(iter(parse(text)), ""))
+
+
+def keywords(kind: str) -> str:
+    """A name of the parser, such as ``CreateTable``, as ``CREATE TABLE``."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", kind).upper()
 
 
 def split(text: str) -> list[str]:
@@ -75,13 +89,21 @@ def names_of(object_name: Node) -> list[str]:
     return [name_of(part["Identifier"]) for part in object_name]
 
 
-def nodes(tree: Node) -> Iterator[dict[str, Any]]:
-    """All dicts, parents first."""
+def defined_name(object_name: Node) -> str:
+    """The name of a table or view in a statement. Raises :class:`~laminar.errors.QueryError`."""
+    *schema, name = names_of(object_name)
+    if tuple(schema) not in SCHEMAS:
+        refuse(object_name, f"schemas are not supported: use a name such as {schema[-1]}_{name}")
+    return name
+
+
+def nodes(tree: Node, without: Collection[str] = ()) -> Iterator[dict[str, Any]]:
+    """All dicts, parents first; not those within the fields ``without``."""
     waiting = [tree]
     while waiting:
         if isinstance(node := waiting.pop(), dict):
             yield node
-            waiting += reversed(node.values())
+            waiting += [node[field] for field in reversed(node) if field not in without]
         elif isinstance(node, list | tuple):
             waiting += reversed(node)
 

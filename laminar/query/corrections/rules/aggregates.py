@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from decimal import Decimal
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.types as pat
@@ -26,15 +25,12 @@ from laminar.query.corrections.algebra.relations import (
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules import overflow
 from laminar.query.corrections.rules.barriers import lineage, unsimplified
+from laminar.query.corrections.rules.casts import CASTS
 from laminar.query.corrections.rules.equality import canonical, float_literal
-
-Compute: TypeAlias = Callable[[Call], Expr]
-"""Adds a call to the operator, and gives its column."""
+from laminar.query.corrections.rules.sliding import MOMENTS, Compute, sliding_result
 
 _IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
-_SHORT_FRAME_ROWS: Final = 100
-_MOMENTS: Final = ("var", "stddev", "covar", "corr", "regr_")
-_IGNORING_NULLS: Final = (*_IDEMPOTENT, *rel.SUMS, *_MOMENTS, "count", "bit_xor", "median")
+_IGNORING_NULLS: Final = (*_IDEMPOTENT, *rel.SUMS, *MOMENTS, "count", "bit_xor", "median")
 
 
 def with_right_calls(rows: Relation, catalog: Catalog) -> Relation:
@@ -77,7 +73,7 @@ def _result(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) ->
         spread = ex.infix("*", ex.call("sqrt", xx), ex.call("sqrt", yy))
         return ex.infix("/", xy, ex.call("nullif", spread, ex.number(0)))
     if call.frame and "BETWEEN UNBOUNDED PRECEDING" not in call.frame:
-        return _sliding(call, compute, catalog)
+        return sliding_result(call, compute, catalog)
     return compute(call)
 
 
@@ -124,7 +120,7 @@ def _extreme(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) -
         single = replace(call, args=(ex.cast(value, "Float32"),))
         return ex.cast(_extreme(single, is_grouped, compute, catalog), "Float16")
     if not pat.is_floating(kind):
-        is_cast = any(it.op in ("CAST", "arrow_cast") for it in lineage(value))
+        is_cast = any(it.op in CASTS for it in lineage(value))
         if is_grouped or call.frame is not None or not is_cast:
             return compute(call)
         catalog.faults.add(Fault.AGGREGATE)  # it would cast the extreme of the statistics
@@ -144,39 +140,3 @@ def _extreme(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) -
     return ex.case(
         ex.infix("=", best, ranks[0]), nan, ex.infix("=", best, ranks[1]), infinity, found
     )
-
-
-def _sliding(call: Call, compute: Compute, catalog: Catalog) -> Expr:
-    """Subtracting a row that leaves the frame does not undo NaN, infinity or a first value."""
-    if call.name in ("bool_and", "bool_or"):  # they cannot subtract at all
-        catalog.faults.add(Fault.WINDOW)
-        return compute(replace(call, name="min" if call.name == "bool_and" else "max"))
-    if call.name == "bit_xor":
-        catalog.faults.add(Fault.WINDOW)
-        has_values = ex.infix(">", compute(replace(call, name="count")), ex.number(0))
-        return ex.case(has_values, compute(call))
-    floats = [it for it in call.args if pat.is_floating(catalog.type_of(it))]
-    if not floats or not call.name.startswith((*rel.SUMS, *_MOMENTS)) or call.name == "regr_count":
-        return compute(call)
-    catalog.faults.add(Fault.FLOATS)
-    is_sum = call.name in rel.SUMS
-    if is_sum and _is_short(call.frame or ""):  # nor the rounding after a large value
-        values = compute(replace(call, name="array_agg"))
-        return ex.call("array_sum" if call.name == "sum" else "array_avg", values)
-    is_odd = {it: ex.call("isnan", ex.infix("-", it, unsimplified(it))) for it in floats}
-    finite = [ex.case(is_odd[it], ex.number(0), it) if it in is_odd else it for it in call.args]
-    complete = ex.all_of(ex.postfix("IS NOT NULL", it) for it in call.args)
-    odd = ex.case(*(one for it in floats for one in (ex.all_of([complete, is_odd[it]]), it)))
-    low, high = (
-        compute(replace(call, name=name, args=(canonical(odd, catalog),), distinct=False))
-        for name in ("min", "max")
-    )
-    result = compute(replace(call, args=tuple(finite)))
-    spoiled = ex.infix("+" if is_sum else "-", low if is_sum else high, unsimplified(high))
-    return ex.case(ex.postfix("IS NOT NULL", result), ex.call("coalesce", spoiled, result))
-
-
-def _is_short(frame: str) -> bool:
-    """Whether adding all values for each row costs about as much as subtracting does."""
-    rows = sum(int(word) for word in frame.split() if word.isdecimal())
-    return frame.startswith("ROWS") and "UNBOUNDED" not in frame and rows <= _SHORT_FRAME_ROWS

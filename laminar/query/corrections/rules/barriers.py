@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import ONE_ROW, Join, Relation, Sort, renamed
+from laminar.query.corrections.algebra.relations import (
+    ONE_ROW,
+    Filter,
+    Join,
+    Relation,
+    Sort,
+    extended,
+    renamed,
+)
 from laminar.query.engine import RAISED
 
 
@@ -23,17 +31,16 @@ def behind_join(rows: Relation) -> Relation:
     return Join("inner", Sort(renamed(ONE_ROW, [ex.TRUE]), limit=1), rows)
 
 
+def fenced(rows: Relation) -> Relation:
+    """The same rows, through a filter that conditions can pass but projections cannot."""
+    flagged, [flag] = extended(rows, [unknown(ex.number(1))])
+    return Filter(flagged, ex.infix("=", flag, ex.number(1)))
+
+
 def failing(condition: Expr, message: str, value: Expr) -> Expr:
     """Fails the query for a row that meets the condition. SQL has no function for that."""
     text = ex.case(condition, ex.string(f"{RAISED}{message}"), ex.string("true"))
     return ex.case(ex.cast(unsimplified(text), "Boolean"), value)
-
-
-def defined(value: Expr) -> Expr:
-    """The expression behind any columns that only rename it."""
-    while isinstance(value, Column) and isinstance(value.origin, Expr):
-        value = value.origin
-    return value
 
 
 def lineage(value: Expr) -> list[Expr]:

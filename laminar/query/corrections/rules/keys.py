@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.expressions import Column, Expr, defined
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
     Call,
@@ -28,7 +28,7 @@ from laminar.query.corrections.algebra.relations import (
     Window,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import behind_join, defined, lineage, unknown
+from laminar.query.corrections.rules.barriers import behind_join, lineage, unknown
 
 _MANY_TO_ONE: Final = ("CAST", "arrow_cast", "/", "*")
 """From ``f(x) = 1``, DataFusion concludes that ``x`` is constant."""

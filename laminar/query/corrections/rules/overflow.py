@@ -11,13 +11,13 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.expressions import Column, Expr, defined
 from laminar.query.corrections.algebra.relations import Call, Relation, Union, renamed
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import defined, failing, lineage, unsimplified
+from laminar.query.corrections.rules.barriers import failing, lineage, unsimplified
 
 _ARITHMETIC: Final = ("+", "-", "*", "NEGATIVE")
-_NUMBERINGS: Final = ("row_number", "rank", "dense_rank", "ntile")
+_COUNTS: Final = ("count", "SIGNED")
 _WIDE: Final = "Decimal128(20, 0)"
 _SIGNED_BITS: Final = 63
 _ROWS_BITS: Final = 47
@@ -34,8 +34,6 @@ def checked(value: Expr, catalog: Catalog) -> Expr:
         return value.over([checked(arg, catalog) for arg in value.args])
     catalog.faults.add(Fault.OVERFLOW)
     kind = catalog.type_of(value)
-    if kind == pa.uint64() and any(it.op in _NUMBERINGS for it in lineage(value)):
-        kind = pa.int64()  # ranks are unsigned in DataFusion alone
     wide = "Int64" if _bits(value, catalog) <= _SIGNED_BITS else _WIDE
 
     def widened(node: Expr) -> Expr:
@@ -105,7 +103,7 @@ def _fits(value: Expr, catalog: Catalog) -> bool:
 def _bits(value: Expr, catalog: Catalog) -> int:
     """The magnitude of an integer expression is less than two to this power."""
     kind, node = catalog.type_of(value), defined(value)
-    if value is not node and node.op not in ("NUMBER", "count", *_NUMBERINGS):
+    if value is not node and node.op not in ("NUMBER", *_COUNTS):
         # One step is enough for the argument of an aggregate.
         node = node if all(it is defined(it) for it in node.columns) else value
     if not pat.is_integer(kind):
@@ -113,7 +111,7 @@ def _bits(value: Expr, catalog: Catalog) -> int:
     most = kind.bit_width
     if node.op == "NUMBER":
         return int(node.key.strip("()")).bit_length()
-    if node.op in ("count", *_NUMBERINGS):
+    if node.op in _COUNTS:
         return _ROWS_BITS
     if node.op in _ARITHMETIC and _is_integral(node, catalog):
         bits = [_bits(arg, catalog) for arg in node.args]

@@ -7,15 +7,14 @@ from collections import Counter
 from decimal import Context, Decimal
 from typing import Any, Final
 
-import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import QueryError
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.expressions import Expr, defined
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import defined, failing, unsimplified
+from laminar.query.corrections.rules.barriers import failing, unsimplified
 
 _EXACT: Final = Context(prec=100)
 _DIGITS_MAX: Final = 76
@@ -147,7 +146,7 @@ def simplification(node: Expr, catalog: Catalog) -> Expr:
     is_list = node.op == "IN" and any(it == ex.NULL or not it.is_constant for it in node.args[1:])
     # The estimate of a filter fails on it.
     is_days = node.op == "-" and all(pat.is_date(catalog.type_of(arg)) for arg in node.args)
-    if not (hidden or is_list or is_days or _is_lossy_cast(node, catalog)):
+    if not (hidden or is_list or is_days):
         return node
     catalog.faults.add(Fault.SIMPLIFICATION)
     if not hidden:
@@ -180,21 +179,3 @@ def _listed_operand(test: Expr) -> Expr | None:
     if test.op == "OR" and all(arg.op in ("=", "IN") for arg in test.args):
         return test.args[0].args[0]
     return None
-
-
-def _is_lossy_cast(node: Expr, catalog: Catalog) -> bool:
-    """In a comparison with a constant, the constant is cast instead."""
-    if node.op not in ("CAST", "arrow_cast") or node.is_constant:
-        return False
-    source, target = catalog.type_of(node.args[0]), catalog.type_of(node)
-    if node.template.startswith(("(TRY_CAST", "(SAFE_CAST")):
-        return source != target
-    if pat.is_decimal(source) and (pat.is_integer(target) or pat.is_decimal(target)):
-        return _scale(target) < _scale(source)
-    if pat.is_timestamp(source) and pat.is_timestamp(target):
-        return (source.tz is None) != (target.tz is None)
-    return pat.is_temporal(source) != pat.is_temporal(target) and not pat.is_string_view(target)
-
-
-def _scale(kind: pa.DataType) -> int:
-    return kind.scale if pat.is_decimal(kind) else 0

@@ -10,9 +10,9 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.expressions import Expr, defined
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import defined, unsimplified
+from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.equality import NANOSECONDS
 
 _UTC: Final = (None, "UTC", "+00:00", "Etc/UTC")

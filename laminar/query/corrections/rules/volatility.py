@@ -45,7 +45,7 @@ def with_random_columns(rows: Relation, catalog: Catalog) -> Relation:
 
 
 def shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
-    """The volatile relations that are read several times, in the order in which they must run."""
+    """Stored relations, and volatile ones that are read twice, in the order in which they run."""
     relations = list(rel.walk(root))
     reads = Counter(below for relation in relations for below in relation.below)
     shared: list[Relation] = []
@@ -56,7 +56,9 @@ def shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
         is_work_table = isinstance(relation, Source) and relation.is_work_table
         if is_work_table or not (ends_recursion or iterated.isdisjoint(relation.below)):
             iterated.add(relation)
-        if not volatile.isdisjoint(relation.below) or _is_volatile(relation, catalog):
+        if isinstance(relation, rel.Stored) and relation not in iterated:
+            shared.append(relation)
+        elif not volatile.isdisjoint(relation.below) or _is_volatile(relation, catalog):
             if reads[relation] > 1 and relation not in iterated:
                 catalog.faults.add(Fault.SHARED)
                 shared.append(relation)

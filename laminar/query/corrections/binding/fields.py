@@ -1,0 +1,151 @@
+"""Refuses syntax that is parsed, but that neither the binder nor DataFusion would apply.
+
+The parser accepts the clauses of many dialects. Invariant: a field of its tree that has a value is
+in :data:`HONOURED` or :data:`WITHOUT_EFFECT`, or the statement is refused. A field that a later
+parser adds is therefore refused until it is listed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from laminar.query.corrections.binding.syntax import Node, nodes, position, refuse
+
+HONOURED: Final = frozenset(
+    """access_chain additional_elements alias args array_exprs asc body clauses column_name columns
+    compare_op condition conditions cte_tables data_type distinct duplicate_treatment elem
+    else_result end_bound entries escape_char expr fetch field field_name field_type filter
+    first_element from group_by having high in index items join_operator joins key kind lateral
+    leading_field left limit limit_clause list low lower_bound name named_window negated
+    null_treatment nulls_first offset op operand opt_except opt_exclude opt_replace options order_by
+    over overlay_for overlay_from overlay_what partition_by pattern projection qualify quantity
+    query quote_style recursive relation result right root rows sample selection set_quantifier
+    start_bound stride subquery substring_for substring_from table_with_joins time_zone timestamp
+    trim_characters trim_what trim_where unit units upper_bound value values window_frame
+    window_name with within_group arg operator
+    pipe_operators exprs full_table_exprs group_by_expr queries""".split()  # noqa: SIM905
+)
+"""Fields of queries. Those of pipe operators are applied by DataFusion alone."""
+
+WITHOUT_EFFECT: Final = frozenset(
+    """as_keyword case_token closing_paren_token end_token explicit explicit_row flavor is_some
+    modifier named parenthesized select_token shorthand span special syntax uses_odbc_syntax
+    value_keyword wildcard_token window_before_qualify with_token
+    distribute_by global index_hints locks materialized optimizer_hint length
+    """.split()  # noqa: SIM905
+)
+"""Spellings; then hints and locks, which change no row, and the length of a text type."""
+
+STATEMENTS: Final = {
+    "CreateView": """name columns query or_replace or_alter if_not_exists name_before_not_exists
+        materialized temporary secure comment with_no_schema_binding params""",
+    "CreateTable": "name query or_replace if_not_exists temporary",
+    "Drop": "object_type names if_exists cascade restrict purge temporary",
+    "ShowTables": "",
+    "ExplainTable": "table_name describe_alias has_table_keyword",
+    "Explain": "statement describe_alias",
+}
+"""The fields that each statement may have. All tables and views are temporary and private."""
+
+_WRITE_FILES: Final = "write files with out, which has options for their format and layout"
+_REMEDIES: Final = {
+    "any": ("LIKE ANY", "join the patterns with OR"),
+    "array": ("a cast to type ARRAY", "write type[]"),
+    "bucket": ("a repeatable sample", "filter by md5() of a key"),
+    "cluster_by": ("CLUSTER BY", "use ORDER BY, or out with sort_by"),
+    "columns": ("a list of columns", "write CREATE TABLE name AS SELECT, with casts and aliases"),
+    "connect_by": ("CONNECT BY", "use WITH RECURSIVE"),
+    "exclude": ("EXCLUDE in this place", "write EXCLUDE directly after *"),
+    "external": ("an external table", "pass it as an input, or use context.register"),
+    "for_clause": ("FOR JSON or FOR XML", "use --json, or out"),
+    "format": ("FORMAT", "use to_char, to_date or to_timestamp"),
+    "format_clause": ("FORMAT", "use --json, or out with output_format"),
+    "hive_distribution": ("PARTITIONED BY", _WRITE_FILES),
+    "hive_formats": ("STORED AS or LOCATION", _WRITE_FILES),
+    "interpolate": ("INTERPOLATE", "join with generate_series"),
+    "into": ("SELECT INTO", "use CREATE TABLE name AS SELECT in a context, or out"),
+    "json_path": ("a path in a table name", "use unnest"),
+    "last_field": ("an interval with TO", "write it like interval '1 year 2 months'"),
+    "lateral_views": ("LATERAL VIEW", "use CROSS JOIN unnest(list)"),
+    "limit_by": ("LIMIT BY", "use QUALIFY row_number() OVER (PARTITION BY …) <= n"),
+    "opt_ilike": ("ILIKE after *", "list the columns"),
+    "opt_rename": ("RENAME after *", "list the columns"),
+    "parameters": ("a second list of arguments", "put all arguments in one list"),
+    "partition_by": ("PARTITION BY", _WRITE_FILES),
+    "partitions": ("PARTITION", "use WHERE"),
+    "percent": ("FETCH with a percentage", "use QUALIFY percent_rank()"),
+    "prewhere": ("PREWHERE", "use WHERE"),
+    "seed": ("a repeatable sample", "filter by md5() of a key"),
+    "show_options": ("a filter of SHOW TABLES", "filter its result"),
+    "sort_by": ("SORT BY", "use ORDER BY, or out with sort_by"),
+    "table_options": ("a table with options", _WRITE_FILES),
+    "top": ("TOP", "use LIMIT"),
+    "value_table_mode": ("SELECT AS", "use named_struct"),
+    "version": ("a table version", "choose it in the input"),
+    "with_fill": ("WITH FILL", "join with generate_series"),
+    "with_hints": ("a table with options", "choose them in the input"),
+    "with_offset": ("WITH OFFSET", "use row_number()"),
+    "with_ordinality": ("WITH ORDINALITY", "use row_number()"),
+    "with_ties": ("FETCH with ties", "use QUALIFY rank()"),
+}
+_VARIANTS: Final = {
+    "AsOf": ("ASOF JOIN", "use a LATERAL subquery with ORDER BY and LIMIT 1"),
+    "Collate": ("COLLATE", "compare or sort by lower(text)"),
+    "Convert": ("CONVERT", "use CAST(value AS type)"),
+    "InUnnest": ("IN UNNEST", "use value = ANY(list)"),
+    "JsonAccess": ("a JSON path", "read the field of a struct as value.field"),
+    "JsonTable": ("JSON_TABLE", "pass the JSON as an input, and use unnest"),
+    "MatchRecognize": ("MATCH_RECOGNIZE", "use lag and lead, or map_partitions"),
+    "Pivot": ("PIVOT", "write sum(value) FILTER (WHERE key = 'a') AS a for each column"),
+    "RLike": ("RLIKE or REGEXP", "use regexp_like(text, pattern)"),
+    "Separator": ("SEPARATOR", "use string_agg(text, ',')"),
+    "Unpivot": ("UNPIVOT", "select unnest(['a', 'b']) and unnest([a, b]) side by side"),
+}
+
+
+def check_statement(kind: str, body: Node) -> None:
+    """Raise :class:`~laminar.errors.QueryError` for a clause that would be ignored."""
+    if kind == "Query":
+        _check_query(body, [body])
+        return
+    accepted = STATEMENTS[kind].split()
+    for field, value in body.items():
+        if field not in accepted and has_value(value):
+            _refuse_field(field, [body, value])
+    for column in body.get("columns", ()):
+        if column["options"]:
+            _refuse_field("column_options", [column])
+    _check_query(body.get("query"), [body])
+
+
+def has_value(value: Node) -> bool:
+    """Whether a field differs from what the parser gives it when its clause is absent."""
+    if isinstance(value, dict):
+        return any(key[0].isupper() or has_value(inner) for key, inner in value.items())
+    return bool(value) and value not in ("None", "NONE")
+
+
+def remedy_for(variant: str) -> str:
+    """The refusal of a construct, by its name in the parser."""
+    construct, remedy = _VARIANTS[variant]
+    return f"{construct} is not supported: {remedy}"
+
+
+def _check_query(tree: Node, around: list[Node]) -> None:
+    for node in nodes(tree, without=WITHOUT_EFFECT):
+        for field, value in node.items():
+            if field in _VARIANTS:
+                refuse(value, remedy_for(field))
+            is_accepted = field in HONOURED or field in WITHOUT_EFFECT or field[0].isupper()
+            if is_accepted or not has_value(value):
+                continue
+            if field == "with_hints" and all("Identifier" in hint for hint in value):
+                continue  # locks, such as NOLOCK
+            _refuse_field(field, [*around, node, value])
+
+
+def _refuse_field(field: str, places: list[Node]) -> None:
+    """The error has the position of the last of ``places`` that has one."""
+    construct, remedy = _REMEDIES.get(field, (field.replace("_", " ").upper(), "remove it"))
+    place = next((tree for tree in reversed(places) if any(position(tree))), None)
+    refuse(place, f"{construct} is not supported: {remedy}")

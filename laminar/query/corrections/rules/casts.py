@@ -1,0 +1,67 @@
+"""Casts that DataFusion must not look through.
+
+It casts the minimum and maximum of a file, and takes the results for the bounds of the cast. So
+``CAST(ts AS TIME) > '09:00'`` would skip a file from Monday 03:00 to Friday 05:00. In a comparison
+with a constant, it also casts the constant instead, although the cast may drop digits.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.io.exact import is_number
+from laminar.io.nested import is_text
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.barriers import unsimplified
+
+_TRY_FUNCTIONS: Final = ("arrow_try_cast", "try_cast_to_type")
+CASTS: Final = ("CAST", "arrow_cast", "cast_to_type", *_TRY_FUNCTIONS)
+
+
+def is_try_cast(node: Expr) -> bool:
+    """Whether it is a cast that gives null for a value that does not fit."""
+    return node.op in _TRY_FUNCTIONS or node.template.startswith(("(TRY_CAST", "(SAFE_CAST"))
+
+
+def opaque(node: Expr, catalog: Catalog) -> Expr:
+    """Put a barrier around ``node`` if it is a cast that is not known to be safe."""
+    if node.op not in CASTS or node.is_constant:
+        return node
+    source, target = catalog.type_of(node.args[0]), catalog.type_of(node)
+    if pat.is_dictionary(target):
+        target = target.value_type
+    if source == target or pat.is_nested(target) or pat.is_null(source):
+        return node
+    if is_try_cast(node) or _drops_digits(source, target):
+        catalog.faults.add(Fault.SIMPLIFICATION)
+    elif _keeps_order(source, target):
+        return node
+    else:
+        catalog.faults.add(Fault.STATISTICS)
+    if pat.is_dictionary(catalog.type_of(node)):  # the barrier would decode its result
+        return node.over([unsimplified(node.args[0]), *node.args[1:]])
+    return unsimplified(node)
+
+
+def _keeps_order(source: pa.DataType, target: pa.DataType) -> bool:
+    if pat.is_timestamp(source) and pat.is_timestamp(target):
+        return (source.tz is None) == (target.tz is None)
+    families = (is_number, is_text, _is_date_or_timestamp)
+    return any(is_member(source) and is_member(target) for is_member in families)
+
+
+def _is_date_or_timestamp(kind: pa.DataType) -> bool:
+    return pat.is_date(kind) or pat.is_timestamp(kind)
+
+
+def _drops_digits(source: pa.DataType, target: pa.DataType) -> bool:
+    if not pat.is_decimal(source):
+        return False
+    if pat.is_decimal(target):
+        return bool(target.scale < source.scale)
+    return pat.is_integer(target) and source.scale > 0

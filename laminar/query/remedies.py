@@ -1,0 +1,100 @@
+"""Makes DataFusion's reason for refusing a query short, and says what to write instead."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from difflib import get_close_matches
+from typing import Final
+
+from laminar.query.corrections.binding.fields import remedy_for
+
+REASON_CHARACTERS_MAX: Final = 400
+
+_DISAGREE: Final = "dialects disagree on it; "
+_FUNCTIONS: Final = {
+    "datediff date_diff timestampdiff timestamp_diff months_between age": (
+        f"{_DISAGREE}write later::date - earlier::date for days, or "
+        "extract(epoch from later - earlier) for seconds"
+    ),
+    "dateadd timestampadd timestamp_add": f"{_DISAGREE}write day + 3, or ts + interval '3 hours'",
+    "dayofweek day_of_week weekday isodow": (
+        f"{_DISAGREE}write extract(dow from day) for Sunday as 0, or extract(isodow from day) for "
+        "Monday as 1"
+    ),
+    "week": f"{_DISAGREE}write weekofyear(day) for the ISO week",
+    "monthname dayname": f"{_DISAGREE}write to_char(day, '%B') or to_char(day, '%A')",
+    "len size": f"{_DISAGREE}write length(text) or array_length(list)",
+    "split string_split": f"{_DISAGREE}write string_to_array(text, ',') for a plain separator",
+    "regexp_extract regexp_substr": f"{_DISAGREE}write regexp_match(text, pattern)[1]",
+    "isnull": f"{_DISAGREE}write value IS NULL, or coalesce(value, other)",
+    "variance std": f"{_DISAGREE}write var_samp, var_pop, stddev_samp or stddev_pop",
+    "strftime format_date format_timestamp": "write to_char(value, '%Y-%m-%d')",
+    "strptime str_to_date parse_date parse_timestamp": "write to_timestamp(text, '%Y-%m-%d')",
+    "epoch unix_timestamp": "write to_unixtime(value)",
+    "getdate sysdate curdate": "write now() or current_date",
+    "list collect_list collect_set": "write array_agg(value), with DISTINCT or FILTER if needed",
+    "group_concat listagg": "write string_agg(text, ',' ORDER BY key)",
+    "first last": "write first_value(value ORDER BY key)",
+    "percentile quantile percentile_approx approx_percentile approx_quantile": (
+        "write percentile_cont(value, 0.5) or approx_percentile_cont(value, 0.5)"
+    ),
+    "explode": "write unnest(list)",
+    "locate charindex": "write position(part IN text)",
+    "regexp_matches regexp_contains": "write regexp_like(text, pattern)",
+    "typeof": "write arrow_typeof(value)",
+}
+_CONSTRUCTS: Final = {
+    r"(?i)found: pivot\b": remedy_for("Pivot"),
+    r"(?i)found: unpivot\b": remedy_for("Unpivot"),
+    "Expected: MATCH_CONDITION": remedy_for("AsOf"),
+    r"No field named all\.": "ORDER BY ALL is not supported: list the columns, or their positions",
+    "interval argument|Interval.* [*/] .*Invalid interval": (
+        "write day + n for days, or (n || ' hours')::interval"
+    ),
+    "keyword: DIV|DuckIntegerDivide|Operator DIV": "write /, which truncates integers",
+    "table function '(read|parquet|delta|iceberg)_": "pass the files as an input",
+    "Unsupported SQL type": (
+        "use BOOLEAN, INT, BIGINT, DOUBLE, DECIMAL(p, s), VARCHAR, BYTEA, DATE, TIME, TIMESTAMP or "
+        "INTERVAL"
+    ),
+    "only support Literal|must be a string literal": "pass a constant as this argument",
+    "This feature is not implemented|Unsupported ast node": (
+        "write it in another way, or as a Python function in udfs"
+    ),
+}
+_SIMILARITY_MIN: Final = 0.8
+
+
+def with_remedy(reason: str, functions: Collection[str]) -> str:
+    """``functions`` are the names that the query could call."""
+    if unknown := re.search(r"Invalid function '([^']*)'", reason):
+        return f"{reason[: unknown.end()]}: {_for_function(unknown[1], functions)}"
+    short = _shortened(reason)
+    for pattern, remedy in _CONSTRUCTS.items():
+        if re.search(pattern, reason):
+            return f"{short.rstrip('.')}; {remedy}"
+    return short
+
+
+def _for_function(name: str, functions: Collection[str]) -> str:
+    for names, remedy in _FUNCTIONS.items():
+        if name in names.split():
+            return remedy
+    if name in functions:
+        return "a window function requires OVER (…), and other functions cannot have it"
+    # A longer or shorter word, such as sha384 for sha3, is another function and no misspelling.
+    alike = [other for other in functions if abs(len(other) - len(name)) <= 1]
+    advice = "use one of DataFusion's functions, or pass a Python function in udfs"
+    if similar := get_close_matches(name, alike, 1, _SIMILARITY_MIN):
+        return f"if this is no misspelling of {similar[0]}, {advice}"
+    return advice
+
+
+def _shortened(reason: str) -> str:
+    """Without the fields of a syntax tree or plan, and without the end of a long list."""
+    text = re.sub(r'Word\(Word \{ value: \\?"(\w+).*', r"\1", reason)
+    text = re.sub(r"(?s)(\b[A-Z]\w*)[\w(\[]* \{ \w+: .*", r"\1", text)
+    if len(text) > REASON_CHARACTERS_MAX:
+        return f"{text[:REASON_CHARACTERS_MAX].rpartition(' ')[0]} …"
+    return text
