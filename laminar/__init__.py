@@ -8,6 +8,7 @@ Package layout; each layer imports only from the layers below it::
 
     laminar.testing       contract suites and fakes; imports all, imported by none
     laminar.cli           the command line
+    laminar.ibis          the backend of ``ibis.laminar.connect``
     laminar.context       ``Context``, ``sql`` and ``map_partitions``
     laminar.query         ``laminar sql``: DataFusion's plans, run in stages across workers
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks

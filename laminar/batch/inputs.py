@@ -45,15 +45,10 @@ def input_names(data: Data) -> tuple[str, ...]:
     return tuple(os.fspath(name) for name in names)
 
 
-def checked_data(inputs: object, on: str | None) -> dict[str, Data]:
+def checked_data(inputs: object) -> dict[str, Data]:
     """The data by name. Raises :class:`~laminar.errors.ConfigError`."""
     if not isinstance(inputs, Mapping) or not all(isinstance(name, str) for name in inputs):
         raise ConfigError("inputs must map names to data, like {'orders': 'orders/'}")
-    streams = [
-        name for name, it in inputs.items() if isinstance(it, ArrowStream) and not engine_of(it)
-    ]
-    if on is not None and streams:
-        raise ConfigError(f"input {min(streams)!r} is in memory, but a cluster reads shared files")
     return dict(inputs)
 
 
@@ -122,9 +117,17 @@ def with_staged(
             sources[id(given)] = kept.enter_context(blocks)
         elif isinstance(given, ArrowStream):
             columns = (*one.by, *(one.reading.select or ()))
-            sources[id(given)] = (
-                str(kept.enter_context(staged(given, columns, one.reading.where))),
-            )
+            if where["on"] is not None and not where["staging"]:
+                raise ConfigError(
+                    f"input {one.name!r} is in memory, but a cluster reads shared files: set "
+                    "staging to a folder or URI that every machine can read"
+                )
+            folder = kept.enter_context(staged(given, columns, one.reading.where))
+            sources[id(given)] = (str(folder),)
+            if where["on"] is not None:
+                from laminar.io.write.block_files import moved_files
+
+                sources[id(given)] = kept.enter_context(moved_files(folder, where["staging"]))
     return tuple(
         replace(it, sources=sources.get(id(data.get(it.name)), it.sources)) for it in inputs
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -15,6 +15,7 @@ from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
 
 T = TypeVar("T")
+U = TypeVar("U")
 F = TypeVar("F", bound=Callable[..., Any])
 
 Name: TypeAlias = str | os.PathLike[str]
@@ -142,7 +143,17 @@ def taken(kind: type[T], options: dict[str, Any]) -> T:
     return kind(**{name: options.pop(name) for name in names})
 
 
-def check_all_taken(caller: str, options: Mapping[str, Any]) -> None:
+def divided(
+    caller: str, options: Mapping[str, Any], first: type[T], second: type[U]
+) -> tuple[T, U]:
+    """The options of two kinds. Raises ``TypeError`` for any other."""
+    left = dict(options)
+    found = taken(first, left), taken(second, left)
+    check_all_taken(caller, left)
+    return found
+
+
+def check_all_taken(caller: str, options: Iterable[str]) -> None:
     """Raise ``TypeError``, as Python would, if an option is left."""
     for name in options:
         is_for_workers = name in inspect.signature(WorkerOptions).parameters
@@ -152,13 +163,17 @@ def check_all_taken(caller: str, options: Mapping[str, Any]) -> None:
 
 
 def takes(*kinds: type) -> Callable[[F], F]:
-    """Show the fields of ``kinds`` in a function's signature, in place of its ``**options``."""
+    """Show the fields of ``kinds`` in a function's signature, in place of its ``**options``.
+
+    ``help()`` prints a signature on one line, so the types are left to editors.
+    """
 
     def with_signature(function: F) -> F:
         signature = inspect.signature(function)
         *own, _ = signature.parameters.values()
         more = [it for kind in kinds for it in inspect.signature(kind).parameters.values()]
-        function.__signature__ = signature.replace(parameters=[*own, *more])  # type: ignore[attr-defined]
+        plain = [parameter.replace(annotation=parameter.empty) for parameter in (*own, *more)]
+        function.__signature__ = signature.replace(parameters=plain)  # type: ignore[attr-defined]
         return function
 
     return with_signature

@@ -11,6 +11,7 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.io.naming import natural_key
+from laminar.io.read.used_readers import tracked_reader
 from laminar.io.target import File
 
 
@@ -48,7 +49,7 @@ def read_result(folder: Path, kept: ExitStack) -> pa.RecordBatchReader:
                     yield from rows
 
     items = schema_then_batches()
-    return pa.RecordBatchReader.from_batches(next(items), items)
+    return tracked_reader(next(items), items)
 
 
 def no_result() -> pa.RecordBatchReader:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
-from typing import Any, Literal, overload
+from typing import Any, Literal, Unpack, overload
 
 import pyarrow as pa
 
@@ -21,6 +21,17 @@ from laminar.batch.options import (
 )
 from laminar.batch.summary import OnProgress, Summary
 from laminar.context.context import Context
+from laminar.context.keywords import (
+    FunctionKeywords,
+    MapKeywords,
+    QueryKeywords,
+    ReadKeywords,
+    SingleCallKeywords,
+    SqlKeywords,
+    WorkerKeywords,
+    WriteKeywords,
+    explains,
+)
 from laminar.query.script import Parameters
 
 
@@ -32,16 +43,41 @@ class _SingleCall(Context):
 
 @overload
 def sql(
-    query: str, inputs: Mapping[str, Data] | None = None, *, explain: Literal[True], **options: Any
+    query: str,
+    inputs: Mapping[str, Data] | None = None,
+    *,
+    out: Name | None = None,
+    explain: Literal[True],
+    **options: Unpack[SqlKeywords],
 ) -> str: ...
 @overload
 def sql(
-    query: str, inputs: Mapping[str, Data] | None = None, *, out: Name, **options: Any
+    query: str,
+    inputs: Mapping[str, Data] | None = None,
+    *,
+    out: Name,
+    explain: Literal[False] = False,
+    **options: Unpack[SqlKeywords],
 ) -> Summary: ...
 @overload
 def sql(
-    query: str, inputs: Mapping[str, Data] | None = None, *, out: None = None, **options: Any
+    query: str,
+    inputs: Mapping[str, Data] | None = None,
+    *,
+    out: None = None,
+    explain: Literal[False] = False,
+    **options: Unpack[SqlKeywords],
 ) -> pa.RecordBatchReader: ...
+@overload
+def sql(
+    query: str,
+    inputs: Mapping[str, Data] | None = None,
+    *,
+    out: Name | None = None,
+    explain: bool,
+    **options: Unpack[SqlKeywords],
+) -> Summary | pa.RecordBatchReader | str: ...
+@explains(QueryKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
 @takes(ReadOptions, WriteOptions, WorkerOptions)
 def sql(
     query: str,
@@ -55,7 +91,7 @@ def sql(
     explain: bool = False,
     partitions: int | None = None,
     on_progress: OnProgress | None = None,
-    **options: Any,
+    **options: Unpack[SingleCallKeywords],
 ) -> Summary | pa.RecordBatchReader | str:
     """Run a query in DataFusion's SQL dialect across worker processes; each input is a table.
 
@@ -64,33 +100,41 @@ def sql(
         laminar.sql("select o_custkey, count(*) from orders group by 1 order by 2 desc limit 10",
                     inputs={"orders": "orders/"}).read_all()
 
-    ``CREATE VIEW`` statements may precede the query. ``params`` has the values of ``$name``, or
-    as a list those of ``$1``, ``$2`` and so on. With ``time_zone``, all timestamps that have a zone
-    are in that one. ``udfs`` are functions made with ``datafusion.udf``, ``udaf`` or ``udwf``.
-    ``threads`` is the number of tasks that a worker runs at a time. The other options are those of
-    :func:`~laminar.map_partitions`. Requires the extra ``sql``. For several queries, a
-    :class:`~laminar.Context` saves the start of the workers.
+    ``CREATE VIEW`` statements may precede the query. Requires the extra ``sql``. For several
+    queries, a :class:`~laminar.Context` saves the start of the workers, and keeps tables.
 
     Returns a summary once ``out`` is published, or without ``out`` a reader of the result in the
-    query's order. Notes are logged. ``explain`` returns the stages as text, and runs nothing.
+    query's order. Notes are logged.
     Raises :class:`~laminar.errors.QueryError` or another :class:`~laminar.errors.LaminarError`, and
     publishes nothing on failure.
     """
-    with _SingleCall(**asdict(taken(WorkerOptions, options))) as context:
-        options |= {"out": out, "params": params, "time_zone": time_zone, "udfs": udfs}
-        options |= {"idempotent": idempotent, "explain": explain, "partitions": partitions}
-        return context.sql(query, inputs, on_progress=on_progress, **options)  # type: ignore[no-any-return]
+    given: dict[str, Any] = {**options}
+    with _SingleCall(**asdict(taken(WorkerOptions, given))) as context:
+        given |= {"out": out, "params": params, "time_zone": time_zone, "udfs": udfs}
+        given |= {"idempotent": idempotent, "explain": explain, "partitions": partitions}
+        return context.sql(query, inputs, on_progress=on_progress, **given)  # type: ignore[no-any-return]
 
 
 @overload
 def map_partitions(
-    function: Callable[..., object], inputs: Mapping[str, Data], *, out: Name, **options: Any
+    function: Callable[..., object],
+    inputs: Mapping[str, Data],
+    *,
+    by: PerInput[Columns],
+    out: Name,
+    **options: Unpack[MapKeywords],
 ) -> Summary: ...
 @overload
 def map_partitions(
-    function: Callable[..., object], inputs: Mapping[str, Data], *, out: None = None, **options: Any
+    function: Callable[..., object],
+    inputs: Mapping[str, Data],
+    *,
+    by: PerInput[Columns],
+    out: None = None,
+    **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
-@takes(ReadOptions, WriteOptions, WorkerOptions)  # type: ignore[misc] # all require by
+@explains(FunctionKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@takes(ReadOptions, WriteOptions, WorkerOptions)
 def map_partitions(
     function: Callable[..., object],
     inputs: Mapping[str, Data],
@@ -101,7 +145,7 @@ def map_partitions(
     partitions: int | None = None,
     idempotent: bool = False,
     on_progress: OnProgress | None = None,
-    **options: Any,
+    **options: Unpack[SingleCallKeywords],
 ) -> Summary | pa.RecordBatchReader:
     """Partition ``inputs`` by key and call ``function`` once per partition, in worker processes.
 
@@ -116,20 +160,15 @@ def map_partitions(
     The function receives one ``pyarrow.RecordBatchReader`` per input, by name; a second
     ``read_all()`` returns the rows again. Rows with equal keys are in the same call, in no
     particular order. It returns Arrow data, an iterator of such data, or None. A call that is lost
-    with its worker is repeated. If the function is ``idempotent``, a slow call also gets a second
-    attempt while it still runs.
-
-    ``broadcast`` names inputs that every call receives whole, or maps further names to data.
-    ``by``, ``select``, ``where`` and the format options take one value, or a mapping by input name.
-    ``partitions`` defaults to a count that fits the inputs and ``memory_limit_bytes``, which is per
-    worker. There is one worker per core by default; further ``threads`` only speed up reading. The
-    other options are those of :func:`~laminar.run_shuffle`.
+    with its worker is repeated. There is one worker per core by default; further ``threads`` only
+    speed up reading.
 
     Returns a summary once ``out`` is published, or without ``out`` a reader of all results. Raises
     a :class:`~laminar.errors.LaminarError` and publishes nothing on failure; a
     :class:`~laminar.errors.FunctionError` has the partition and the function's traceback.
     """
-    with _SingleCall(**asdict(taken(WorkerOptions, options))) as context:
-        options |= {"by": by, "out": out, "broadcast": broadcast, "partitions": partitions}
-        options |= {"idempotent": idempotent, "on_progress": on_progress}
-        return context.map_partitions(function, checked_data(inputs, None), **options)  # type: ignore[no-any-return]
+    given: dict[str, Any] = {**options}
+    with _SingleCall(**asdict(taken(WorkerOptions, given))) as context:
+        given |= {"by": by, "out": out, "broadcast": broadcast, "partitions": partitions}
+        given |= {"idempotent": idempotent, "on_progress": on_progress}
+        return context.map_partitions(function, checked_data(inputs), **given)  # type: ignore[no-any-return]

@@ -9,6 +9,8 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import QueryError
+from laminar.io.schema import physical_schema
+from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.binding.macros import DEFINITIONS
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
@@ -17,6 +19,7 @@ from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.positions import check_supported, with_position
 from laminar.query.remedies import with_remedy
 from laminar.query.script import Script
+from laminar.query.statements import described_query, listing
 
 _CORRECTABLE: Final = (
     "does not support logical expression",
@@ -59,6 +62,9 @@ def compile_query(
     """``statements`` are views, then the query. Raises :class:`~laminar.errors.QueryError`."""
     *views, query = statements
     check_supported(query)
+    if (described := described_query(query)) is not None:
+        compiled = compile_query(engine, [*views, described], tables, user_functions)
+        return _description(engine, compiled)
     rewritten, obstacle, failure = None, "", None
     try:
         rewritten = rewrite(statements, engine, tables, user_functions)
@@ -87,6 +93,19 @@ def compile_query(
         raise _invalid(engine, failure, obstacle) from failure
     wrong = "; ".join(fault.value for fault in Fault if fault in faults)
     raise QueryError(f"invalid query: {obstacle} (DataFusion alone could be wrong about {wrong})")
+
+
+def _description(engine: Engine, described: Compiled) -> Compiled:
+    """The result of ``DESCRIBE``. DataFusion's own would have the types before the corrections."""
+    catalog = Catalog(engine, {}, frozenset(), "")
+    fields = zip(
+        physical_schema(described.schemas[-1], ()), described.frames[-1].schema(), strict=True
+    )
+    rows = [
+        (field.name, catalog.name_of(field.type), "YES" if planned.nullable else "NO")
+        for field, planned in fields
+    ]
+    return _compiled(engine, Script(listing(["column_name", "data_type", "is_nullable"], rows)))
 
 
 def _bound(engine: Engine, script: Script) -> Any:

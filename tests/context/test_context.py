@@ -104,7 +104,7 @@ def test_errors_name_the_view(context):
         context.sql("select * from outer_view")
     with pytest.raises(QueryError, match=r"^invalid query: line 1, column 8"):
         context.sql("select other from outer_view", more)
-    with pytest.raises(ConfigError, match="'outer_view' is a view"):
+    with pytest.raises(QueryError, match="view inner_view is invalid"):
         context.map_partitions(lambda outer_view: None, ["outer_view"], by="id")
     context.sql("drop view outer_view, inner_view")
 
@@ -248,7 +248,7 @@ def test_each_option_belongs_to_the_context_or_to_a_call(context):
 
     assert options(laminar.Context) | options(context.sql) == options(laminar.sql)
     both = options(laminar.Context) | options(context.map_partitions)
-    assert both == options(laminar.map_partitions)
+    assert both == options(laminar.map_partitions) | {"into"}
     with pytest.raises(TypeError, match="workers"):
         context.sql("select 1", workers=3)
     with pytest.raises(TypeError, match="overwrite"):

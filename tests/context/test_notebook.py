@@ -1,11 +1,16 @@
 """A context without ``with``, in a real Jupyter kernel."""
 
+import re
+from pathlib import Path
+
 import psutil
+import pyarrow.parquet as pq
 import pytest
 from jupyter_client.manager import start_new_kernel
 
 from laminar.batch.summary import Snapshot
 from laminar.context.notebook import ProgressBar
+from tests.page_examples import missing_lines
 
 SETUP = """
 import time, laminar, pyarrow as pa
@@ -82,3 +87,20 @@ def test_messages_in_the_bar_stay_text():
         '<progress value="0.250"></progress> 0 rows read, 1 of 2 partitions computed, 1.0 s<br>'
         "&lt;b&gt;"
     )
+
+
+@pytest.mark.slow
+def test_the_guide_runs_cell_by_cell_and_shows_its_preview(kernel, tmp_path):
+    guide = (Path(__file__).parents[2] / "docs" / "guides" / "analysis.md").read_text()
+    cells = re.findall(r"```python\n(.*?)```(?:\s*```text\n(.*?)```)?", guide, re.DOTALL)
+    shown = []
+
+    def record(message):
+        shown.append(message["content"].get("data", {}).get("text/plain", ""))
+
+    for code, output in [*cells, ("frame.score.tolist()", "[30.0, 5.0]")]:
+        reply = kernel[1].execute_interactive(code, output_hook=record, timeout=60)["content"]
+        assert reply["status"] == "ok", reply
+        without_colours = re.sub(r"\x1b\[[\d;]*m", "", "\n".join(shown))
+        assert missing_lines(output, without_colours) == []
+    assert pq.read_table(tmp_path / "best")["customer"].to_pylist() == [1, 2]

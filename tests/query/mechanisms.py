@@ -75,7 +75,7 @@ def mechanisms(stages, added):
         for it in ops.walk(plan)
         if isinstance(it, Read)
         and it.distribution in ("hash", "gather")
-        and stages[it.stage - 1].keys
+        and any(stage.number == it.stage and stage.keys for stage in stages)
     ]
     builds = [
         it.inputs[0]

@@ -13,7 +13,7 @@ EXAMPLES = re.findall(r"\. \| `(.*)` \| `(.*)` \|$", GUIDE.partition("## Dialect
 
 
 def test_the_list_is_found():
-    assert len(EXAMPLES) == 12
+    assert len(EXAMPLES) == 14
 
 
 @pytest.mark.parametrize(("example", "result"), EXAMPLES)

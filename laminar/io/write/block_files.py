@@ -6,6 +6,7 @@ import logging
 import os
 import platform
 import secrets
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -36,10 +37,10 @@ def parent_of(out: str) -> str:
 
 
 @contextmanager
-def block_folder(parent: str) -> Iterator[str]:
+def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
     """A new hidden folder in ``parent``, deleted on exit."""
     parent = parent if is_uri(parent) else os.path.abspath(parent)
-    folder = below(parent, f".laminar-input-{secrets.token_hex(8)}")
+    folder = below(parent, f".laminar-{purpose}-{secrets.token_hex(8)}")
     with _writing(folder):
         filesystem, path = locate(folder)
         filesystem.create_dir(path)
@@ -50,6 +51,20 @@ def block_folder(parent: str) -> Iterator[str]:
             locate(folder)[0].delete_dir(path)  # the first credentials may have expired
         except OSError as error:  # must not replace the job's result
             log.warning("cannot delete %s: %s", display_name(location(folder)), reason(error))
+
+
+@contextmanager
+def moved_files(local: Path, parent: str | os.PathLike[str]) -> Iterator[tuple[str, ...]]:
+    """Move the files of ``local`` to a :func:`block_folder` in ``parent``."""
+    with block_folder(os.fspath(parent)) as folder:
+        files = {source: below(folder, source.name) for source in sorted(local.iterdir())}
+        for source, target in files.items():
+            with _writing(folder):
+                filesystem, path = locate(target)
+                with source.open("rb") as file, filesystem.open_output_stream(path) as sink:
+                    shutil.copyfileobj(file, sink)
+                source.unlink()
+        yield tuple(files.values())
 
 
 def write_block(block: pa.Table, *, folder: str) -> str:

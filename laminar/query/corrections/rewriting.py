@@ -181,7 +181,7 @@ def _checked(statements: Sequence[str]) -> list[syntax.Node]:
             )
         if is_last and kind == "CreateView":
             raise QueryError("invalid query: a query must follow CREATE VIEW, after a semicolon")
-        if is_last and kind in ("", "Explain", "ExplainTable"):  # DataFusion runs DESCRIBE
+        if is_last and not kind:
             raise UncheckedError("a statement that is not a query")
         if is_last and kind != "Query":
             syntax.refuse(

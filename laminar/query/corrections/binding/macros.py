@@ -22,7 +22,7 @@ SCALARS: Final = {
     "date_sub": "$1 - $2",
     "ceiling": "ceil($1)",
     "mod": "$1 % $2",
-    "sign": "CAST(signum($1) AS INT)",
+    "sign": "CASE WHEN $1 > 0 THEN 1 WHEN $1 < 0 THEN -1 WHEN $1 = 0 THEN 0 END",
     "lcase": "lower($1)",
     "ucase": "upper($1)",
     "startswith": "starts_with($1, $2)",

@@ -64,9 +64,9 @@ def split(text: str) -> list[str]:
         except UncheckedError:
             continue
         if count == 2:
-            statements.append(_blank(text[:start]) + text[start:end])
+            statements.append(blank(text[:start]) + text[start:end])
             start = end + 1
-    rest = _blank(text[:start]) + text[start:]
+    rest = blank(text[:start]) + text[start:]
     try:
         return statements + [rest] * bool(parse(rest) or not statements)
     except UncheckedError:
@@ -158,5 +158,6 @@ def _select_item() -> Node:
     return _select()["Query"]["body"]["Select"]["projection"][0]["UnnamedExpr"]
 
 
-def _blank(text: str) -> str:
+def blank(text: str) -> str:
+    """White space with the lines and columns of ``text``."""
     return "\n".join(" " * len(line) for line in text.split("\n"))

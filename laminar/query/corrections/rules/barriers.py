@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import (
@@ -31,9 +33,16 @@ def behind_join(rows: Relation) -> Relation:
     return Join("inner", Sort(renamed(ONE_ROW, [ex.TRUE]), limit=1), rows)
 
 
-def fenced(rows: Relation) -> Relation:
-    """The same rows, through a filter that conditions can pass but projections cannot."""
-    flagged, [flag] = extended(rows, [unknown(ex.number(1))])
+def fenced(rows: Relation, operands: Sequence[Column]) -> Relation:
+    """The same rows, through a filter that conditions can pass.
+
+    A projection cannot pass it unless it keeps all ``operands``, which the filter seems to need.
+    """
+    unused = ex.case(
+        ex.all_of(ex.postfix("IS NULL", unknown(column)) for column in operands), ex.number(0)
+    )
+    one = Expr("UNKNOWN", "(CASE WHEN random() < 2 THEN 1 ELSE {0} END)", [unused])
+    flagged, [flag] = extended(rows, [one])
     return Filter(flagged, ex.infix("=", flag, ex.number(1)))
 
 

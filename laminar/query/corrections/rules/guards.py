@@ -86,7 +86,9 @@ def with_guarded_projections(root: Relation, catalog: Catalog) -> Relation:
         tested = _tested_by(rows).union(*(watched[below] for below in original.inputs))
         if isinstance(rows, Project) and tested and _may_move_and_fail(rows, tested, catalog):
             catalog.faults.add(Fault.GUARD)
-            return rows.over(fenced(rows.input))
+            used = set[Column]().union(*(value.columns for value in rows.expressions if value.args))
+            operands = [column for column in rows.input.columns if column in used]
+            return rows.over(fenced(rows.input, operands))
         watched[original] = tested
         return rows
 

@@ -1,0 +1,308 @@
+"""An Ibis backend on a :class:`laminar.Context`."""
+
+from __future__ import annotations
+
+import os
+import uuid
+import weakref
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final
+
+import ibis
+import pyarrow as pa
+import pyarrow.compute as pc
+import sqlglot
+from ibis.backends import NoUrl, SupportsTempTables
+from ibis.backends.sql import SQLBackend
+from ibis.common.exceptions import TableNotFound
+from ibis.util import gen_name, normalize_filenames
+
+from laminar import __version__
+from laminar.context.context import Context
+from laminar.errors import ConfigError, OutputError
+from laminar.ibis.compiler import Compiler
+from laminar.ibis.functions import functions_of
+
+DATABASE: Final = "public"
+"""A context has only this one."""
+
+
+class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
+    """``context`` has its tables and views, also for SQL and ``map_partitions``."""
+
+    name = "laminar"
+    version = __version__
+    compiler = Compiler()
+    current_database = DATABASE
+    supports_python_udfs = True
+
+    def do_connect(self, inputs: Mapping[str, Any] | Context | None = None, **options: Any) -> None:
+        """Start a ``laminar.Context`` with these inputs and options, or use the one given."""
+        if isinstance(inputs, Context) and options:
+            raise ConfigError(f"pass {min(options)} to the Context, which has started already")
+        self.context = self.con = (
+            inputs if isinstance(inputs, Context) else Context(inputs, **options)
+        )
+        self.db_identity = uuid.uuid4().hex  # equal options do not make equal tables
+        self._views: dict[str, tuple[ibis.Table, list[Any]]] = {}
+        """The expression and functions of each view; the former keeps its temporary tables."""
+        self._unused: list[str] = []
+        """Tables to drop. The garbage collector adds them, possibly in the middle of a call."""
+
+    @classmethod
+    def from_connection(cls, con: Context, /) -> Backend:
+        """A backend on an existing context."""
+        backend: Backend = cls().connect(con)
+        return backend
+
+    # -- queries -----------------------------------------------------------------------------
+
+    def raw_sql(self, query: Any, /, **options: Any) -> Any:
+        """Run statements, with the options of ``Context.sql``."""
+        text = query if isinstance(query, str) else query.sql(self.dialect)
+        while self._unused:
+            self.context.sql(f"DROP TABLE IF EXISTS {_quoted(self._unused.pop())}")
+        functions = [*options.pop("udfs", ()), *self._functions_of_views(text)]
+        return self.context.sql(text, udfs=functions, **options)
+
+    def to_pyarrow_batches(
+        self,
+        expr: ibis.Expr,
+        /,
+        *,
+        params: Mapping[Any, Any] | None = None,
+        limit: int | str | None = None,
+        chunk_size: int = 1_000_000,
+        **kwargs: Any,
+    ) -> pa.RecordBatchReader:
+        """Further options are those of ``Context.sql``."""
+        query, functions = self._compiled(expr, params=params, limit=limit)
+        result = self.raw_sql(query, udfs=functions, **kwargs)
+        schema = expr.as_table().schema().to_pyarrow()
+        batches = (
+            _with_schema(batch.slice(start, chunk_size), schema)
+            for batch in result
+            for start in range(0, len(batch), chunk_size)
+        )
+        return pa.RecordBatchReader.from_batches(schema, batches)
+
+    def execute(
+        self, expr: ibis.Expr, /, *, params: Any = None, limit: Any = None, **kwargs: Any
+    ) -> Any:
+        """The result for pandas."""
+        result = self.to_pyarrow_batches(expr, params=params, limit=limit, **kwargs)
+        return expr.__pandas_result__(result.read_pandas(timestamp_as_object=True))
+
+    def _compiled(self, expr: ibis.Expr, **options: Any) -> tuple[str, list[Any]]:
+        self._register_in_memory_tables(expr)
+        query = self.compile(expr.as_table(), **options)
+        return query, [*functions_of(expr, query), *self._functions_of_views(query)]
+
+    def _typed(self, expr: ibis.Expr, params: Any = None) -> tuple[str, list[Any]]:
+        """The query for rows that are stored, whose numbers and dates get the types of ``expr``."""
+        query, functions = self._compiled(expr, params=params)
+        planned, items = self.context.schema(query, udfs=functions), []
+        for (name, kind), field in zip(expr.as_table().schema().items(), planned, strict=True):
+            item = sqlglot.column(field.name, quoted=True)
+            is_castable = kind.is_numeric() or kind.is_date() or pa.types.is_null(field.type)
+            if is_castable and field.type != kind.to_pyarrow():
+                item = self.compiler.cast(item, kind)
+            items.append(f"{item.sql(self.dialect)} AS {_quoted(name)}")
+        return f"SELECT {', '.join(items)} FROM ({query})", functions
+
+    def _functions_of_views(self, query: str) -> list[Any]:
+        views = (view for name, view in self._views.items() if name.lower() in query.lower())
+        return [function for _, functions in views for function in functions]
+
+    @contextmanager
+    def _safe_raw_sql(self, query: Any) -> Iterator[Any]:
+        yield self.raw_sql(query)
+
+    def _get_schema_using_query(self, query: str) -> ibis.Schema:
+        return ibis.schema(self.context.schema(query, udfs=self._functions_of_views(query)))
+
+    def _register_udfs(self, expr: ibis.Expr) -> None:
+        """Nothing is registered: functions travel with each query."""
+
+    # -- files -------------------------------------------------------------------------------
+
+    def read(self, data: Any, /, *, table_name: str | None = None, **options: Any) -> ibis.Table:
+        """Any input of Laminar, with the options of ``Context.register``."""
+        name = table_name or gen_name("read")
+        if isinstance(data, str | os.PathLike | list | tuple) and not str(data).startswith(
+            "iceberg:"
+        ):
+            data = normalize_filenames(data)  # the working directory may change
+        self.context.register(name, data, **options)
+        return self.table(name)
+
+    def read_parquet(
+        self, path: Any, /, *, table_name: str | None = None, **kwargs: Any
+    ) -> ibis.Table:
+        """Parquet files."""
+        return self.read(path, table_name=table_name, input_format="parquet", **kwargs)
+
+    def read_csv(self, path: Any, /, *, table_name: str | None = None, **kwargs: Any) -> ibis.Table:
+        """CSV files."""
+        return self.read(path, table_name=table_name, input_format="csv", **kwargs)
+
+    def read_json(
+        self, path: Any, /, *, table_name: str | None = None, **kwargs: Any
+    ) -> ibis.Table:
+        """JSON files."""
+        return self.read(path, table_name=table_name, input_format="json", **kwargs)
+
+    def read_delta(
+        self, path: Any, /, *, table_name: str | None = None, **kwargs: Any
+    ) -> ibis.Table:
+        """A Delta table."""
+        return self.read(path, table_name=table_name, **kwargs)
+
+    def to_parquet(
+        self, expr: ibis.Table, /, path: Any, *, params: Any = None, **kwargs: Any
+    ) -> None:
+        """The workers write the folder ``path``, with the output options of ``Context.sql``."""
+        query, functions = self._typed(expr, params)
+        self.raw_sql(query, udfs=functions, out=path, **kwargs)
+
+    def to_parquet_dir(
+        self, expr: ibis.Table, /, directory: Any, *, params: Any = None, **kwargs: Any
+    ) -> None:
+        """The same as :meth:`to_parquet`."""
+        self.to_parquet(expr, directory, params=params, **kwargs)
+
+    def to_delta(
+        self, expr: ibis.Table, /, path: Any, *, params: Any = None, **kwargs: Any
+    ) -> None:
+        """The workers write the files of one commit. ``mode`` is as for ``write_deltalake``."""
+        from deltalake import DeltaTable
+
+        mode, path = kwargs.pop("mode", "error"), os.fspath(path).rstrip("/")
+        if mode not in ("error", "append", "overwrite", "ignore"):
+            raise ConfigError(f"mode must be error, append, overwrite or ignore, got {mode!r}")
+        if mode in ("error", "ignore") and DeltaTable.is_deltatable(path):
+            if mode == "error":
+                raise OutputError(
+                    f"the Delta table {path} exists: pass mode='append' or 'overwrite'"
+                )
+            return
+        kwargs |= {"table": f"delta:{path}", "replace_rows": mode == "overwrite"}
+        self.to_parquet(expr, f"{path}/run-{uuid.uuid4().hex}", params=params, **kwargs)
+
+    # -- tables and views --------------------------------------------------------------------
+
+    def list_databases(self, *, like: str | None = None, catalog: Any = None) -> list[str]:
+        """There is only one."""
+        return list(self._filter_with_like([DATABASE], like))
+
+    def list_tables(self, *, like: str | None = None, database: Any = None) -> list[str]:
+        """The inputs, tables and views of the context."""
+        _check_database(database)
+        return list(self._filter_with_like(self._kinds(), like))
+
+    def _kinds(self) -> dict[str, str]:
+        rows = self.raw_sql("SHOW TABLES").read_all().to_pylist()
+        return {row["table_name"]: row["table_type"] for row in rows}
+
+    def get_schema(
+        self, table_name: str, *, catalog: Any = None, database: Any = None
+    ) -> ibis.Schema:
+        """Raises ``TableNotFound``."""
+        if table_name not in self.list_tables(database=database):
+            raise TableNotFound(table_name)
+        return self._get_schema_using_query(f"SELECT * FROM {_quoted(table_name)}")
+
+    def create_table(
+        self,
+        name: str,
+        /,
+        obj: Any = None,
+        *,
+        schema: Any = None,
+        database: Any = None,
+        temp: bool = False,
+        overwrite: bool = False,
+    ) -> ibis.Table:
+        """Every table is temporary: it lasts until the context closes."""
+        _check_database(database)
+        if obj is None and schema is None:
+            raise ValueError("a table requires obj or schema")
+        if obj is None:
+            obj = ibis.schema(schema).to_pyarrow().empty_table()
+        table = _as_table(obj)
+        if schema is not None:
+            table = table.select(*ibis.schema(schema)).cast(schema)
+        self._create("TABLE", name, table, overwrite)
+        return self.table(name)
+
+    def create_view(
+        self, name: str, /, obj: ibis.Table, *, database: Any = None, overwrite: bool = False
+    ) -> ibis.Table:
+        """The view keeps the Python functions that it calls."""
+        _check_database(database)
+        self._views[name] = obj, self._create("VIEW", name, obj, overwrite)
+        return self.table(name)
+
+    def drop_view(self, name: str, /, *, database: Any = None, force: bool = False) -> None:
+        """With ``force``, the view need not exist."""
+        _check_database(database)
+        self.raw_sql(f"DROP VIEW {'IF EXISTS' if force else ''} {_quoted(name)}")
+        self._views.pop(name, None)
+
+    def drop_table(self, name: str, /, *, database: Any = None, force: bool = False) -> None:
+        """With ``force``, the table need not exist. The files of an input are never deleted."""
+        _check_database(database)
+        self.raw_sql(f"DROP TABLE {'IF EXISTS' if force else ''} {_quoted(name)}")
+
+    def insert(
+        self, name: str, /, obj: Any, *, database: Any = None, overwrite: bool = False
+    ) -> None:
+        """Write the whole table again with the further rows, whose columns are matched by name."""
+        if self._kinds().get(name) == "input":
+            raise ConfigError(f"{name!r} is an input, whose files stay as they are: use to_delta")
+        table, rows = self.table(name, database=database), _as_table(obj)
+        if set(rows.columns) != set(table.columns):
+            raise ConfigError(f"the rows for {name!r} must have the columns {table.columns}")
+        rows = rows.select(*table.columns).cast(table.schema())
+        self._create("TABLE", name, rows if overwrite else table.union(rows), overwrite=True)
+
+    def _create(self, kind: str, name: str, table: ibis.Table, overwrite: bool) -> list[Any]:
+        query, functions = self._typed(table)
+        verb = "CREATE OR REPLACE" if overwrite else "CREATE"
+        self.raw_sql(f"{verb} {kind} {_quoted(name)} AS {query}", udfs=functions)
+        return functions
+
+    def _register_in_memory_table(self, op: Any) -> None:
+        self.context.register(op.name, op.data.to_pyarrow(op.schema))
+        weakref.finalize(op, self._unused.append, op.name)
+
+    def _drop_cached_table(self, name: str) -> None:
+        self._unused.append(name)
+
+
+def _as_table(data: Any) -> ibis.Table:
+    if isinstance(data, pa.RecordBatchReader | pa.RecordBatch):
+        data = pa.table(data)
+    return data if isinstance(data, ibis.Table) else ibis.memtable(data)
+
+
+def _with_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+    return pa.RecordBatch.from_arrays(list(map(_cast, batch.columns, schema.types)), schema=schema)
+
+
+def _cast(values: Any, kind: pa.DataType) -> Any:
+    """Ibis's type decides the digits of a fraction, but a value that is too large is an error."""
+    if pa.types.is_decimal(kind) and pa.types.is_decimal(values.type):
+        values = pc.round(values, kind.scale, round_mode="half_towards_infinity")
+    rounds = {"allow_time_truncate": True, "allow_float_truncate": pa.types.is_floating(kind)}
+    return values.cast(options=pc.CastOptions(kind, **rounds))
+
+
+def _check_database(database: object) -> None:
+    if database not in (None, DATABASE):
+        raise ConfigError(f"a context has no database {database!r}: omit it")
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'

@@ -1,0 +1,66 @@
+"""Editors, mypy and ``help()`` know the options that the functions take."""
+
+import inspect
+import pydoc
+import re
+import typing
+from pathlib import Path
+
+import pytest
+from mypy import api
+
+import laminar
+
+FUNCTIONS = [
+    *(laminar.sql, laminar.map_partitions),
+    *(laminar.Context.__init__, laminar.Context.sql, laminar.Context.map_partitions),
+]
+PROGRAM = """\
+import laminar
+context = laminar.Context(workers=2, where={"t": "x > 1"})
+context.sql("", time_zone="UTC", explain=False).read_all()
+laminar.sql("", out="a", on="ray", sort_by=["x"]).rows
+laminar.sql("", explain=True).splitlines()
+context.map_partitions(print, ["t"], by="x", into="u", overwrite=True).rows
+laminar.Context(wrokers=2)
+context.sql("", workers=2)
+laminar.sql("", memory_limit_bytes="1GB")
+laminar.map_partitions(print, {})
+context.register("t", "a", where=1)
+"""
+
+
+def options_of(function):
+    return inspect.signature(function).parameters.keys() - {"self"}
+
+
+@pytest.mark.parametrize("function", [*FUNCTIONS, laminar.Context.register])
+def test_the_annotations_have_exactly_the_options(function):
+    declared = set()
+    for variant in typing.get_overloads(function) or [function]:
+        hints = typing.get_type_hints(variant)
+        [keywords] = typing.get_args(hints.pop("options"))
+        declared |= {*hints, *keywords.__annotations__}
+    assert declared - {"return"} == options_of(function)
+
+
+@pytest.mark.parametrize("function", FUNCTIONS)
+def test_help_explains_each_option(function):
+    text = pydoc.getdoc(laminar.Context if function.__name__ == "__init__" else function)
+    explained = {*re.findall(r"^(?:- )?``(\w+)``", text, re.MULTILINE)}
+    assert options_of(function) - explained <= {"query", "function", "inputs"}
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+def test_mypy_reports_the_wrong_calls_alone(tmp_path, monkeypatch):
+    monkeypatch.chdir(Path(__file__).parents[2])
+    (path := tmp_path / "program.py").write_text(PROGRAM)
+    report, *_ = api.run([str(path)])
+    assert sorted(set(map(int, re.findall(r"program.py:(\d+): error", report)))) == [
+        7,
+        8,
+        9,
+        10,
+        11,
+    ]
