@@ -55,6 +55,7 @@ TOPICS = {
         "batch.join_sf10": "Partitioned join at scale factor 10",
         "batch.map_cost": "The cost of a function",
         "batch.sql": "SQL",
+        "batch.sql_corrections": "The cost of corrections",
         "batch.sql_clusters": "SQL on many workers",
         "batch.sql_memory": "SQL beyond memory",
     },

@@ -50,7 +50,7 @@
         │   └── ResumeError        the interrupted run is incompatible with this one
         ├── FunctionError          the function of ``map_partitions`` failed
         ├── QueryError             a SQL query is invalid or has failed
-        │   └── ExtremeValueError  a value does not fit the fast form of a sliding sum
+        │   └── ExtremeValueError  a value does not fit the exact sums of a sliding window
         ├── StateTooLargeError     the state of a streaming job does not fit into memory
         ├── WorkerError            a worker process died or reported a failure
         └── JobTakenError          another process coordinates the job instead of this one
@@ -369,7 +369,7 @@ class QueryError(JobError):
 
 
 class ExtremeValueError(QueryError):
-    """A value does not fit the fast form of a sliding sum. The query starts again without it."""
+    """A value does not fit the exact sums of a sliding window. The query starts again."""
 
 
 class OutputError(JobError):

@@ -74,6 +74,9 @@ QUERIES = {
     "count(*) and count(distinct)": Query(
         "select count(*), count(distinct s) from t", lambda n: (2 * n, n)
     ),
+    "two distinct counts and a sum": Query(
+        "select count(distinct k), count(distinct s), sum(k) from t", lambda n: (n, n, n * (n - 1))
+    ),
     "window": Query(
         f"{_CHECKED} (select *, rank() over (partition by k / 2 order by k, s) r from t) "
         "where r = 3",

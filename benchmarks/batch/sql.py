@@ -121,11 +121,11 @@ def check_results(
     for number, text in queries.items():
         answer = settings.cache / f"tpch-answer-{number}-sf{scale:g}.pickle"
         rows = pickle.loads(Path(folder, f"{number}.pickle").read_bytes())
-        if not _same(rows, _expected(text, tables, answer)):
+        if not same_rows(rows, expected_rows(text, tables, answer)):
             raise ChildError(f"the result of query {number} differs from DuckDB's")
 
 
-def _expected(text: str, tables: dict[str, str], cached: Path) -> Any:
+def expected_rows(text: str, tables: dict[str, str], cached: Path) -> Any:
     if not cached.exists():
         # DuckDB's default limit is most of the machine's memory, and it can exceed its limit.
         spill = f"{cached}.spill"
@@ -136,7 +136,7 @@ def _expected(text: str, tables: dict[str, str], cached: Path) -> Any:
     return pickle.loads(cached.read_bytes())
 
 
-def _same(found: list[tuple[Any, ...]], expected: list[tuple[Any, ...]]) -> bool:
+def same_rows(found: list[tuple[Any, ...]], expected: list[tuple[Any, ...]]) -> bool:
     """Engines keep different numbers of digits of a quotient of decimals."""
 
     def close(a: Any, b: Any) -> bool:

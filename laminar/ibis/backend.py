@@ -106,7 +106,9 @@ class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
         for (name, kind), field in zip(expr.as_table().schema().items(), planned, strict=True):
             item = sqlglot.column(field.name, quoted=True)
             is_castable = kind.is_numeric() or kind.is_date() or pa.types.is_null(field.type)
-            if is_castable and field.type != kind.to_pyarrow():
+            if kind.is_integer():  # its dialect has no small or unsigned ones
+                item = self.compiler.f.arrow_cast(item, type(kind).__name__)
+            elif is_castable and field.type != kind.to_pyarrow():
                 item = self.compiler.cast(item, kind)
             items.append(f"{item.sql(self.dialect)} AS {_quoted(name)}")
         return f"SELECT {', '.join(items)} FROM ({query})", functions

@@ -68,3 +68,16 @@ class Compiler(DataFusionCompiler):  # type: ignore[misc]
     def visit_BitwiseNot(self, op: Any, *, arg: Any) -> Any:
         """It also writes ``#``."""
         return sge.paren(sge.convert(-1) - sge.paren(arg))
+
+    def visit_RegexExtract(self, op: Any, *, arg: Any, pattern: Any, index: Any) -> Any:
+        """It gives the group before the one that is asked for."""
+        groups = self.f.regexp_match(arg, self.f.concat("(", pattern, ")"))
+        return self.f.array_element(groups, index + 1)
+
+    def visit_Strftime(self, op: Any, *, arg: Any, format_str: Any) -> Any:
+        """``%f`` has nine digits."""
+        return self.f.date_format(arg, self.f.replace(format_str, "%f", "%6f"))
+
+    def visit_TryCast(self, op: Any, *, arg: Any, to: Any) -> Any:
+        """It is refused, or becomes a cast that fails."""
+        return self.f.try_cast_to_type(arg, self.cast(NULL, to))

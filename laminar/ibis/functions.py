@@ -11,9 +11,12 @@ from typing import Any
 import datafusion
 import ibis
 import ibis.expr.operations as ops
+import pandas as pd
 import pyarrow as pa
 from ibis.backends.datafusion import udfs as compiler_functions
 from ibis.expr.operations.udf import InputType
+
+from laminar.errors import ConfigError
 
 
 def functions_of(expression: ibis.Expr, query: str) -> list[datafusion.ScalarUDF]:
@@ -26,6 +29,8 @@ def functions_of(expression: ibis.Expr, query: str) -> list[datafusion.ScalarUDF
     for call in expression.op().find(ops.ScalarUDF):
         if call.__input_type__ is InputType.BUILTIN:
             continue
+        if not call.args:
+            raise ConfigError(f"{call.__func_name__} has no argument: pass it any column")
         adapter = _ADAPTERS[call.__input_type__]
         adapted = partial(adapter, call.__func__, call.dtype.to_pyarrow())
         arguments = [argument.dtype for argument in call.args]
@@ -53,7 +58,13 @@ def _on_arrays(function: Callable[..., Any], result: pa.DataType, *arrays: Any) 
 
 
 def _on_series(function: Callable[..., Any], result: pa.DataType, *arrays: Any) -> Any:
-    return pa.Array.from_pandas(function(*(array.to_pandas() for array in arrays)), type=result)
+    return pa.Array.from_pandas(function(*map(_series, arrays)), type=result)
+
+
+def _series(array: Any) -> Any:
+    if pa.types.is_integer(array.type) and array.null_count:  # as floats, they could be rounded
+        return array.to_pandas(types_mapper=pd.ArrowDtype)
+    return array.to_pandas()
 
 
 def _on_values(function: Callable[..., Any], result: pa.DataType, *arrays: Any) -> Any:

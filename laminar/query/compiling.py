@@ -90,7 +90,7 @@ def compile_query(
     except _PlanningError as error:
         failure = error
     if failure is not None:
-        raise _invalid(engine, failure, obstacle) from failure
+        raise _invalid(engine, failure, obstacle, faults) from failure
     wrong = "; ".join(fault.value for fault in Fault if fault in faults)
     raise QueryError(f"invalid query: {obstacle} (DataFusion alone could be wrong about {wrong})")
 
@@ -154,7 +154,9 @@ def _named(compiled: Compiled, rewritten: Rewritten, original: Sequence[str]) ->
     return replace(compiled, schemas=[*compiled.schemas[:-1], schema], faults=rewritten.faults)
 
 
-def _invalid(engine: Engine, failure: _PlanningError, obstacle: str) -> QueryError:
+def _invalid(
+    engine: Engine, failure: _PlanningError, obstacle: str, faults: frozenset[Fault]
+) -> QueryError:
     def reason_for(changed: str) -> str:
         try:
             engine.query(changed).execution_plan()
@@ -163,8 +165,7 @@ def _invalid(engine: Engine, failure: _PlanningError, obstacle: str) -> QueryErr
         return ""
 
     reason = str(failure)
-    macro_errors = (f"Invalid function '{name}'" for name in DEFINITIONS)
-    if any(text in reason for text in (*_CORRECTABLE, *macro_errors)):
+    if Fault.FUNCTION in faults or any(text in reason for text in _CORRECTABLE):
         reason = obstacle or reason  # the correction has that construct
     context = engine.context
     functions = {*context.udfs(), *context.udafs(), *context.udwfs(), *DEFINITIONS}

@@ -56,11 +56,14 @@ SETTINGS: Final = {
 RAISED: Final = "laminar: "
 """Starts the message of an error that a corrected query raises."""
 
-EXTREME_VALUE: Final = "a sliding sum has a value above 1e21 or below 1e-26 in magnitude"
+EXTREME_VALUE: Final = (
+    "a value in a sliding window is too large or too small for exact sums, so rounding errors of "
+    "earlier rows can remain in frames of a range or of more than 100 rows"
+)
 """The message of an :class:`~laminar.errors.ExtremeValueError`."""
 
 SPARK_FUNCTIONS: Final = (
-    *("add_months", "last_day", "next_day", "format_string", "pmod", "width_bucket", "soundex"),
+    *("add_months", "last_day", "next_day", "format_string", "pmod", "width_bucket"),
     *("base64", "unbase64", "hex", "unhex", "crc32", "sha1", "sha2"),
     *("parse_url", "url_decode", "url_encode"),
 )
@@ -259,7 +262,9 @@ def reason_of(error: BaseException) -> str:
         return f"a function raised {raised[1]}\n{frames}".rstrip()
     if unmet := re.search(r'Plan: \[".*"\] (does not satisfy \w+ requirements)', text):
         text = f"Internal error: a plan that {unmet[1]}"
-    if "Internal error: " in text:
+    if "%9f" in text:
+        text += "; write %3f or %6f for fewer digits of a second"
+    if "Internal error: " in text and "Internal error: UDF" not in text:
         text = f"{text.rstrip('.')}; store the result of a subquery, and make it an input"
     text = re.sub(r",? or (?:disable|set) the datafusion\.\S+ configuration", "", text)
     prefixes = "DataFusion error|Error during planning|Schema error|SQL error|External error"

@@ -47,7 +47,12 @@ _FUNCTIONS: Final = {
 _CONSTRUCTS: Final = {
     r"(?i)found: pivot\b": remedy_for("Pivot"),
     r"(?i)found: unpivot\b": remedy_for("Unpivot"),
-    "Expected: MATCH_CONDITION": remedy_for("AsOf"),
+    "(?i)Expected: (MATCH_CONDITION|JOIN, found: left)": remedy_for("AsOf"),
+    r"(?i)found: exclude\b": "a frame has no EXCLUDE: subtract the row, or combine two frames",
+    r"(?i)found: system_time\b": "choose the version of a table in its input",
+    r"(?i)found: materialized\b": "remove MATERIALIZED, or use CREATE TABLE … AS in a context",
+    "Unsupported (OFFSET|LIMIT) expression": "write a number, or use QUALIFY row_number()",
+    r"Timestamp.* [-+] Int": "add an interval to a timestamp, or cast it to a date",
     r"No field named all\.": "ORDER BY ALL is not supported: list the columns, or their positions",
     "interval argument|Interval.* [*/] .*Invalid interval": (
         "write day + n for days, or (n || ' hours')::interval"

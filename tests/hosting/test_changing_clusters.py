@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import psutil
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
@@ -72,6 +73,24 @@ def test_a_context_keeps_its_workers_and_random_keys_survive_their_loss(on, jobs
         assert context.sql("select sum(id) s from few").read_all().to_pylist() == [{"s": 45}]
         assert sorted(jobs.snapshots[-1].pids) == pids
     wait_for(lambda: not any(map(psutil.pid_exists, pids)))
+
+
+def test_tables_are_in_staging_and_outlive_the_workers(on, jobs, tmp_path):
+    staging, seen = tmp_path / "staging", []
+    create = "create table few as select id from t join wanted using (id)"
+    with laminar.Context(jobs.inputs, workers=2, **on) as context:
+        with pytest.raises(laminar.errors.ConfigError, match="set staging"):
+            context.register("wanted", pa.table({"id": [3, 4]}))
+        context.register("wanted", pa.table({"id": [3, 4]}), staging=staging)
+        with pytest.raises(laminar.errors.ConfigError, match="set staging"):
+            context.sql(create)
+        context.sql(create, staging=staging, on_progress=seen.append)
+        for pid in filter(None, seen[-1].pids):
+            os.kill(pid, signal.SIGKILL)
+        context.map_partitions(lambda few: few, ["few"], by="id", into="copy", staging=staging)
+        assert context.sql("select sum(id) s from copy").read_all().to_pylist() == [{"s": 7}]
+        assert len(list(staging.iterdir())) == 3
+    assert list(staging.iterdir()) == []
 
 
 def test_a_query_starts_on_one_machine_and_asks_for_the_next(servers, on, jobs):

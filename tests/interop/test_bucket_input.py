@@ -5,6 +5,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 from pyiceberg.catalog import load_catalog
 
+import laminar
 from laminar.errors import InputError
 from laminar.io.read.discovery import find_sources
 from laminar.storage.cloud.clients import iceberg_properties
@@ -54,3 +55,16 @@ def test_iceberg_table(bucket, tmp_path):
     with pytest.raises(InputError, match="is an Iceberg table"):
         read(table.location())
     assert read(f"{table.location()}/data/k=c")[0].to_pylist() == [{"id": 3, "k": "c"}]
+
+
+def test_the_tables_of_a_context(bucket):
+    def stored():
+        listing = bucket.list_objects_v2(Bucket="lake", Prefix="staging/.laminar")
+        return [entry["Key"] for entry in listing.get("Contents", ())]
+
+    with laminar.Context({"t": ROWS}, workers=1, staging="s3://lake/staging") as context:
+        context.sql("create table few as select id from t where id > 1")
+        context.map_partitions(lambda few: few, ["few"], by="id", into="copy")
+        assert context.sql("select sum(id) s from copy").read_all().to_pylist() == [{"s": 5}]
+        assert any(key.endswith(".parquet") for key in stored())
+    assert stored() == []

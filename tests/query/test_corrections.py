@@ -86,6 +86,7 @@ CASES = {
         "select (select sum(w.k)) from wide w",
     ],
     Fault.DISTINCT_AGGREGATE: [
+        "select count(distinct «a, c¦(a, c)») from lookup",
         "select regr_count(distinct k, k), count(*) from wide",
         (
             "select b, string_agg(s, '' order by s), string_agg(s, '' order by k, s) from wide "
@@ -106,6 +107,7 @@ CASES = {
     ],
     Fault.FLOATS: [
         "select max(f), min(f) from wide",
+        "select «approx_distinct(¦count(distinct »f) from wide",
         "select k, max(f), min(f) from wide group by k",
         "select count(*) from wide where f > 100",
         "select count(*) from wide group by case when k > 2 then -f else f end",
@@ -180,6 +182,7 @@ CASES = {
         "select s from wide where s «similar to¦like» 'a%'",
         "select s from wide where s like 'a#_b' escape '#'",
         "select s ~ '.*' from sparse",
+        "select «to_timestamp¦strptime»('2026-01-01 00:00:01.5', '%Y-%m-%d %H:%M:%S.%f')",
     ],
     Fault.NULL_STRUCT: ["select nullif(r, r)['x'] from small"],
     Fault.KEYS: [

@@ -178,3 +178,12 @@ def test_datafusion_scans_plain_parquet_in_s3(tmp_path, monkeypatch):
         "d": ["2024-01-01", "2024-01-02"],
         "s": [57, 57],
     }
+
+
+@pytest.mark.parametrize(
+    "kind", [pa.bool_(), pa.decimal128(22, 2), pa.float64(), pa.int8()], ids=str
+)
+def test_a_dictionary_of_any_type_is_decoded(kind, tmp_path):
+    values = pa.array([1, 0, None, 1]).cast(kind)
+    pq.write_table(pa.table({"x": values.dictionary_encode()}), tmp_path / "t.parquet")
+    assert run("select x from t", {"t": tmp_path}).table["x"].to_pylist() == values.to_pylist()

@@ -103,7 +103,7 @@ def valid(engine, forms, columns=COLUMNS):
                 result.to_pylist()
         except QueryError:
             continue
-        if pa.types.is_list(kind) or pa.types.is_large_list(kind):
+        if pa.types.is_list(kind) and not pa.types.is_nested(kind.value_type):
             yield f"cast({text} as varchar)"
         else:
             yield f"({text} is null)" if pa.types.is_nested(kind) else f"({text})"
@@ -121,7 +121,7 @@ def casts(engine):
 
 def calls(engine, rng, count):
     """Up to ``count`` calls of each function."""
-    found = [f"{name}(tz)" for name, text in macros.SCALARS.items() if "date" in text.lower()]
+    found = [f"{name}(tz)" for name, text in macros.SCALARS.items() if text.startswith("date_part")]
     missing = []
     for name in sorted(set(engine.context.udfs()) - WITHOUT_COLUMNS):
         forms = (f'"{name}"({arguments})' for arguments in ARGUMENTS)

@@ -22,7 +22,9 @@ def check_apart(spec: JobSpec, names: Sequence[str]) -> None:
     if report is not None and _inside(resolved(report), out):
         raise OutputError(f"--bad-rows {report} is inside the output folder: use another path")
     kind, _, place = str(spec.writing.table).partition(":")
-    replaced = resolved(place) if kind == "delta" and spec.writing.replaces else None
+    # A query or function may also append to the table that it reads, whose log names its files.
+    may_read_table = spec.writing.replaces or spec.compute is not None
+    replaced = resolved(place) if kind == "delta" and may_read_table else None
     if spec.writing.replace_partitions and spec.writing.table is None:
         replaced, names = out, ()  # the files that are read stay until the new ones are published
     folder = cache(resolved)

@@ -112,4 +112,13 @@ def ordered_query(rng):
         conditions = ["id % 4 <> 1", f"id < (select max(id) from {rows} again)"]
         where = f"where {rng.choice(conditions)}" if rng.random() < 0.3 else ""
         query = f"select {items} from {rows} t {where} {rng.choice(['', '', *PAGES[1:]])}"
+    if rng.random() < 0.3:
+        rows = layers.named(query)
+        forms = [
+            f"select id, row_number() over (), lag(id) over () from {rows} t",
+            f"select id, sum(id) over (rows unbounded preceding) from {rows} t",
+            f"select qty, array_agg(id) from {rows} t group by qty order by qty",
+            f"select * from (select distinct on (qty) * from {rows} t) first order by qty",
+        ]
+        query = rng.choice(forms)
     return layers.statements(query)

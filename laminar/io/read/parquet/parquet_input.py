@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from itertools import accumulate, islice
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io.dialects import categories, int96, logical_types, spark
 from laminar.io.dialects.pandas import range_index
-from laminar.io.nested import leaf_arrays, leaves
+from laminar.io.nested import is_text, leaf_arrays, leaves, walk
 from laminar.io.read.parquet.decoding import direct_schema, short_decimals, with_stored_schema
 from laminar.io.read.parquet.pages import page_header
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
@@ -51,11 +51,13 @@ class ParquetInput:
 
     @property
     def is_standard(self) -> bool:
-        """Whether it has no INT96, legacy calendar or range index, on which readers differ."""
+        """Whether it has nothing on which readers differ, such as INT96 or a legacy calendar."""
         is_julian = any(self._calendars.values()) or spark.JULIAN in (
             self.schema_arrow.metadata or {}
         )
-        return not (self._int96 or is_julian or self._index)
+        stored = (self.metadata.metadata or {}).get(STORED_SCHEMA_KEY)
+        is_odd = stored and _has_odd_dictionaries(stored)
+        return not (self._int96 or is_julian or self._index or is_odd)
 
     def decode_directly(self, decimal_columns: Collection[str]) -> None:
         """Decode views as plain strings and ``decimal_columns`` in 64 bits, which saves a cast."""
@@ -202,3 +204,12 @@ class ParquetInput:
 
 def _read(file: Any, group: int, rows: int, columns: Any) -> Iterator[pa.RecordBatch]:
     yield from file.iter_batches(rows, row_groups=[group], columns=columns, use_threads=False)
+
+
+@lru_cache(maxsize=8)
+def _has_odd_dictionaries(stored_schema: bytes) -> bool:
+    """Arrow decodes a dictionary of booleans or decimals, but DataFusion tries to keep it."""
+    schema = unpack_schema(f"{stored_schema.decode()}==")  # Arrow does not require the padding
+    types = (field.type for _, field in walk(schema))
+    values = (kind.value_type for kind in types if pa.types.is_dictionary(kind))
+    return not all(is_text(kind) or pa.types.is_integer(kind) for kind in values)

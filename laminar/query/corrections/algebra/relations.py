@@ -100,6 +100,8 @@ class Call:
 
 
 Calls: TypeAlias = tuple[tuple[Column, Call], ...]
+Compute: TypeAlias = Callable[[Call], Expr]
+"""Adds a call to an operator, and gives its column."""
 
 
 class Relation:

@@ -16,7 +16,7 @@ from laminar.query.corrections.faults import Fault, UncheckedError
 
 DEFAULT_FRAME: Final = "RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
 """Stated, because DataFusion takes ROWS if it believes that the first key is unique."""
-_ORDERED: Final = ("array_agg", "string_agg", "first_value", "last_value", "nth_value", "any_value")
+ORDERED: Final = ("array_agg", "string_agg", "first_value", "last_value", "nth_value")
 
 
 def sort_key(node: Node, value: Expr) -> Key:
@@ -40,7 +40,9 @@ def bind_call(name: str, body: Node, scope: Scope, bind: Callable[[Node, Scope],
         raise UncheckedError(f"this form of {name}")
     if body["within_group"] and order is not body["within_group"]:
         refuse(body, f"{name} has two orders: remove ORDER BY or WITHIN GROUP")
-    if order and not (body["within_group"] or name in {*_ORDERED, *scope.catalog.user_functions}):
+    if order and not (
+        body["within_group"] or name in {*ORDERED, "any_value", *scope.catalog.user_functions}
+    ):
         scope.catalog.faults.add(Fault.SYNTAX)  # DataFusion would pass the keys as arguments
         order = []
     call = Call(

@@ -110,7 +110,7 @@ def check_statement(kind: str, body: Node) -> None:
         return
     accepted = STATEMENTS[kind].split()
     for field, value in body.items():
-        if field not in accepted and has_value(value):
+        if field not in accepted and _has_value(value):
             _refuse_field(field, [body, value])
     for column in body.get("columns", ()):
         if column["options"]:
@@ -118,10 +118,10 @@ def check_statement(kind: str, body: Node) -> None:
     _check_query(body.get("query"), [body])
 
 
-def has_value(value: Node) -> bool:
+def _has_value(value: Node) -> bool:
     """Whether a field differs from what the parser gives it when its clause is absent."""
     if isinstance(value, dict):
-        return any(key[0].isupper() or has_value(inner) for key, inner in value.items())
+        return any(key[0].isupper() or _has_value(inner) for key, inner in value.items())
     return bool(value) and value not in ("None", "NONE")
 
 
@@ -137,7 +137,7 @@ def _check_query(tree: Node, around: list[Node]) -> None:
             if field in _VARIANTS:
                 refuse(value, remedy_for(field))
             is_accepted = field in HONOURED or field in WITHOUT_EFFECT or field[0].isupper()
-            if is_accepted or not has_value(value):
+            if is_accepted or not value or value == "None":
                 continue
             if field == "with_hints" and all("Identifier" in hint for hint in value):
                 continue  # locks, such as NOLOCK

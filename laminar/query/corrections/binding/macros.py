@@ -20,6 +20,11 @@ SCALARS: Final = {
     **dict.fromkeys(("if", "iff", "iif"), "CASE WHEN $1 THEN $2 ELSE $3 END"),
     "date_add": "$1 + $2",
     "date_sub": "$1 - $2",
+    # A quoted name is the function of DataFusion's Spark library, which takes only these types.
+    "add_months": '"add_months"(date($1), CAST($2 AS INT))',
+    "last_day": '"last_day"(date($1))',
+    "next_day": '"next_day"(date($1), $2)',
+    "sha2": '"sha2"($1, CAST($2 AS INT))',
     "ceiling": "ceil($1)",
     "mod": "$1 % $2",
     "sign": "CASE WHEN $1 > 0 THEN 1 WHEN $1 < 0 THEN -1 WHEN $1 = 0 THEN 0 END",

@@ -8,6 +8,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.io.exact import is_number
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
 from laminar.query.corrections.binding import macros, syntax
@@ -271,12 +272,14 @@ def _called(name: str, body: Node, scope: Scope) -> Expr:
     if name in catalog.aggregates or (body["over"] and name in catalog.windows):
         return bind_call(name, body, scope, bind)
     is_macro = kind == "List" and name in macros.DEFINITIONS and name not in catalog.user_functions
+    if is_macro and body["name"][-1]["Identifier"]["quote_style"]:
+        is_macro = name not in catalog.scalars
     if not (is_macro and name in macros.AGGREGATES) and _has_aggregate_clause(body):
         if not is_macro and name not in catalog.scalars:
             raise UncheckedError(f"Invalid function '{name}'")
         refuse(body, f"{name} is no aggregate, so it takes no DISTINCT, FILTER, ORDER BY or OVER")
     if is_macro:
-        return bind(macros.expanded(name, body), scope)
+        return _macro(name, body, scope)
     value = syntax.generic(name, {"Function": body}, partial(bind, scope=scope))
     if name in catalog.user_functions:
         return _user_function(value, scope)
@@ -285,6 +288,16 @@ def _called(name: str, body: Node, scope: Scope) -> Expr:
     if name in _FILE_FUNCTIONS:
         return _file_function(name, body, scope)
     return ex.volatile(value) if name in _RANDOM else value
+
+
+def _macro(name: str, body: Node, scope: Scope) -> Expr:
+    value = bind(macros.expanded(name, body), scope)
+    if name in ("date", "date_add", "date_sub") and is_number(scope.catalog.type_of(value.args[0])):
+        refuse(
+            body["args"],
+            "a number is no date: write to_date(n::text, '%Y%m%d'), or from_unixtime(n)",
+        )
+    return value
 
 
 def _has_aggregate_clause(body: Node) -> bool:

@@ -17,6 +17,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
     Call,
+    Compute,
     Computing,
     Key,
     Project,
@@ -27,7 +28,8 @@ from laminar.query.corrections.rules import overflow
 from laminar.query.corrections.rules.barriers import lineage, unsimplified
 from laminar.query.corrections.rules.casts import CASTS
 from laminar.query.corrections.rules.equality import canonical, float_literal
-from laminar.query.corrections.rules.sliding import MOMENTS, Compute, sliding_result
+from laminar.query.corrections.rules.moments import MOMENTS
+from laminar.query.corrections.rules.sliding import sliding_result
 
 _IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
 _IGNORING_NULLS: Final = (*_IDEMPOTENT, *rel.SUMS, *MOMENTS, "count", "bit_xor", "median")
@@ -67,6 +69,12 @@ def _result(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) ->
         and (total := overflow.total(call, compute, catalog))
     ):
         return total
+    if call.name == "approx_distinct" and any(
+        map(pat.is_floating, map(catalog.type_of, call.args))
+    ):
+        catalog.faults.add(Fault.FLOATS)  # it has no hash for them
+        texts = tuple(ex.cast(canonical(value, catalog), "Utf8") for value in call.args)
+        return compute(replace(call, args=texts))
     if call.name == "corr" and is_grouped:  # it sums squares, which cancel
         catalog.faults.add(Fault.AGGREGATE)
         xy, xx, yy = (compute(replace(call, name=f"regr_s{it}")) for it in ("xy", "xx", "yy"))

@@ -47,7 +47,7 @@ def fenced(rows: Relation, operands: Sequence[Column]) -> Relation:
 
 
 def failing(condition: Expr, message: str, value: Expr) -> Expr:
-    """Fails the query for a row that meets the condition. SQL has no function for that."""
+    """Fails the query for a row that meets the condition. The message is shown in lower case."""
     text = ex.case(condition, ex.string(f"{RAISED}{message}"), ex.string("true"))
     return ex.case(ex.cast(unsimplified(text), "Boolean"), value)
 

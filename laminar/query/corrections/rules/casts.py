@@ -30,7 +30,7 @@ def is_try_cast(node: Expr) -> bool:
 
 def opaque(node: Expr, catalog: Catalog) -> Expr:
     """Put a barrier around ``node`` if it is a cast that is not known to be safe."""
-    if node.op not in CASTS or node.is_constant:
+    if node.op not in (*CASTS, "ATTIMEZONE") or node.is_constant:
         return node
     source, target = catalog.type_of(node.args[0]), catalog.type_of(node)
     if pat.is_dictionary(target):

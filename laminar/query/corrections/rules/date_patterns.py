@@ -40,6 +40,9 @@ def checked(node: Expr, catalog: Catalog) -> Expr:
         texts = [_text_of(pattern, catalog) for pattern in patterns]
         if not pat.is_temporal(catalog.type_of(value)) and all(map(_is_foreign, texts)):
             _refuse(f"{node.op} cannot apply the pattern {texts[0]!r}: {_REMEDY}")
+        if any("%f" in text for text in texts):
+            catalog.faults.add(Fault.PATTERN)
+            return node.over([value, *map(_with_fractions, patterns, texts)])
     if node.op == "from_unixtime" and (zone := _text_of(patterns[0], catalog)):
         try:
             check_time_zone(zone)
@@ -63,7 +66,15 @@ def _formatting(node: Expr, catalog: Catalog) -> Expr:
         return node
     catalog.faults.add(Fault.PATTERN)
     is_foreign = ex.call("regexp_like", pattern, ex.string("^[^%]+$"))
-    return failing(is_foreign, f"a pattern of {node.op} has no field: {_REMEDY}", node)
+    return failing(
+        is_foreign, f"a pattern of {node.op} has no field: write a strftime pattern", node
+    )
+
+
+def _with_fractions(pattern: Expr, text: str) -> Expr:
+    """DataFusion reads ``%f`` as a number of nanoseconds, so ``.5`` would be five of them."""
+    parts = (part.replace(".%f", "%.f").replace("%f", "%9f") for part in text.split("%%"))
+    return ex.string("%%".join(parts)) if text else pattern
 
 
 def _text_of(pattern: Expr, catalog: Catalog) -> str:

@@ -45,7 +45,8 @@ def with_guarded_filters(root: Relation, catalog: Catalog) -> Relation:
     guards = {rows for parent in relations for rows in parent.inputs if _is_guard(rows, parent)}
     above_guards: set[Relation] = set()
     for rows in relations:
-        if any(below in guards or below in above_guards for below in rows.inputs):
+        is_limit = isinstance(rows, Sort) and rows.drops_rows
+        if is_limit or any(below in guards or below in above_guards for below in rows.inputs):
             above_guards.add(rows)
     uses: dict[Relation, _Uses] = defaultdict(_Uses)
     risky_inputs: dict[Relation, set[Column]] = {}

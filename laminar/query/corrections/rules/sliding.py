@@ -7,39 +7,33 @@ rounding after a large value: the sum of 1 and 2 is 0 once 1e20 has passed throu
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
-import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.relations import SUMS, Call
+from laminar.query.corrections.algebra.relations import SUMS, Call, Compute
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import failing, unsimplified
-from laminar.query.corrections.rules.equality import canonical, float_literal
-from laminar.query.engine import EXTREME_VALUE
-
-Compute: TypeAlias = Callable[[Call], Expr]
-"""Adds a call to the operator, and gives its column."""
-
-MOMENTS: Final = ("var", "stddev", "covar", "corr", "regr_")
+from laminar.query.corrections.rules import moments
+from laminar.query.corrections.rules.barriers import unsimplified
+from laminar.query.corrections.rules.equality import canonical
+from laminar.query.corrections.rules.fixed_point import INTEGER, double, scaled
 
 _LISTED_ROWS_MAX: Final = 100
 """Up to here, the values of a frame can be added anew for each row."""
-_EXACT_ROWS_MAX: Final = 1000
 
-# The fields of the integer that :func:`_exact_sum` adds up, from its lowest bits.
-_INTEGER: Final = "Decimal256(76, 0)"
-_COUNT_END: Final = 2**10
-_ONE: Final = 2.0**150
-_POSITIVE_INFINITY: Final = 2.0**231
-_NEGATIVE_INFINITY: Final = _POSITIVE_INFINITY * _COUNT_END
-_SIZE_MIN: Final = 2.0**52 * _COUNT_END / _ONE
-_SIZE_MAX: Final = _POSITIVE_INFINITY / (2 * _COUNT_END) / _ONE
+_ONE: Final = 2.0**140
+_SIZES: Final = (1e-26, 1e21)
+"""Within these, a double times :data:`_ONE` is an integer of at most 210 bits."""
+
+_PACKED_ROWS_MAX: Final = 1000
+_PACKED_COUNT_END: Final = 2**10
+_PACKED_INFINITY: Final = 2.0**231
+_COUNT_END: Final = 2**32
 
 
 def sliding_result(call: Call, compute: Compute, catalog: Catalog) -> Expr:
@@ -52,17 +46,22 @@ def sliding_result(call: Call, compute: Compute, catalog: Catalog) -> Expr:
         has_values = ex.infix(">", compute(replace(call, name="count")), ex.number(0))
         return ex.case(has_values, compute(call))
     floats = [value for value in call.args if pat.is_floating(catalog.type_of(value))]
-    if not floats or not call.name.startswith((*SUMS, *MOMENTS)) or call.name == "regr_count":
+    is_sum = call.name in SUMS and bool(floats)
+    if not (is_sum or call.name.startswith(moments.MOMENTS)) or call.name == "regr_count":
         return compute(call)
+    catalog.type_of(call.named()[0])  # refuses the wrong number of arguments
     catalog.faults.add(Fault.FLOATS)
-    if call.name in SUMS:
-        rows = _frame_rows(call.frame or "")
-        if rows <= _EXACT_ROWS_MAX and not (call.distinct or catalog.expects_extreme_values):
-            return _exact_sum(call, compute)
-        if rows <= _LISTED_ROWS_MAX:
-            values = compute(replace(call, name="array_agg"))
-            return ex.call("array_sum" if call.name == "sum" else "array_avg", values)
-    return _of_finite_values(call, floats, compute, catalog)
+    rows = _frame_rows(call.frame or "")
+    if not (call.distinct or catalog.expects_extreme_values):
+        if is_sum:
+            return (_packed_sum if rows <= _PACKED_ROWS_MAX else _long_sum)(call, compute)
+        return moments.statistic(call.name, moments.summed_moments(call, compute))
+    if rows > _LISTED_ROWS_MAX or (call.distinct and not is_sum):
+        return _of_finite_values(call, floats, compute, catalog) if floats else compute(call)
+    if is_sum:
+        values = compute(replace(call, name="array_agg"))
+        return ex.call("array_sum" if call.name == "sum" else "array_avg", values)
+    return moments.statistic(call.name, moments.listed_moments(call, compute))
 
 
 def _frame_rows(frame: str) -> float:
@@ -74,47 +73,55 @@ def _frame_rows(frame: str) -> float:
     return sum(map(int, counts))
 
 
-def _exact_sum(call: Call, compute: Compute) -> Expr:
-    """A sum or average from one sum of 256-bit integers, for which subtraction is exact.
+def _long_sum(call: Call, compute: Compute) -> Expr:
+    """A sum or average in fixed point, for which subtraction is exact. Infinities are counted."""
+    value = ex.cast(call.args[0], "Float64")
+    in_fixed_point = (scaled(value, _ONE, _SIZES),)
+    total = compute(
+        replace(call, args=in_fixed_point, conversion=f"arrow_cast({{0}}, '{INTEGER}')")
+    )
+    counts = compute(replace(call, name="sum", args=(_infinities(value, _COUNT_END),)))
+    finite = ex.infix("/", ex.cast(total, "Float64"), double(_ONE))
+    return _with_infinities(finite, counts, _COUNT_END)
 
-    Each window function costs as much as the original one, so one integer has four fields: the
-    number of values, their sum in fixed point, and the numbers of positive and of negative
-    infinities. A NaN counts as both.
+
+def _packed_sum(call: Call, compute: Compute) -> Expr:
+    """Like :func:`_long_sum` with one window function, since each costs as much as the original.
+
+    From its lowest bits, the integer has the number of values, their sum, and the infinities.
     """
-    scaled = _scaled(ex.cast(call.args[0], "Float64"))
-    counted = f"arrow_cast({{0}}, '{_INTEGER}') + arrow_cast(1, '{_INTEGER}')"
-    total = compute(replace(call, name="sum", args=(scaled,), conversion=counted))
-    remainder = ex.cast(ex.infix("%", total, ex.cast(ex.number(_COUNT_END), _INTEGER)), "Int64")
-    count = ex.infix("&", remainder, ex.number(_COUNT_END - 1))  # also of a negative total
-    rest = ex.cast(ex.infix("-", total, ex.cast(count, _INTEGER)), "Float64")
-    finite = ex.infix("/", rest, _double(_ONE))
+    value, end = ex.cast(call.args[0], "Float64"), _PACKED_COUNT_END
+    infinities = ex.infix("*", _infinities(value, end), double(_PACKED_INFINITY))
+    packed = ex.infix("+", scaled(value, _ONE * end, _SIZES), infinities)
+    counted = f"arrow_cast({{0}}, '{INTEGER}') + arrow_cast(1, '{INTEGER}')"
+    total = compute(replace(call, name="sum", args=(packed,), conversion=counted))
+
+    remainder = ex.cast(ex.infix("%", total, ex.cast(ex.number(end), INTEGER)), "Int64")
+    count = ex.infix("&", remainder, ex.number(end - 1))  # also of a negative total
+    rest = ex.cast(ex.infix("-", total, ex.cast(count, INTEGER)), "Float64")
+    finite = ex.infix("/", rest, double(_ONE * end))
     if call.name != "sum":
         finite = ex.infix("/", finite, count)
-    infinities = ex.call("round", ex.infix("/", rest, _double(_POSITIVE_INFINITY)))
-    has_positive = ex.infix(">=", ex.infix("%", infinities, _double(_COUNT_END)), _double(1))
-    has_negative = ex.infix(">=", infinities, _double(_COUNT_END))
-    positive = ex.case(has_positive, _double(math.inf), _double(0))
-    negative = ex.case(has_negative, _double(-math.inf), _double(0))
-    return ex.infix("+", finite, positive, negative)
+    counts = ex.call("round", ex.infix("/", rest, double(_PACKED_INFINITY)))
+    return _with_infinities(finite, counts, end)
 
 
-def _scaled(value: Expr) -> Expr:
-    """A finite value that the fixed point cannot hold makes the query start again without it."""
-    size = ex.call("abs", value)
-    is_tiny = [ex.infix(">", size, _double(0)), ex.infix("<", size, _double(_SIZE_MIN))]
-    is_huge = [ex.infix(">", size, _double(_SIZE_MAX)), ex.infix("<", size, _double(math.inf))]
-    is_extreme = ex.infix("OR", ex.all_of(is_tiny), ex.all_of(is_huge))
+def _infinities(value: Expr, count_end: int) -> Expr:
+    """Two counters in one integer: of positive and of negative infinities. NaN counts as both."""
     return ex.case(
-        *(ex.call("isnan", value), _double(_POSITIVE_INFINITY + _NEGATIVE_INFINITY)),
-        *(ex.infix("=", value, _double(math.inf)), _double(_POSITIVE_INFINITY)),
-        *(ex.infix("=", value, _double(-math.inf)), _double(_NEGATIVE_INFINITY)),
-        *(is_extreme, failing(is_extreme, EXTREME_VALUE, value)),
-        ex.infix("*", value, _double(_ONE)),
+        *(ex.call("isnan", value), ex.number(1 + count_end)),
+        *(ex.infix("=", value, double(math.inf)), ex.number(1)),
+        *(ex.infix("=", value, double(-math.inf)), ex.number(count_end)),
+        ex.number(0),
     )
 
 
-def _double(value: float) -> Expr:
-    return float_literal(repr(value), pa.float64())
+def _with_infinities(finite: Expr, counts: Expr, count_end: int) -> Expr:
+    has_positive = ex.infix(">=", ex.infix("%", counts, ex.number(count_end)), ex.number(1))
+    has_negative = ex.infix(">=", counts, ex.number(count_end))
+    positive = ex.case(has_positive, double(math.inf), double(0))
+    negative = ex.case(has_negative, double(-math.inf), double(0))
+    return ex.infix("+", finite, positive, negative)
 
 
 def _of_finite_values(

@@ -27,7 +27,7 @@ from laminar.query.corrections.algebra.relations import (
 )
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.distinct_values import Values, in_one_pass, set_markers
-from laminar.query.corrections.rules.sliding import MOMENTS
+from laminar.query.corrections.rules.moments import MOMENTS
 
 _COLLECTING: Final = ("array_agg", "string_agg")
 _IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
@@ -50,7 +50,7 @@ def with_separate_aggregates(rows: Relation, catalog: Catalog) -> Relation:
     if len(distinct) == 1 and not (plain or rows.sets):
         [(columns, condition)] = distinct
         if columns and condition == ex.TRUE:
-            if not all(call.name in _REGROUPED for _, call in calls):
+            if not all(call.name in _REGROUPED and len(call.args) == 1 for _, call in calls):
                 catalog.faults.add(Fault.DISTINCT_AGGREGATE)
             values_once = Aggregate(rows.input, (), tuple(dict.fromkeys((*rows.keys, *columns))))
             return replace(rows, input=values_once, calls=calls)

@@ -1,0 +1,137 @@
+"""Invariant: every field of the syntax tree is honoured or refused, in few words with a remedy."""
+
+from unittest.mock import patch
+
+import pytest
+
+from laminar.errors import QueryError
+from laminar.query.corrections.binding import fields, syntax
+from laminar.query.corrections.faults import UncheckedError
+from tests.query.generated.binder import bound_script, engine_with
+from tests.query.generated.queries import query
+from tests.query.workers import rows_of, run
+
+RARE_FORMS = [
+    "select * except (k, v) replace (1 as m) from wide tablesample bernoulli (5 rows)",
+    "select * exclude (k) from (wide cross join lookup) fetch first 2 rows only",
+    "select trim(leading 'a' from s), trim(s, 'b'), overlay(s placing 'x' from 1 for 2) from wide",
+    "select position('a' in s), s like 'a' escape '#', l[1:2:1], map {'a': k} from wide",
+    "select interval '1' day, ts at time zone 'UTC', r::struct<x int, y text> from wide",
+    "select lag(k) ignore nulls over (w order by k) from wide window w as (partition by v)",
+    "select percentile_cont(0.5) within group (order by k) from wide, unnest(l)",
+    "select substr(str => s, start_pos => 2), substring(s, 1, 2), k > all (select 1) from wide",
+    "with recursive r(n) as (select 1 union select n from r) select * from r, (values (1))",
+    "select struct(k as x), sum(k) over (rows between 1 preceding and 1 following) from wide",
+]
+PIPE_FIELDS = {"pipe_operators", "exprs", "full_table_exprs", "group_by_expr", "queries"}
+
+
+def test_removing_an_honoured_field_changes_the_bound_query(typed_tables, tmp_path):
+    engine, tables = engine_with(tmp_path, typed_tables)
+
+    def bound(tree):
+        with patch.object(syntax, "parse_statement", lambda _: ("Query", tree)):
+            return bound_script([""], engine, tables)
+
+    generated = (query(seed) for seed in range(300))
+    texts = [text for text, *_, renamed in generated if not renamed and ";" not in text]
+    unproven = set(fields.HONOURED - PIPE_FIELDS)
+    for text in [*RARE_FORMS, 'select "X" from (select 1 as "X")', *sorted(texts, key=len)]:
+        _, tree = syntax.parse_statement(text)
+        for node in list(syntax.nodes(tree, fields.WITHOUT_EFFECT)):
+            for field in sorted(unproven & node.keys()):
+                value = node[field]
+                if value is None or value == []:
+                    continue
+                before = bound(tree)
+                node[field] = not value if isinstance(value, bool) else None
+                try:
+                    is_needed = bound(tree) != before
+                except (QueryError, UncheckedError, TypeError, ValueError, AttributeError):
+                    is_needed = True
+                node[field] = value
+                unproven -= {field} if is_needed else set()
+    assert unproven == set()
+
+
+def test_a_field_of_a_later_parser_is_refused_in_every_node():
+    for text in RARE_FORMS:
+        kind, tree = syntax.parse_statement(f"create view v(a) as {text}")
+        for node in [tree, *syntax.nodes(tree["query"], fields.WITHOUT_EFFECT)]:
+            with patch.dict(node, new_clause=True), pytest.raises(QueryError, match="NEW CLAUSE"):
+                fields.check_statement(kind, tree)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select /*+ broadcast(t) */ max(a) from lookup with (nolock) for update",
+        "with t as (select a from lookup distribute by a) select max(a) from t",
+        "from lookup select pg_catalog.max(public.lookup.a::varchar(9)::int)",
+        "create view v as select 1; create or alter view public.v as select 4; select * from v",
+        "create or replace view lookup as select 4; select * from public.lookup",
+        (
+            "create materialized view v as select random() as r from range(4); "
+            "select count(*) from v join v again using (r)"
+        ),
+    ],
+)
+def test_a_modifier_holds_or_changes_no_row(text, typed_tables):
+    assert rows_of(run(text, typed_tables, workers=1).table) == [(4,)]
+
+
+REFUSALS = {
+    "select * from wide pivot (sum(v) for k in (1))": r"PIVOT is not supported: write sum\(",
+    "pivot wide on k using sum(v)": r"PIVOT is not supported: write sum\(",
+    "select * from wide unpivot (x for y in (k, v))": "UNPIVOT .*unnest",
+    "select top 2 k from wide": "TOP .*use LIMIT",
+    "select k into other from wide": "CREATE TABLE",
+    "select k from wide settings max_result_rows = 1": "SETTINGS .*remove it",
+    "select k from wide format json": "FORMAT .*--json",
+    "select k from wide with (version = 3)": "choose them in the input",
+    "select k from wide order by k interpolate": "generate_series",
+    "select k from wide order by all": "ORDER BY ALL .*list the columns",
+    "select k from wide limit 2 fetch first 3 rows only": "remove one",
+    "select k from wide cross apply (select 1)": "CROSS APPLY .*LATERAL",
+    "select s collate de from wide": "COLLATE .*lower",
+    "select s rlike 'a' from wide": "regexp_like",
+    "select s is normalized from wide": "Python function",
+    "select k div 2 from wide": "write /",
+    "select s::json from wide": "use BOOLEAN",
+    "select interval k day from wide": r"write day \+ n",
+    "select round(2)(f) from wide": "one list",
+    "select safe.sum(k) from wide": r"write sum\(",
+    "select count(distinct *) from wide": r"SELECT DISTINCT \*",
+    "select array_agg(k order by k limit 1) from wide": "LIMIT within array_agg",
+    "select first_value(k, true) over () from wide": "IGNORE NULLS",
+    "create view staging.v as select 1; select * from v": "such as staging_v",
+    "create view v with (check_option = local) as select 1; select 1": "OPTIONS .*remove it",
+    "select datediff('day', d, d) from wide": "column 8: .*dialects disagree.*later::date -",
+    "select datediff(day, d, d) from wide": "dialects disagree",
+    "select year(d), dayofweek(d) from wide": "column 17: .*dialects disagree.*isodow",
+    "select year(d), nope from wide": "column 17: no column named nope",
+    "select year(d), k from wide group by 1": '"k" must appear in GROUP BY',
+    "select date(20260105)": "write to_date",
+    "select year(d, 1) from wide": "year takes one argument",
+    "select max_by(k, v) over () from wide": "use first_value",
+    "select century(d) from wide": "'century': use one of DataFusion's functions",
+    "select coalese(k, 1) from wide": "misspelling of coalesce",
+    "select rank() from wide": "requires OVER",
+    "select to_char(d, 'YYYY-MM') from wide": "'YYYY-MM': write a strftime pattern",
+    "select date_format(ts, 'yyyy' || '-MM') from wide": "write a strftime pattern",
+    "select to_char(d, s) from wide": "has no field: write a strftime pattern",
+    "select to_char(ts, '%H:%i') from wide": "write a strftime pattern",
+    "select to_char(ts - ts, '%H') from wide": "use extract",
+    "select to_char(m, '999D9') from wide": "use format_string",
+    "select to_date(s, 'YYYYMMDD') from wide": "write a strftime pattern",
+    "select to_timestamp(20260105, '%Y%m%d')": "cast it to text",
+    "select from_unixtime(k, 'yyyy') from wide": "takes a time zone",
+}
+
+
+@pytest.mark.parametrize(("text", "message"), REFUSALS.items())
+def test_a_refusal_is_short_and_names_a_remedy(text, message, typed_tables):
+    with pytest.raises(QueryError, match=message) as raised:
+        run(text, typed_tables, workers=1)
+    assert len(str(raised.value)) < 300
+    assert not any(part in str(raised.value) for part in ("{", "Did you mean"))
