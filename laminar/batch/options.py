@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, Final, TypeAlias, TypeVar
@@ -162,18 +163,24 @@ def check_all_taken(caller: str, options: Iterable[str]) -> None:
         raise TypeError(f"{caller}() got an unexpected keyword argument {name!r}{hint}")
 
 
-def takes(*kinds: type) -> Callable[[F], F]:
-    """Show the fields of ``kinds`` in a function's signature, in place of its ``**options``.
+class _WrappedSignature(inspect.Signature):
+    """``help()`` would print forty parameters with their types on one line."""
 
-    ``help()`` prints a signature on one line, so the types are left to editors.
-    """
+    def __str__(self) -> str:
+        plain = [option.replace(annotation=option.empty) for option in self.parameters.values()]
+        text = str(inspect.Signature(plain)).replace(repr(CsvOptions()), "CsvOptions()")
+        return textwrap.fill(text, 88, subsequent_indent=" " * 8)
+
+
+def takes(*kinds: type) -> Callable[[F], F]:
+    """Show the fields of ``kinds`` in a function's signature, in place of its ``**options``."""
 
     def with_signature(function: F) -> F:
         signature = inspect.signature(function)
         *own, _ = signature.parameters.values()
         more = [it for kind in kinds for it in inspect.signature(kind).parameters.values()]
-        plain = [parameter.replace(annotation=parameter.empty) for parameter in (*own, *more)]
-        function.__signature__ = signature.replace(parameters=plain)  # type: ignore[attr-defined]
+        shown = _WrappedSignature([*own, *more], return_annotation=signature.return_annotation)
+        function.__signature__ = shown  # type: ignore[attr-defined]
         return function
 
     return with_signature

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import threading
 import weakref
@@ -94,6 +95,8 @@ class Context:
             if self._is_kept:
                 self._runner.start()
             self._close = weakref.finalize(self, _close_in, self._pid, kept.pop_all())
+        # The finalizer's own hook may run after Arrow's, which ends all access to buckets.
+        atexit.register(self._close)
 
     def __enter__(self) -> Self:
         return self
@@ -104,6 +107,7 @@ class Context:
     def close(self) -> None:
         """Stop the workers and delete the tables. Returned results stay readable. Idempotent."""
         self._close()
+        atexit.unregister(self._close)
 
     @takes(ReadOptions)
     def register(self, name: str, data: Data, **options: Unpack[keywords.RegisterKeywords]) -> None:

@@ -111,11 +111,12 @@ def _description(engine: Engine, described: Compiled) -> Compiled:
 def _bound(engine: Engine, script: Script) -> Any:
     statement = ""
     try:
-        for statement in script.views:
-            engine.create_view(statement)
-        return engine.query(statement := script.text)
-    except Exception as error:
-        raise _PlanningError(statement, error) from error
+        with engine_errors(""):
+            for statement in script.views:
+                engine.create_view(statement)
+            return engine.query(statement := script.text)
+    except QueryError as error:
+        raise _PlanningError(statement, error.__cause__ or error) from error
 
 
 def _compiled(engine: Engine, script: Script) -> Compiled:

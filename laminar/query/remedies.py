@@ -53,6 +53,7 @@ _CONSTRUCTS: Final = {
     r"(?i)found: materialized\b": "remove MATERIALIZED, or use CREATE TABLE … AS in a context",
     "Unsupported (OFFSET|LIMIT) expression": "write a number, or use QUALIFY row_number()",
     r"Timestamp.* [-+] Int": "add an interval to a timestamp, or cast it to a date",
+    "^pipe operators$": "they cannot be combined with this function: use subqueries",
     r"No field named all\.": "ORDER BY ALL is not supported: list the columns, or their positions",
     "interval argument|Interval.* [*/] .*Invalid interval": (
         "write day + n for days, or (n || ' hours')::interval"

@@ -49,6 +49,8 @@ def test_help_explains_each_option(function):
     text = pydoc.getdoc(laminar.Context if function.__name__ == "__init__" else function)
     explained = {*re.findall(r"^(?:- )?``(\w+)``", text, re.MULTILINE)}
     assert options_of(function) - explained <= {"query", "function", "inputs"}
+    shown = pydoc.render_doc(function, renderer=pydoc.plaintext)
+    assert max(map(len, shown.splitlines())) <= 110
 
 
 @pytest.mark.nightly

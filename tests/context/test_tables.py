@@ -94,13 +94,13 @@ VALUES = {
 
 
 @pytest.mark.parametrize("items", VALUES.values(), ids=VALUES)
-@pytest.mark.parametrize("condition", ["id = 7", "id < 0"])
+@pytest.mark.parametrize("condition", ["id > 7", "id < 0"])
 def test_a_table_has_the_types_and_values_of_its_query(items, condition, context):
     query = f"select {items} from orders where {condition}"
     expected = context.sql(query).read_all()
     found = context.sql(f"create table kept as {query}; select * from kept").read_all()
     assert found.schema == expected.schema
-    assert repr(found.to_pydict()) == repr(expected.to_pydict())
+    assert sorted(map(repr, found.to_pylist())) == sorted(map(repr, expected.to_pylist()))
 
 
 @pytest.mark.parametrize("seed", range(2))

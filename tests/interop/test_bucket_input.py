@@ -1,5 +1,8 @@
 """Discovery and tables in a bucket."""
 
+import subprocess
+import sys
+
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
@@ -67,4 +70,9 @@ def test_the_tables_of_a_context(bucket):
         context.map_partitions(lambda few: few, ["few"], by="id", into="copy")
         assert context.sql("select sum(id) s from copy").read_all().to_pylist() == [{"s": 5}]
         assert any(key.endswith(".parquet") for key in stored())
+    assert stored() == []
+    program = "import laminar; c = laminar.Context(workers=1, staging='s3://lake/staging'); "
+    subprocess.run(
+        [sys.executable, "-c", f"{program}c.sql('create table t as select 1')"], check=True
+    )
     assert stored() == []

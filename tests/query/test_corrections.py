@@ -62,6 +62,7 @@ CASES = {
     ],
     Fault.STATISTICS: ["select count(*) from wide where cast(ts as time) = '23:00'"],
     Fault.GUARD: [
+        "select id % 2, max(«¦try»(id % qty)) filter (where valid) from coded group by 1",
         "select id from (select * from coded where valid) where cast(code as int) > 1",
         "select qty, id % qty + length(code) from coded where qty <> 0",
     ],

@@ -287,7 +287,8 @@ def _with_differences(encoding: Encoding) -> list[str]:
 
 
 def _is_whole(kind: pa.DataType) -> bool:
-    return pa.types.is_integer(kind) or pa.types.is_temporal(kind)
+    is_time = pa.types.is_temporal(kind) and not pa.types.is_interval(kind)
+    return pa.types.is_integer(kind) or is_time
 
 
 def _is_short(kind: Any) -> bool:

@@ -133,7 +133,7 @@ _QUERY_RULES: Final = (
     keys.with_unconstrained_groups,
 )
 
-_PRECAUTIONS: Final = {Fault.NAMES, Fault.UNSIGNED}
+_PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.UNSIGNED}
 """Most queries with these are right as they are, so one that cannot be corrected gets a note."""
 
 _OTHER_STATEMENTS: Final = (

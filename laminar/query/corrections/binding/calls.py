@@ -56,6 +56,8 @@ def bind_call(name: str, body: Node, scope: Scope, bind: Callable[[Node, Scope],
     )
     if name not in scope.catalog.user_functions:
         call = _honoured(call, body, scope, respects_nulls=nulls == "RespectNulls")
+    if body["filter"]:
+        call = _with_filtered_arguments(call, scope)
     if body["over"]:
         window = _window(body["over"], scope)
         keys = tuple(sort_key(key, bind(key["expr"], scope)) for key in window["order_by"])
@@ -84,6 +86,18 @@ def _honoured(call: Call, body: Node, scope: Scope, *, respects_nulls: bool) -> 
         scope.catalog.faults.add(Fault.SYNTAX)
         return replace(call, name="first_value", ignore_nulls=not respects_nulls)
     return call
+
+
+def _with_filtered_arguments(call: Call, scope: Scope) -> Call:
+    """``sum(a / b) FILTER (WHERE b <> 0)`` must not divide in the other rows."""
+
+    def guarded(value: Expr) -> Expr:
+        if not value.args or value.is_constant or value is call.condition:
+            return value
+        scope.catalog.faults.add(Fault.GUARD)
+        return ex.case(call.condition, value)
+
+    return call.mapped(guarded)
 
 
 def _arguments(name: str, arguments: list[Node]) -> list[Node]:

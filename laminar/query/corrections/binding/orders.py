@@ -32,14 +32,13 @@ _ALL_ROWS: Final = "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
 
 def with_inherited_orders(root: Relation, catalog: Catalog, *, is_ordered: bool) -> Relation:
     """``is_ordered`` tells whether the query has an ``ORDER BY`` of its own."""
-    is_limited = isinstance(root, Sort)
-    if not (is_ordered or is_limited) and _path_to_sort(root)[1]:
-        root = Sort(root)
+    if not (is_ordered or isinstance(root, Sort)) and _path_to_sort(result := Sort(root))[1]:
+        root = result
     inherited: dict[Relation, tuple[Key, ...]] = {}
     passing: set[Relation] = set()
     for relation in rel.walk(root):
         if _depends_on_order(relation):
-            path, keys = _path_to_sort(relation.inputs[0])
+            path, keys = _path_to_sort(relation)
             if keys:
                 inherited |= dict.fromkeys([relation, *path], keys)
                 passing.update(path)
@@ -88,10 +87,13 @@ def _ordered(call: Call, keys: tuple[Key, ...]) -> Call:
     return replace(call, order=keys)
 
 
-def _path_to_sort(rows: Relation) -> tuple[list[Relation], tuple[Key, ...]]:
+def _path_to_sort(reader: Relation) -> tuple[list[Relation], tuple[Key, ...]]:
     """The operators down to a sort that each keep its order, and its keys; none without a sort."""
     path: list[Relation] = []
+    rows, is_limit = reader.inputs[0], isinstance(reader, Sort) and reader.drops_rows
     while isinstance(rows, Project | Filter | Window | Sort):
+        if isinstance(rows, Project) and rows.unnests and not is_limit:
+            break  # another sort would mix up the elements of each list
         if isinstance(rows, Sort) and rows.keys:
             return path, rows.keys
         path.append(rows)

@@ -84,7 +84,7 @@ def _text_of(pattern: Expr, catalog: Catalog) -> str:
 
 
 def _is_foreign(pattern: str) -> bool:
-    return bool(pattern) and "%" not in pattern
+    return bool(pattern) and ("%" not in pattern or "yyyy" in pattern.lower())
 
 
 def _refuse(reason: str) -> NoReturn:

@@ -35,7 +35,7 @@ class _Uses:
 
 
 def with_guarded_filters(root: Relation, catalog: Catalog) -> Relation:
-    """Put a barrier above each filter or join that a fallible condition could pass.
+    """Put a barrier above each filter, join or limit that a fallible condition could pass.
 
     DataFusion merges the conditions of ``SELECT * FROM (SELECT * FROM t WHERE qty <> 0) WHERE
     total / qty > 3``, and evaluates both for every row. The inner query therefore selects ``qty``
@@ -45,8 +45,7 @@ def with_guarded_filters(root: Relation, catalog: Catalog) -> Relation:
     guards = {rows for parent in relations for rows in parent.inputs if _is_guard(rows, parent)}
     above_guards: set[Relation] = set()
     for rows in relations:
-        is_limit = isinstance(rows, Sort) and rows.drops_rows
-        if is_limit or any(below in guards or below in above_guards for below in rows.inputs):
+        if any(below in guards or below in above_guards for below in rows.inputs):
             above_guards.add(rows)
     uses: dict[Relation, _Uses] = defaultdict(_Uses)
     risky_inputs: dict[Relation, set[Column]] = {}
@@ -119,6 +118,8 @@ def _may_move_and_fail(rows: Project, tested: set[Expr], catalog: Catalog) -> bo
 
 def _is_guard(rows: Relation, parent: Relation) -> bool:
     """The joins and the filter of one ``SELECT`` may run in any order, so only the last counts."""
+    if isinstance(rows, Sort):
+        return rows.drops_rows
     return isinstance(rows, Filter | Join) and not isinstance(parent, Filter | Join)
 
 
@@ -158,5 +159,7 @@ def _without_inference(condition: Expr, risky: set[Column], catalog: Catalog) ->
 
 def _with_barrier(rows: Relation, columns: set[Column]) -> Relation:
     values = [unknown(column) if column in columns else column for column in rows.columns]
-    hidden = rel.renamed(rows, values)
+    # DataFusion computes a repeated part of a condition in a projection, which could pass too.
+    operands = [column for column in rows.columns if column in columns]
+    hidden = rel.renamed(rows if isinstance(rows, Join) else fenced(rows, operands), values)
     return Project(hidden, tuple(zip(rows.columns, hidden.columns, strict=True)))
