@@ -13,7 +13,10 @@ from deltalake import DeltaTable
 
 from laminar.errors import ConfigError, OutputError
 
-pytestmark = pytest.mark.filterwarnings("ignore:The .future.infer_string")  # set by Ibis
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:The .future.infer_string"),  # set by Ibis
+]
 
 ROWS = {"n": [5, 15, 17, None], "s": ["a", None, "c", "d"]}
 

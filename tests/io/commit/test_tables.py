@@ -149,7 +149,7 @@ def test_an_iceberg_table_is_rewritten_and_conflicts_are_refused(orders, lake, m
     source.refresh()
     assert multiset(source.scan().to_arrow()) == expected
     with pytest.raises(OutputError, match=r"cannot replace .*: it holds '_IN_A_TABLE'"):
-        laminar.run_shuffle(rows, out=lake / "1", by="id", overwrite=True)
+        laminar.run_shuffle(orders, out=lake / "1", by="id", overwrite=True)
     late = job(lake / "2", name, replace_rows=True)
     opened = open_table(late.target)
     add(orders, job(lake / "3", name))
