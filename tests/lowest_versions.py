@@ -15,13 +15,13 @@ import laminar
 from laminar import flow
 from laminar.storage.cloud.object_store import ObjectStore
 
-SKIPPED = ("__main__", "ray_", "dask_")
+SKIPPED = ("__main__", "ray_", "dask_", "ibis")
 
 
 def main(folder):
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         for module in pkgutil.walk_packages(laminar.__path__, "laminar."):
-            if not module.name.rpartition(".")[2].startswith(SKIPPED):
+            if not any(part.startswith(SKIPPED) for part in module.name.split(".")):
                 importlib.import_module(module.name)
 
     users = [f"user {number % 37}" for number in range(10_000)]
