@@ -7,7 +7,7 @@ import uuid
 import weakref
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any
 
 import ibis
 import pyarrow as pa
@@ -17,24 +17,22 @@ from ibis.backends import NoUrl, SupportsTempTables
 from ibis.backends.sql import SQLBackend
 from ibis.common.exceptions import TableNotFound
 from ibis.util import gen_name, normalize_filenames
+from pyarrow.dataset import Dataset
 
 from laminar import __version__
 from laminar.context.context import Context
-from laminar.errors import ConfigError, OutputError
+from laminar.errors import ConfigError, OutputError, QueryError
 from laminar.ibis.compiler import Compiler
+from laminar.ibis.databases import CATALOG, DEFAULT_DATABASE, Databases
 from laminar.ibis.functions import functions_of
 
-DATABASE: Final = "public"
-"""A context has only this one."""
 
-
-class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
+class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore[misc]
     """``context`` has its tables and views, also for SQL and ``map_partitions``."""
 
     name = "laminar"
     version = __version__
     compiler = Compiler()
-    current_database = DATABASE
     supports_python_udfs = True
 
     def do_connect(self, inputs: Mapping[str, Any] | Context | None = None, **options: Any) -> None:
@@ -47,6 +45,7 @@ class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
         self.db_identity = uuid.uuid4().hex  # equal options do not make equal tables
         self._views: dict[str, tuple[ibis.Table, list[Any]]] = {}
         """The expression and functions of each view; the former keeps its temporary tables."""
+        self._created_databases = set()
         self._unused: list[str] = []
         """Tables to drop. The garbage collector adds them, possibly in the middle of a call."""
 
@@ -132,9 +131,8 @@ class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
     def read(self, data: Any, /, *, table_name: str | None = None, **options: Any) -> ibis.Table:
         """Any input of Laminar, with the options of ``Context.register``."""
         name = table_name or gen_name("read")
-        if isinstance(data, str | os.PathLike | list | tuple) and not str(data).startswith(
-            "iceberg:"
-        ):
+        is_named = isinstance(data, str | os.PathLike | list | tuple)
+        if is_named and not str(data).startswith("iceberg:"):
             data = normalize_filenames(data)  # the working directory may change
         self.context.register(name, data, **options)
         return self.table(name)
@@ -194,14 +192,13 @@ class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
 
     # -- tables and views --------------------------------------------------------------------
 
-    def list_databases(self, *, like: str | None = None, catalog: Any = None) -> list[str]:
-        """There is only one."""
-        return list(self._filter_with_like([DATABASE], like))
+    def table(self, name: str, /, *, database: Any = None) -> ibis.Table:
+        """Raises ``TableNotFound``."""
+        return super().table(self._prefix(database) + name)
 
     def list_tables(self, *, like: str | None = None, database: Any = None) -> list[str]:
         """The inputs, tables and views of the context."""
-        _check_database(database)
-        return list(self._filter_with_like(self._kinds(), like))
+        return list(self._filter_with_like(self._tables_of(database, self._kinds()), like))
 
     def _kinds(self) -> dict[str, str]:
         rows = self.raw_sql("SHOW TABLES").read_all().to_pylist()
@@ -211,9 +208,13 @@ class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
         self, table_name: str, *, catalog: Any = None, database: Any = None
     ) -> ibis.Schema:
         """Raises ``TableNotFound``."""
-        if table_name not in self.list_tables(database=database):
-            raise TableNotFound(table_name)
-        return self._get_schema_using_query(f"SELECT * FROM {_quoted(table_name)}")
+        table_name = self._prefix((catalog or CATALOG, database or DEFAULT_DATABASE)) + table_name
+        try:
+            return self._get_schema_using_query(f"SELECT * FROM {_quoted(table_name)}")
+        except QueryError as error:
+            if table_name in self._kinds():
+                raise
+            raise TableNotFound(table_name) from error
 
     def create_table(
         self,
@@ -227,7 +228,7 @@ class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
         overwrite: bool = False,
     ) -> ibis.Table:
         """Every table is temporary: it lasts until the context closes."""
-        _check_database(database)
+        name = self._prefix(database) + name
         if obj is None and schema is None:
             raise ValueError("a table requires obj or schema")
         if obj is None:
@@ -242,28 +243,29 @@ class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
         self, name: str, /, obj: ibis.Table, *, database: Any = None, overwrite: bool = False
     ) -> ibis.Table:
         """The view keeps the Python functions that it calls."""
-        _check_database(database)
+        name = self._prefix(database) + name
         self._views[name] = obj, self._create("VIEW", name, obj, overwrite)
         return self.table(name)
 
     def drop_view(self, name: str, /, *, database: Any = None, force: bool = False) -> None:
         """With ``force``, the view need not exist."""
-        _check_database(database)
+        name = self._prefix(database) + name
         self.raw_sql(f"DROP VIEW {'IF EXISTS' if force else ''} {_quoted(name)}")
         self._views.pop(name, None)
 
     def drop_table(self, name: str, /, *, database: Any = None, force: bool = False) -> None:
         """With ``force``, the table need not exist. The files of an input are never deleted."""
-        _check_database(database)
+        name = self._prefix(database) + name
         self.raw_sql(f"DROP TABLE {'IF EXISTS' if force else ''} {_quoted(name)}")
 
     def insert(
         self, name: str, /, obj: Any, *, database: Any = None, overwrite: bool = False
     ) -> None:
         """Write the whole table again with the further rows, whose columns are matched by name."""
+        name = self._prefix(database) + name
         if self._kinds().get(name) == "input":
             raise ConfigError(f"{name!r} is an input, whose files stay as they are: use to_delta")
-        table, rows = self.table(name, database=database), _as_table(obj)
+        table, rows = self.table(name), _as_table(obj)
         if set(rows.columns) != set(table.columns):
             raise ConfigError(f"the rows for {name!r} must have the columns {table.columns}")
         rows = rows.select(*table.columns).cast(table.schema())
@@ -276,7 +278,11 @@ class Backend(SupportsTempTables, SQLBackend, NoUrl):  # type: ignore[misc]
         return functions
 
     def _register_in_memory_table(self, op: Any) -> None:
-        self.context.register(op.name, op.data.to_pyarrow(op.schema))
+        if isinstance(op.data.obj, Dataset):  # it may be larger than memory
+            rows = op.data.obj.scanner().to_reader().cast(op.schema.to_pyarrow())
+        else:
+            rows = op.data.to_pyarrow(op.schema)
+        self.context.register(op.name, rows)
         weakref.finalize(op, self._unused.append, op.name)
 
     def _drop_cached_table(self, name: str) -> None:
@@ -299,11 +305,6 @@ def _cast(values: Any, kind: pa.DataType) -> Any:
         values = pc.round(values, kind.scale, round_mode="half_towards_infinity")
     rounds = {"allow_time_truncate": True, "allow_float_truncate": pa.types.is_floating(kind)}
     return values.cast(options=pc.CastOptions(kind, **rounds))
-
-
-def _check_database(database: object) -> None:
-    if database not in (None, DATABASE):
-        raise ConfigError(f"a context has no database {database!r}: omit it")
 
 
 def _quoted(name: str) -> str:

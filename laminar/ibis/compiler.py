@@ -25,7 +25,7 @@ class Compiler(DataFusionCompiler):  # type: ignore[misc]
     """A key with the name of a column replaces that column in the aggregates."""
 
     def visit_ScalarUDF(self, op: Any, **arguments: Any) -> Any:
-        """It has only functions on Arrow arrays, and confuses two that have the same name."""
+        """Ibis compiles only functions on Arrow arrays, and confuses two with the same name."""
         name = op.__func_name__ if op.__input_type__ is InputType.BUILTIN else name_of(op)
         return self.f.anon[name](*arguments.values())
 
@@ -40,11 +40,11 @@ class Compiler(DataFusionCompiler):  # type: ignore[misc]
         return self.cast(arg, dt.date)
 
     def visit_ExtractMinute(self, op: Any, *, arg: Any) -> Any:
-        """It gives the minute in UTC."""
+        """Ibis gives the minute in UTC."""
         return self.f.date_part("minute", arg)
 
     def visit_ExtractEpochSeconds(self, op: Any, *, arg: Any) -> Any:
-        """It fails for a date, and after 2038."""
+        """Ibis fails for a date, and after 2038."""
         return self.cast(self.f.floor(self.f.date_part("epoch", arg)), dt.int64)
 
     def visit_LPad(self, op: Any, *, arg: Any, length: Any, pad: Any) -> Any:
@@ -60,24 +60,34 @@ class Compiler(DataFusionCompiler):  # type: ignore[misc]
         )
 
     def visit_BitwiseXor(self, op: Any, *, left: Any, right: Any) -> Any:
-        """It writes ``#``, which only PostgreSQL's dialect has."""
+        """Ibis writes ``#``, which only PostgreSQL's dialect has."""
         either, both = sge.BitwiseOr, sge.BitwiseAnd
         operands = {"this": sge.paren(left), "expression": sge.paren(right)}
         return sge.paren(sge.paren(either(**operands)) - sge.paren(both(**operands)))
 
     def visit_BitwiseNot(self, op: Any, *, arg: Any) -> Any:
-        """It also writes ``#``."""
+        """Ibis also writes ``#``."""
         return sge.paren(sge.convert(-1) - sge.paren(arg))
 
     def visit_RegexExtract(self, op: Any, *, arg: Any, pattern: Any, index: Any) -> Any:
-        """It gives the group before the one that is asked for."""
+        """Ibis gives the group before the one that is asked for."""
         groups = self.f.regexp_match(arg, self.f.concat("(", pattern, ")"))
         return self.f.array_element(groups, index + 1)
 
     def visit_Strftime(self, op: Any, *, arg: Any, format_str: Any) -> Any:
         """``%f`` has nine digits."""
-        return self.f.date_format(arg, self.f.replace(format_str, "%f", "%6f"))
+        unescaped = "((?:^|[^%])(?:%%)*)%f"
+        pattern = self.f.anon.regexp_replace(format_str, unescaped, "${1}%6f", "g")
+        return self.f.date_format(arg, pattern)
+
+    def visit_IsNan(self, op: Any, *, arg: Any) -> Any:
+        """Null gives false, so a filter on the negation keeps that row."""
+        return self.f.isnan(arg)
+
+    def visit_StringSplit(self, op: Any, *, arg: Any, delimiter: Any) -> Any:
+        """Empty text gives no element instead of an empty one."""
+        return self.if_(arg.eq(""), self.f.make_array(""), self.f.split(arg, delimiter))
 
     def visit_TryCast(self, op: Any, *, arg: Any, to: Any) -> Any:
-        """It is refused, or becomes a cast that fails."""
+        """Ibis refuses the operation, or writes a cast that fails."""
         return self.f.try_cast_to_type(arg, self.cast(NULL, to))

@@ -41,9 +41,8 @@ def functions_of(expression: ibis.Expr, query: str) -> list[datafusion.ScalarUDF
 
 def name_of(call: Any) -> str:
     """Each definition has a name of its own, so that none hides another or a built-in function."""
-    return (
-        f"{type(call).__name__}_{hash(tuple(value.dtype for value in call.args)) % 2**32:x}".lower()
-    )
+    signature = hash(tuple(value.dtype for value in call.args)) % 2**32
+    return f"{type(call).__name__}_{signature:x}".lower()
 
 
 def _udf(

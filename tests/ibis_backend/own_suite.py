@@ -6,6 +6,10 @@ They know only Ibis's own backends, so with ``--laminar`` ours takes the name of
 import json
 from pathlib import Path
 
+import numpy as np
+import pyarrow as pa
+import pyarrow.csv
+import pyarrow.parquet as pq
 import pytest
 
 _passed, _failed = set(), set()
@@ -13,7 +17,7 @@ _passed, _failed = set(), set()
 
 def pytest_addoption(parser):
     parser.addoption("--laminar", action="store_true")
-    parser.addoption("--data", type=Path, help="the layout of Ibis's testing-data repository")
+    parser.addoption("--data", type=Path, help="Ibis's testing-data, or an empty folder")
     parser.addoption("--passed", type=Path, help="where to list the tests that pass")
 
 
@@ -53,6 +57,21 @@ def pytest_collection_finish(session):
     from ibis.backends.datafusion.tests.conftest import TestConf
 
     TestConf.supports_tpch = TestConf.supports_tpcds = False
+    data = session.config.getoption("data")
+    if not any(data.iterdir()):
+        _write_random_tables(data)
+
+
+def _write_random_tables(folder):
+    from ibis.backends.conftest import TEST_TABLES
+
+    rng = np.random.default_rng(0)
+    for name, schema in TEST_TABLES.items():
+        columns = [rng.permutation(500) // (1 if column == "id" else 50) for column in schema]
+        table = pa.table(columns, list(schema)).cast(schema.to_pyarrow())
+        for kind, write in (("parquet", pq.write_table), ("csv", pyarrow.csv.write_csv)):
+            (folder / kind).mkdir(exist_ok=True)
+            write(table, folder / kind / f"{name}.{kind}")
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -7,6 +7,7 @@ from decimal import Decimal
 import ibis
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.dataset
 import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
@@ -115,7 +116,9 @@ CORRECTED = {
     "padding": (lambda t: t.s.lpad(2, "-").rpad(3, "+"), ["-a+", "-c+", "-d+", None]),
     "bits": (lambda t: ~(t.n ^ -3), [7, 13, 19, None]),
     "group": (lambda _: ibis.literal("ab-12").re_extract(r"(\w+)-(\d+)", 1), ["ab"]),
-    "fraction": (lambda _: INDIA.strftime("%S.%f"), ["00.000000"]),
+    "fraction": (lambda _: INDIA.strftime("%%f %S.%f"), ["%f 00.000000"]),
+    "isnan": (lambda t: (t.n / 2).isnan(), [False, False, False, None]),
+    "split": (lambda t: t.s.replace("a", "").split("c").length(), [1, 1, 2, None]),
     "try_cast": (lambda t: t.s.try_cast("int").count(), [0]),
     "first": (lambda t: t.order_by(t.n.desc()).n.first(), [17]),
     "lag": (lambda t: t.order_by(t.s.desc()).select(x=ibis._.s.lag()).limit(2).x, ["d", None]),
@@ -130,3 +133,26 @@ CORRECTED = {
 def test_expressions_that_the_original_compiler_gets_wrong(make, expected, connection, t):
     result = connection.to_pyarrow(make(t).name("x").as_table()).sort_by("x")
     assert result["x"].to_pylist() == expected
+
+
+def test_each_database_has_its_own_tables(connection, t):
+    connection.create_database("staging")
+    copy = connection.create_table("t", t.filter(t.n == 5), database="staging")
+    connection.insert("t", copy, database=("datafusion", "staging"))
+    assert values(connection.table("t", database="datafusion.staging").n) == [5, 5]
+    assert values(connection.sql('select n from "staging.t"').n) == [5, 5]
+    assert values(connection.table("t").n) == ROWS["n"]
+    assert connection.list_tables(database="staging") == ["t"]
+    assert connection.list_tables(like="staging") == []
+    with pytest.raises(ConfigError, match="has the table 't'"):
+        connection.drop_database("staging")
+    connection.drop_table("t", database="staging")
+    connection.drop_database("staging")
+    with pytest.raises(ConfigError, match="no database 'staging'"):
+        connection.table("t", database="staging")
+
+
+def test_a_pyarrow_dataset_becomes_a_table(connection):
+    table = connection.create_table("from_dataset", pyarrow.dataset.dataset(pa.table(ROWS)))
+    assert values(table.n) == ROWS["n"]
+    connection.drop_table("from_dataset")

@@ -1,5 +1,6 @@
 """Of Ibis's backend tests that its DataFusion backend passes, ours passes 99 %.
 
+A test that Ibis skips for our backend has not passed.
 ``IBIS_TESTING_DATA`` names a copy of Ibis's testing-data repository. Without it the tables have
 random rows, and both backends fail the tests that expect certain values.
 """
@@ -11,24 +12,7 @@ import sys
 from pathlib import Path
 
 import ibis
-import numpy as np
-import pyarrow as pa
-import pyarrow.csv
-import pyarrow.parquet as pq
 import pytest
-
-
-def random_tables(folder):
-    from ibis.backends.conftest import TEST_TABLES
-
-    rng = np.random.default_rng(0)
-    for name, schema in TEST_TABLES.items():
-        columns = [rng.permutation(500) // (1 if column == "id" else 50) for column in schema]
-        table = pa.table(columns, list(schema)).cast(schema.to_pyarrow())
-        for kind, write in (("parquet", pq.write_table), ("csv", pyarrow.csv.write_csv)):
-            (folder / kind).mkdir(exist_ok=True)
-            write(table, folder / kind / f"{name}.{kind}")
-    return folder
 
 
 def passed_tests(data, listing, *options):
@@ -37,7 +21,7 @@ def passed_tests(data, listing, *options):
     command = [sys.executable, "-m", "benchmarks.namespace", sys.executable, "-m", "pytest"]
     command += [f"--config-file={os.devnull}", f"--rootdir={package}", f"--confcutdir={package}"]
     command += ["-p", "no:cacheprovider", "-p", "tests.ibis_backend.own_suite", "-W", "ignore"]
-    command += [f"--data={data}", f"--passed={listing}", "--runxfail", "--tb=no", "-qq", *options]
+    command += [f"--data={data}", f"--passed={listing}", "--runxfail", "--tb=no", "-rN", *options]
     command += ["-m", "datafusion and not examples", package / "backends" / "tests"]
     subprocess.run(command, cwd=Path(__file__).parents[2], check=False)
     return set(json.loads(listing.read_text()))
@@ -45,9 +29,8 @@ def passed_tests(data, listing, *options):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(1800)
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnknownMarkWarning")
 def test_ours_passes_what_datafusion_passes(tmp_path):
-    data = os.environ.get("IBIS_TESTING_DATA") or random_tables(tmp_path)
+    data = os.environ.get("IBIS_TESTING_DATA") or tmp_path
     theirs = passed_tests(data, tmp_path / "datafusion.json")
     failed = theirs - passed_tests(data, tmp_path / "laminar.json", "--laminar")
     assert len(theirs) > 1200
