@@ -128,7 +128,7 @@ class Context:
     def schema(self, query: str, *, udfs: Sequence[object] = ()) -> pa.Schema:
         """The columns of the result of ``query``, which is planned but not run."""
         with self._call():
-            return self._own_call(query, tuple(udfs)).schema(query)
+            return self._own_call(query, tuple(udfs)).schema()
 
     @overload
     def sql(
@@ -209,6 +209,7 @@ class Context:
                 session=Session.of(params, time_zone),
                 is_idempotent=idempotent,
             )
+            query = job.text
             *changes, last = checked_statements(query) if self._is_kept else [Statement(query)]
             _check_result(changes, last, has_out=out is not None, explains=explain)
             staged = self._staged(self._read_by(query, named), data, reading.staging, out)

@@ -78,9 +78,9 @@ class SqlCall:
         with self._blaming_views(job):
             return planning.explain(job, self._runner.cache)
 
-    def schema(self, query: str) -> pa.Schema:
-        """The columns of the result of ``query``."""
-        return physical_schema(self._plan(self._job_for(query)).schema, ())
+    def schema(self) -> pa.Schema:
+        """The columns of the result of the call's query."""
+        return physical_schema(self._plan(self._job_for(self._job.text)).schema, ())
 
     def stored(self, name: str, query: str) -> NamedInput:
         """Have the workers write the rows of ``query`` to files of the context."""

@@ -46,6 +46,7 @@ class SqlJob:
         check_version()
         if not isinstance(text, str):
             raise ConfigError(f"the query must be text, got {type(text).__name__}")
+        text = text.removeprefix("\N{BYTE ORDER MARK}")  # from a file that was saved on Windows
         check_table_names([one.name for one in spec.named_inputs])
         if not writes_files and spec.writing != OutputOptions():
             raise ConfigError(

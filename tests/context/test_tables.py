@@ -269,3 +269,8 @@ def test_any_reader_is_refused_the_second_time(context):
     assert rows(context, "select count(*) from r", inputs) == [(100,)]
     with pytest.raises(InputError, match="already read"):
         context.sql("select count(*) from r", inputs)
+
+
+def test_a_script_can_start_with_a_byte_order_mark(context):
+    assert rows(context, "\ufeffcreate table t as select 1 as n;\r\nselect n from t") == [(1,)]
+    assert context.schema("\ufeffselect n from t").names == ["n"]
