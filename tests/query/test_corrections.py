@@ -185,6 +185,7 @@ CASES = {
         "select s ~ '.*' from sparse",
         "select «to_timestamp¦strptime»('2026-01-01 00:00:01.5', '%Y-%m-%d %H:%M:%S.%f')",
     ],
+    Fault.TEXT_TYPES: ["select levenshtein('a', «arrow_cast(k, 'LargeUtf8')¦k::text») from small"],
     Fault.NULL_STRUCT: ["select nullif(r, r)['x'] from small"],
     Fault.KEYS: [
         (

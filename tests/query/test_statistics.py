@@ -119,12 +119,19 @@ def casts(engine):
     return list(valid(engine, [*forms, *OPERATORS, "{} at time zone '-05:00'"]))
 
 
+def arguments_for(function):
+    """DataFusion alone would also take any text for a date pattern."""
+    if function in ("to_char", "date_format"):
+        return ("{0}, '%H'", "{0}, '%d'")
+    return ("{0}",) if function.startswith(("to_date", "to_time", "to_unixtime")) else ARGUMENTS
+
+
 def calls(engine, rng, count):
     """Up to ``count`` calls of each function."""
     found = [f"{name}(tz)" for name, text in macros.SCALARS.items() if text.startswith("date_part")]
     missing = []
     for name in sorted(set(engine.context.udfs()) - WITHOUT_COLUMNS):
-        forms = (f'"{name}"({arguments})' for arguments in ARGUMENTS)
+        forms = (f'"{name}"({arguments})' for arguments in arguments_for(name))
         own = list(islice(valid(engine, forms, rng.sample(COLUMNS, len(COLUMNS))), count))
         found += own
         missing += [name] * (not own)

@@ -30,6 +30,7 @@ class Fault(Enum):
     EXACT_LITERALS = "arithmetic and comparisons with decimal literals"
     SIMPLIFICATION = "an expression that DataFusion simplifies wrongly"
     PATTERN = "a pattern"
+    TEXT_TYPES = "a function of different text types"
     NULL_STRUCT = "the fields of a null struct"
     KEYS = "keys that DataFusion may take for constant, equal, sorted or unique"
     OFFSET = "the order below an OFFSET without LIMIT"

@@ -104,6 +104,7 @@ _RULES: Final = (
         scalars.decimal_comparison,
         scalars.null_struct,
         scalars.patterns,
+        scalars.large_text,
         scalars.like_escape,
         scalars.shifts,
         scalars.simplification,

@@ -7,6 +7,7 @@ from collections import Counter
 from decimal import Context, Decimal
 from typing import Any, Final
 
+import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import QueryError
@@ -108,6 +109,16 @@ def patterns(node: Expr, catalog: Catalog) -> Expr:
     is_negated = node.op.startswith("!") or " NOT SIMILAR " in node.template
     known = ex.all_of(ex.postfix("IS NOT NULL", arg) for arg in (value, pattern))
     return ex.case(known, ex.negated(found) if is_negated else found)
+
+
+def large_text(node: Expr, catalog: Catalog) -> Expr:
+    """``levenshtein('a', name)`` fails if only ``name`` is a large string, as in Iceberg tables."""
+    if node.op != "levenshtein" or node.op in catalog.user_functions:
+        return node
+    if list(map(catalog.type_of, node.args)) != [pa.string(), pa.large_string()]:
+        return node
+    catalog.faults.add(Fault.TEXT_TYPES)
+    return node.over([ex.cast(text, "LargeUtf8") for text in node.args])
 
 
 def like_escape(node: Expr, catalog: Catalog) -> Expr:
