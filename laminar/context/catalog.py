@@ -25,7 +25,7 @@ class Entry:
 
     @classmethod
     def of_input(cls, given: NamedInput) -> Entry:
-        """An input, whose files each call finds anew."""
+        """An input, whose files each call lists again."""
         return cls(given, "input", os.getcwd() if _is_relative(given) else None)
 
     def checked(self) -> NamedInput:

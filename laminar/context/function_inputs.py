@@ -18,7 +18,7 @@ def function_inputs(
     by: PerInput[Columns],
     broadcast: Columns | Mapping[str, Data],
 ) -> tuple[list[NamedInput], dict[str, Data], list[str]]:
-    """What it gets from the context, its other data by name, and the names that are broadcast.
+    """A function's inputs from the context, its other data by name, and the broadcast names.
 
     A view has no files yet. Raises :class:`~laminar.errors.ConfigError`.
     """

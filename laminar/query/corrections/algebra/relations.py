@@ -24,6 +24,8 @@ JoinKind: TypeAlias = Literal["inner", "left", "right", "full", "semi", "anti"]
 R = TypeVar("R", bound="Relation")
 
 SUMS: Final = ("sum", "avg", "mean")
+IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
+"""The aggregates whose result a repeated value does not change."""
 _COUNTS: Final = ("count", "approx_distinct", "regr_count")
 
 
@@ -462,8 +464,8 @@ def rebuilt(root: Relation, change: Callable[[Relation, Relation], Relation]) ->
 
     for relation in walk(root):
         below, rows = relation.below, relation
-        if any(done[one] is not one for one in below):
-            rows = relation.over(*(done[one] for one in relation.inputs))
+        if any(done[child] is not child for child in below):
+            rows = relation.over(*(done[child] for child in relation.inputs))
             if len(below) > len(relation.inputs):
                 rows = rows.mapped(lambda value: value.mapped(subquery))
         done[relation] = change(relation, rows)

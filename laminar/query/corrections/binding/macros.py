@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import cache
 from typing import Final
 
 from laminar.query.corrections.binding import syntax
@@ -59,7 +58,7 @@ def expanded(name: str, call: Node) -> Node:
         wanted = ("one argument", "two arguments", "three arguments")[count - 1]
         refuse(call, f"{name} takes {wanted}, by position: it means {definition}")
     values = {f"${number}": argument["Expr"] for number, argument in enumerate(arguments, 1)}
-    tree = _substituted(_parsed(definition), values)
+    tree = _substituted(syntax.parse_expression(definition), values)
     if name in SCALARS:
         return tree
     is_distinct = listed["duplicate_treatment"] == "Distinct"
@@ -70,14 +69,10 @@ def expanded(name: str, call: Node) -> Node:
     function = tree["Function"]
     condition = function["filter"] or call["filter"]
     if function["filter"] and call["filter"]:
-        condition = _substituted(_parsed("$1 AND $2"), {"$1": condition, "$2": call["filter"]})
+        condition = _substituted(
+            syntax.parse_expression("$1 AND $2"), {"$1": condition, "$2": call["filter"]}
+        )
     return {"Function": {**function, "filter": condition, "over": call["over"]}}
-
-
-@cache
-def _parsed(expression: str) -> Node:
-    [statement] = syntax.parse(f"SELECT {expression}")
-    return statement["Query"]["body"]["Select"]["projection"][0]["UnnamedExpr"]
 
 
 def _substituted(tree: Node, values: dict[str, Node]) -> Node:

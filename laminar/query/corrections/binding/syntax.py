@@ -47,6 +47,13 @@ def parse_statement(text: str) -> tuple[str, Node]:
     return variant(next(iter(parse(text)), ""))
 
 
+@cache
+def parse_expression(text: str) -> Node:
+    """The tree of an expression in Laminar's own source. Callers share the tree."""
+    [statement] = parse(f"select {text}")
+    return statement["Query"]["body"]["Select"]["projection"][0]["UnnamedExpr"]
+
+
 def keywords(kind: str) -> str:
     """A name of the parser, such as ``CreateTable``, as ``CREATE TABLE``."""
     return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", kind).upper()
@@ -141,7 +148,8 @@ def generic(op: str, expression: Node, bind: Callable[[Node], Expr]) -> Expr:
             return node
         if node is not expression and len(node) == 1 and variant(node)[0] in _EXPRESSIONS:
             args.append(bind(node))
-            return {"Identifier": {**_select_item()["Identifier"], "value": f"\0{len(args) - 1}\0"}}
+            identifier = parse_expression("x")["Identifier"]
+            return {"Identifier": {**identifier, "value": f"\0{len(args) - 1}\0"}}
         return {key: it if key in _NOT_EXPRESSIONS else with_holes(it) for key, it in node.items()}
 
     parts = text_of(with_holes(expression)).split("\0")  # text, a number, text, and so on
@@ -152,10 +160,6 @@ def generic(op: str, expression: Node, bind: Callable[[Node], Expr]) -> Expr:
 @cache
 def _select() -> Node:
     return parse("select x")[0]
-
-
-def _select_item() -> Node:
-    return _select()["Query"]["body"]["Select"]["projection"][0]["UnnamedExpr"]
 
 
 def blank(text: str) -> str:

@@ -31,8 +31,7 @@ from laminar.query.corrections.rules.equality import canonical, float_literal
 from laminar.query.corrections.rules.moments import MOMENTS
 from laminar.query.corrections.rules.sliding import sliding_result
 
-_IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
-_IGNORING_NULLS: Final = (*_IDEMPOTENT, *rel.SUMS, *MOMENTS, "count", "bit_xor", "median")
+_IGNORING_NULLS: Final = (*rel.IDEMPOTENT, *rel.SUMS, *MOMENTS, "count", "bit_xor", "median")
 
 
 def with_right_calls(rows: Relation, catalog: Catalog) -> Relation:
@@ -128,7 +127,7 @@ def _extreme(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) -
         single = replace(call, args=(ex.cast(value, "Float32"),))
         return ex.cast(_extreme(single, is_grouped, compute, catalog), "Float16")
     if not pat.is_floating(kind):
-        is_cast = any(it.op in CASTS for it in lineage(value))
+        is_cast = any(node.op in CASTS for node in lineage(value))
         if is_grouped or call.frame is not None or not is_cast:
             return compute(call)
         catalog.faults.add(Fault.AGGREGATE)  # it would cast the extreme of the statistics

@@ -21,7 +21,7 @@ _TOTAL: Final = (
     *("left", "right", "replace", "strpos", "isnan", "nanvl", "get_field", "make_array", "unnest"),
 )
 _TOTAL_WITH_CONSTANTS: Final = ("SUBSTRING", "ACCESS", "round", "regexp_like", "split_part", "~")
-"""These fail only for some values of the arguments after the first."""
+"""Operators that fail only for some values of the arguments after the first."""
 _COERCING: Final = (*ex.COMPARISONS, "IN", "CASE", "coalesce", "nullif", "greatest", "least")
 _DIGITS_MAX: Final = 38
 

@@ -24,7 +24,7 @@ MOMENTS: Final = ("var", "stddev", "covar", "corr", "regr_")
 
 _ONE: Final = 2.0**68
 _SIZES: Final = (1e-11, 1e13)
-"""Within these, fixed point keeps nine digits of a value, and a sum of products fits 256 bits."""
+"""Between these magnitudes, a value keeps nine digits, and a sum of products fits 256 bits."""
 _PRODUCT_MAX: Final = 2.0**250
 _COUNT_BITS: Final = 32
 

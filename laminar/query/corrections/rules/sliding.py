@@ -24,11 +24,11 @@ from laminar.query.corrections.rules.equality import canonical
 from laminar.query.corrections.rules.fixed_point import INTEGER, double, scaled
 
 _LISTED_ROWS_MAX: Final = 100
-"""Up to here, the values of a frame can be added anew for each row."""
+"""The longest frame for which adding all values again for each row is affordable."""
 
 _ONE: Final = 2.0**140
 _SIZES: Final = (1e-26, 1e21)
-"""Within these, a double times :data:`_ONE` is an integer of at most 210 bits."""
+"""Between these magnitudes, a double times :data:`_ONE` is an integer of at most 210 bits."""
 
 _PACKED_ROWS_MAX: Final = 1000
 _PACKED_COUNT_END: Final = 2**10

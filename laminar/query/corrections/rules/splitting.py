@@ -30,12 +30,11 @@ from laminar.query.corrections.rules.distinct_values import Values, in_one_pass,
 from laminar.query.corrections.rules.moments import MOMENTS
 
 _COLLECTING: Final = ("array_agg", "string_agg")
-_IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
-_KEEPING_DISTINCT: Final = (*_COLLECTING, *_IDEMPOTENT)
+_KEEPING_DISTINCT: Final = (*_COLLECTING, *rel.IDEMPOTENT)
 """The state of these is no larger than their result."""
 _REGROUPED: Final = ("count", "sum", "avg")
 """DataFusion itself groups by their argument, if they are alone."""
-_SMALL_STATE: Final = ("count", *rel.SUMS, *_IDEMPOTENT, *MOMENTS)
+_SMALL_STATE: Final = ("count", *rel.SUMS, *rel.IDEMPOTENT, *MOMENTS)
 """In one pass, each distinct value has an empty state of every other aggregate."""
 
 
