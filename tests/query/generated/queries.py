@@ -44,7 +44,7 @@ def query(seed):
     kinds = ["int", *rng.sample(SCALARS + NESTED, rng.choice([0, 1, 1, 2, 4, 9]))]
     kinds += ["timestamp"] * ("span" in kinds) + ["float"] * (rng.random() < 0.1)
     generator, is_ordered = _Generator(rng, kinds), rng.random() < 0.5
-    ctes = []
+    ctes, stored_tables = [], len(generator.tables)
     for number in range(rng.choice([0, 0, 0, 0, 0, 1, 1, 2])):
         rows = generator.rows(1, [])
         ctes.append(f"cte{number} as ({rows.text})")
@@ -60,6 +60,7 @@ def query(seed):
         text += f" order by {generator.order(rows.columns)}"
         if rng.random() < 0.2:
             columns = [(f"result.{name}", kind) for name, kind in rows.columns]
+            del generator.tables[stored_tables:]  # the CTEs are out of scope
             first = generator.subquery_of(columns, "int") or "1"
             text = f"select * from ({text}) result order by {first}, {generator.order(columns)}"
     # Without a time zone, a literal has none either, and neither has what is computed from it.
