@@ -99,6 +99,11 @@ class Catalog:
                 self._schemas[text] = self._engine.result_schema(self._engine.query(text))
         return self._schemas[text]
 
+    def constant_text(self, expression: Expr) -> str:
+        """The value of ``expression`` if that is constant text, and otherwise empty text."""
+        value = self.value_of(expression) if expression.is_constant else None
+        return value if isinstance(value, str) else ""
+
     def value_of(self, constant: Expr) -> Any:
         """Raises :class:`UncheckedError`."""
         if constant.op == "NUMBER" and constant.key.isdecimal():

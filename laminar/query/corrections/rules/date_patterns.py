@@ -37,13 +37,13 @@ def checked(node: Expr, catalog: Catalog) -> Expr:
             _refuse(
                 f"{node.op} applies no pattern to a number: cast it to text, or omit the pattern"
             )
-        texts = [_text_of(pattern, catalog) for pattern in patterns]
+        texts = [catalog.constant_text(pattern) for pattern in patterns]
         if not pat.is_temporal(catalog.type_of(value)) and all(map(_is_foreign, texts)):
             _refuse(f"{node.op} cannot apply the pattern {texts[0]!r}: {_REMEDY}")
         if any("%f" in text for text in texts):
             catalog.faults.add(Fault.PATTERN)
             return node.over([value, *map(_with_fractions, patterns, texts)])
-    if node.op == "from_unixtime" and (zone := _text_of(patterns[0], catalog)):
+    if node.op == "from_unixtime" and (zone := catalog.constant_text(patterns[0])):
         try:
             check_time_zone(zone)
         except ConfigError:
@@ -53,7 +53,7 @@ def checked(node: Expr, catalog: Catalog) -> Expr:
 
 def _formatting(node: Expr, catalog: Catalog) -> Expr:
     value, pattern = node.args[:2]
-    kind, text = catalog.type_of(value), _text_of(pattern, catalog)
+    kind, text = catalog.type_of(value), catalog.constant_text(pattern)
     if pat.is_duration(kind) or pat.is_interval(kind):
         if text and text.lower() not in ("pretty", "iso8601"):
             _refuse(f"{node.op} applies no pattern to a duration: use extract for its fields")
@@ -75,12 +75,6 @@ def _with_fractions(pattern: Expr, text: str) -> Expr:
     """DataFusion reads ``%f`` as a number of nanoseconds, so ``.5`` would be five of them."""
     parts = (part.replace(".%f", "%.f").replace("%f", "%9f") for part in text.split("%%"))
     return ex.string("%%".join(parts)) if text else pattern
-
-
-def _text_of(pattern: Expr, catalog: Catalog) -> str:
-    """Empty unless it is constant text."""
-    value = catalog.value_of(pattern) if pattern.is_constant else None
-    return value if isinstance(value, str) else ""
 
 
 def _is_foreign(pattern: str) -> bool:
