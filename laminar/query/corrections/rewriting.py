@@ -21,6 +21,7 @@ from laminar.query.corrections.rules import (
     casts,
     date_patterns,
     equality,
+    frames,
     guards,
     keys,
     offsets,
@@ -122,6 +123,7 @@ _RULES: Final = (
     totals.with_own_statistics,
     equality.with_canonical_keys,
     equality.with_plain_join_keys,
+    frames.with_supported_frames,
     # Any rule may have repeated an operand.
     volatility.with_random_columns,
 )

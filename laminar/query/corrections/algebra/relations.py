@@ -422,7 +422,8 @@ def numbered(
     rows: Relation, partition: Iterable[Expr], order: Iterable[Key] = ()
 ) -> tuple[Relation, Column]:
     """Append ``row_number()``."""
-    named = Call("row_number", order=tuple(order), partition=tuple(partition), frame="").named()
+    frame = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"  # RANGE refuses some types of key
+    named = Call("row_number", order=tuple(order), partition=tuple(partition), frame=frame).named()
     return Window(*with_arguments(rows, [named])), named[0]
 
 

@@ -231,12 +231,6 @@ def _is_odd(value: Expr, catalog: Catalog) -> bool:
     )
 
 
-def _ordered(value: Expr, catalog: Catalog) -> Expr:
-    """A RANGE frame cannot be ordered by a duration."""
-    is_duration = pat.is_duration(catalog.type_of(value))
-    return ex.cast(value, "Int64") if is_duration else canonical(value, catalog)
-
-
 def _call(call: Call, catalog: Catalog) -> Call:
     def by_value(value: Expr) -> Expr:
         return canonical(value, catalog) if pat.is_floating(catalog.type_of(value)) else value
@@ -245,7 +239,7 @@ def _call(call: Call, catalog: Catalog) -> Call:
     # These keys are also values: of the aggregate, or of the bounds of the frame.
     is_value = call.within_group or has_offset or (call.distinct and call.frame is None)
     order = (
-        it._replace(value=by_value(it.value) if is_value else _ordered(it.value, catalog))
+        it._replace(value=by_value(it.value) if is_value else canonical(it.value, catalog))
         for it in call.order
     )
     args = call.args
