@@ -11,7 +11,7 @@ from laminar.errors import ConfigError
 
 CATALOG: Final = "datafusion"
 DEFAULT_DATABASE: Final = "public"
-"""Its tables have no prefix. SQL accepts both names as qualifiers of any table."""
+"""The database whose tables have no prefix. SQL also accepts ``datafusion.public.t``."""
 
 Database: TypeAlias = str | tuple[str, str] | None
 """The name of a database, possibly after that of the catalog."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -27,6 +28,7 @@ SUMS: Final = ("sum", "avg", "mean")
 IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
 """The aggregates whose result a repeated value does not change."""
 _COUNTS: Final = ("count", "approx_distinct", "regr_count")
+_RANGE_OF_PEERS: Final = re.compile(r"RANGE( (BETWEEN|AND) (UNBOUNDED \w+|CURRENT ROW)){2}")
 
 
 class Key(NamedTuple):
@@ -72,6 +74,12 @@ class Call:
     def or_empty(self, result: Expr) -> Expr:
         """``result``, which is null for a group without rows, with the value for no rows."""
         return call("coalesce", result, number(0)) if self.name in _COUNTS else result
+
+    @property
+    def has_range_offset(self) -> bool:
+        """Whether the frame has a bound such as ``RANGE 5 PRECEDING``."""
+        frame = self.frame or ""
+        return frame.startswith("RANGE") and not _RANGE_OF_PEERS.fullmatch(frame)
 
     @property
     def expression(self) -> Expr:

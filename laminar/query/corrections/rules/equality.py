@@ -214,9 +214,13 @@ def _has_odd_fields(kind: pa.DataType) -> bool:
     return _is_float_list(kind) or any(pat.is_floating(it) or _has_odd_fields(it) for it in types)
 
 
+def is_plain_list(kind: pa.DataType) -> bool:
+    """Whether ``kind`` is a list type other than a list view."""
+    return pat.is_list(kind) or pat.is_large_list(kind) or pat.is_fixed_size_list(kind)
+
+
 def _is_float_list(kind: pa.DataType) -> bool:
-    is_list = pat.is_list(kind) or pat.is_large_list(kind) or pat.is_fixed_size_list(kind)
-    return is_list and kind.field(0).type in (pa.float32(), pa.float64())
+    return is_plain_list(kind) and kind.field(0).type in (pa.float32(), pa.float64())
 
 
 def _is_odd(value: Expr, catalog: Catalog) -> bool:
@@ -235,9 +239,8 @@ def _call(call: Call, catalog: Catalog) -> Call:
     def by_value(value: Expr) -> Expr:
         return canonical(value, catalog) if pat.is_floating(catalog.type_of(value)) else value
 
-    has_offset = call.frame and call.frame.startswith("RANGE") and any(map(str.isdigit, call.frame))
     # These keys are also values: of the aggregate, or of the bounds of the frame.
-    is_value = call.within_group or has_offset or (call.distinct and call.frame is None)
+    is_value = call.within_group or call.has_range_offset or (call.distinct and call.frame is None)
     order = (
         it._replace(value=by_value(it.value) if is_value else canonical(it.value, catalog))
         for it in call.order

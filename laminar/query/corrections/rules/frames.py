@@ -6,7 +6,6 @@ frame has the same rows, so ``sum(x) OVER (ORDER BY time)`` gets ``GROUPS UNBOUN
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 from typing import Final
 
@@ -20,10 +19,9 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.relations import Call, Relation, Window
 from laminar.query.corrections.binding.calls import DEFAULT_FRAME
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.equality import is_plain_list
 
-_PEERS: Final = re.compile(r"RANGE( (BETWEEN|AND) (UNBOUNDED \w+|CURRENT ROW)){2}")
 _RANGE_KEYS: Final = (is_number, is_text, pat.is_boolean, pat.is_date, pat.is_timestamp)
-_LISTS: Final = (pat.is_list, pat.is_large_list, pat.is_fixed_size_list)
 
 
 def with_supported_frames(rows: Relation, catalog: Catalog) -> Relation:
@@ -41,7 +39,7 @@ def _with_supported_frame(call: Call, catalog: Catalog) -> Call:
     kind = catalog.type_of(call.order[0].value)
     if _supports_range(kind):
         return call
-    if not _PEERS.fullmatch(frame):
+    if call.has_range_offset:
         raise QueryError(
             f"invalid query: RANGE with an offset is not supported for a key of type {kind}: "
             "order by a number, such as extract(epoch from key)"
@@ -53,4 +51,4 @@ def _with_supported_frame(call: Call, catalog: Catalog) -> Call:
 def _supports_range(kind: pa.DataType) -> bool:
     if pat.is_dictionary(kind):
         kind = kind.value_type
-    return pat.is_null(kind) or any(test(kind) for test in (*_RANGE_KEYS, *_LISTS))
+    return pat.is_null(kind) or is_plain_list(kind) or any(test(kind) for test in _RANGE_KEYS)

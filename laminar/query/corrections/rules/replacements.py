@@ -24,7 +24,10 @@ def with_delimited_groups(node: Expr, catalog: Catalog) -> Expr:
     """Correct a constant replacement. Raises :class:`~laminar.errors.QueryError`."""
     if node.op != "regexp_replace" or len(node.args) < 3 or node.op in catalog.user_functions:
         return node
-    pattern, replacement = map(catalog.constant_text, node.args[1:3])
+    replacement = catalog.constant_text(node.args[2])
+    if "$" not in replacement:
+        return node
+    pattern = catalog.constant_text(node.args[1])
 
     def delimited(reference: re.Match[str]) -> str:
         group = reference[1]
