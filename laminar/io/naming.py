@@ -18,6 +18,9 @@ MANIFEST: Final = ".laminar-manifest"
 """Lists the finished files of a staging folder. It may remain in an output if the run is killed
 while publishing."""
 
+MAP_MANIFEST_START: Final = b"laminar map "
+"""Tells the manifest of ``map`` from that of a shuffle."""
+
 SUCCESS: Final = "_SUCCESS"
 """An empty object, written last, that marks an output in a bucket as complete."""
 

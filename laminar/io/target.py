@@ -24,6 +24,7 @@ class Target:
     """The columns to write; None for all."""
     overwrite: bool = False
     resume: bool = False
+    is_shuffle: bool = True
 
 
 @dataclass(frozen=True, slots=True)

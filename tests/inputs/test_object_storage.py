@@ -93,7 +93,7 @@ def as_document(keys):
 def reads_rows(request):
     """Whether it reads the second row group, which planning never does."""
     first, _, last = request.headers.get("range", "bytes=0-0").removeprefix("bytes=").partition("-")
-    return int(first) <= 5 * ROWS <= int(last)
+    return bool(first) and int(first) <= 5 * ROWS <= int(last)
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""A relay in front of an HTTP server, which records, delays and refuses requests without a body."""
+"""A relay in front of an HTTP server, which records, delays and refuses requests."""
 
 import socket
 import struct
@@ -8,14 +8,15 @@ from contextlib import suppress
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 from typing import NamedTuple
 
-RESET, CUT = "reset", "cut"
-"""Reset the connection instead of the response, or within it."""
+RESET, CUT, LOST = "reset", "cut", "lost"
+"""Reset the connection instead of the request, within the response, or instead of the response."""
 
 
 class Request(NamedTuple):
     method: str
     target: str
     headers: dict
+    body: bytes = b""
 
     @property
     def is_listing(self):
@@ -23,7 +24,7 @@ class Request(NamedTuple):
 
 
 class Relay(ThreadingTCPServer):
-    """``intercept(request)`` returns None, a status and a body, ``RESET`` or ``CUT``."""
+    """``intercept(request)`` returns None, a status and a body, ``RESET``, ``CUT`` or ``LOST``."""
 
     daemon_threads, request_queue_size = True, 256
 
@@ -44,7 +45,7 @@ class Relay(ThreadingTCPServer):
 
 
 class _Connection(StreamRequestHandler):
-    disable_nagle_algorithm, cuts = True, False
+    disable_nagle_algorithm, fault = True, None
 
     def handle(self):
         with socket.create_connection(self.server.upstream) as upstream, suppress(OSError):
@@ -66,26 +67,40 @@ class _Connection(StreamRequestHandler):
             return False
         headers = (it.split(":", 1) for it in lines[1:])
         request = Request(*lines[0].split()[:2], {a.lower(): b.strip() for a, b in headers})
+        if "expect" in request.headers:  # it costs a round trip
+            lines = [line for line in lines if not line.lower().startswith("expect:")]
+            time.sleep(self.server.delay_s)
+            self.request.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
         body = self.rfile.read(int(request.headers.get("content-length", 0)))
+        if "chunked" in request.headers.get("transfer-encoding", ""):
+            body = b"".join(self._chunks())
         self.server.requests.append(request)
         time.sleep(self.server.delay_s)
-        action = self.server.intercept(request)
+        action = self.server.intercept(request._replace(body=body))
         if action == RESET:
             return self._reset()
-        if action in (None, CUT):
-            self.cuts = action == CUT
-            upstream.sendall("".join(lines).encode() + b"\r\n" + body)
+        if action in (None, CUT, LOST):
+            self.fault = action
+            upstream.sendall("".join(lines).encode() + b"\r\n")
+            upstream.sendall(body)
         else:
             head = f"HTTP/1.1 {action[0]}\r\nContent-Length: {len(action[1])}\r\n\r\n"
             self.request.sendall(head.encode() + action[1] * (request.method != "HEAD"))
         return True
 
+    def _chunks(self):
+        size = None
+        while size != 0:
+            size = int(line := self.rfile.readline() or b"0", 16)
+            yield line + self.rfile.read(size + 2)
+
     def _respond(self, upstream):
         buffer = memoryview(bytearray(1 << 20))
         with suppress(OSError):  # the client has gone
             while size := upstream.recv_into(buffer):
-                self.request.sendall(buffer[: size - self.cuts])
-                if self.cuts:
+                fault = self.fault  # the next request may arrive as soon as this is sent
+                self.request.sendall(buffer[: {None: size, CUT: size - 1, LOST: 0}[fault]])
+                if fault:
                     break
             self._reset()
 

@@ -10,7 +10,7 @@ import os
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from threading import Lock
 
 import pyarrow as pa
@@ -43,6 +43,7 @@ from laminar.io.output_options import OutputOptions
 from laminar.io.target import File, Target
 from laminar.io.write.segments import RollingPolicy, SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
+from laminar.storage.cloud.retries import with_retries
 
 
 class _Connection:
@@ -106,7 +107,7 @@ class TableSink(ParquetFolder):
         if own.fitted is None or not own.fitted[0].equals(schema, check_metadata=True):
             columns = self._partitioned(schema).remove_metadata()
             with own.lock, table_errors(self.writing):
-                own.table.create(columns)
+                with_retries(self.path, partial(own.table.create, columns))
                 target = Target(out=self.path, writing=self.writing)
                 own.fitted = schema, as_stored(columns, own.table, target)
             self._warn_once(untyped_notes(own.fitted[1]))
@@ -119,14 +120,15 @@ class TableSink(ParquetFolder):
         # A table that changes under a running job fails it, so that the user can choose a remedy.
         if epoch_of(transaction.name) < own.context.epoch:
             with own.lock, table_errors(self.writing):
-                if own.table.has(transaction.slot, version):
+                if with_retries(self.path, partial(own.table.has, transaction.slot, version)):
                     return
                 columns = None if own.table.accepts(files) else own.table.schema_for(pa.schema([]))
             files = files if columns is None else self._rewritten(store, files, columns)
 
         def attempt() -> bool:
             with own.lock, table_errors(self.writing):
-                return own.table.add_once(files, transaction.slot, version)
+                add = partial(own.table.add_once, files, transaction.slot, version)
+                return with_retries(self.path, add)
 
         if not commit_with_retries(attempt):
             raise OutputError(

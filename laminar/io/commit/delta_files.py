@@ -8,7 +8,6 @@ from typing import Any, Final
 from urllib.parse import quote, unquote
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 from deltalake.transaction import RemoveAction
 
 from laminar.errors import OutputError
@@ -17,7 +16,9 @@ from laminar.io.commit.replacement import LiveFile, Partition
 from laminar.io.dialects.delta import arrow_schema
 from laminar.io.hive import keys_of
 from laminar.io.location import below, is_uri
-from laminar.io.read.sources import locate, plain_name
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.parquet.footer import footer_of, parsed
+from laminar.io.read.sources import plain_name
 
 _UNESCAPED: Final = "!$&'()+,/:;=@"
 """The punctuation that ``deltalake`` leaves as it is in the path of an action."""
@@ -95,5 +96,4 @@ def _partition(keys: Any) -> Partition:
 
 
 def _stored_rows(name: str) -> int:
-    filesystem, path = locate(name)
-    return pq.read_metadata(path, filesystem=filesystem).num_rows
+    return int(parsed(footer_of(InputFile(name, needs_tail=True))).num_rows)

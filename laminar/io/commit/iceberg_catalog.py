@@ -8,6 +8,8 @@ from typing import Any
 from pyiceberg.table import CommitTableResponse
 from pyiceberg.table.update import AddSnapshotUpdate
 
+from laminar.storage.cloud.retries import with_retries
+
 
 class VerifyingCatalog:
     """Wraps a catalog, so that a commit fails only if the table does not have it.
@@ -27,15 +29,16 @@ class VerifyingCatalog:
         try:
             return self._catalog.commit_table(table, requirements, updates)
         except Exception:  # catalogs pass on the errors of their clients
-            current = self._catalog.load_table(table.name())
             ours = {it.snapshot.snapshot_id for it in updates if isinstance(it, AddSnapshotUpdate)}
-            if not _has_any(current, ours, table.io):
+            current = with_retries(table.location(), lambda: self._catalog.load_table(table.name()))
+            if not with_retries(table.location(), lambda: has_any(current, ours, table.io)):
                 raise
         response = {"metadata": current.metadata, "metadata-location": current.metadata_location}
         return CommitTableResponse.model_validate(response)
 
 
-def _has_any(table: Any, snapshots: set[int], io: Any) -> bool:
+def has_any(table: Any, snapshots: set[int], io: Any) -> bool:
+    """Whether one of these snapshots was committed to ``table``."""
     if any(snapshot.snapshot_id in snapshots for snapshot in table.snapshots()):
         return True
     head = table.current_snapshot()  # a snapshot may have expired already; its manifests stay

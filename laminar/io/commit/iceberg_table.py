@@ -22,7 +22,7 @@ from pyiceberg.types import DoubleType, FloatType
 
 from laminar.errors import OutputError
 from laminar.io.commit import iceberg_retention
-from laminar.io.commit.iceberg_catalog import VerifyingCatalog
+from laminar.io.commit.iceberg_catalog import VerifyingCatalog, has_any
 from laminar.io.commit.iceberg_partitions import partition_reader
 from laminar.io.commit.replacement import EMPTY, LiveFile, Removal, replaced_files
 from laminar.io.commit.statistics import Column, read_statistics
@@ -51,6 +51,8 @@ class IcebergTable:
         self._catalog = with_profile_endpoint(load_catalog(catalog))
         self.removal: Removal | None = None
         self.may_have_committed = False
+        self._undecided: set[int] = set()
+        """The snapshots of commits that have failed, but that a catalog may still apply."""
         self._load()
         table = self._table
         if table.format_version > FORMAT_VERSION_MAX:
@@ -112,6 +114,8 @@ class IcebergTable:
             if (number := tag(field, FIELD_ID)) and int(number) != self._planned_ids.get(path):
                 raise OutputError(f"column {'.'.join(path)!r} has a field id of another table")
         self._load()
+        if self._undecided and has_any(self._table, self._undecided, self._table.io):
+            return True
         return self._commit(folder, files, {}, {})
 
     def has(self, writer: str, version: int) -> bool:
@@ -232,6 +236,9 @@ class IcebergTable:
         except CommitFailedException:  # VerifyingCatalog has not found the snapshot
             self.may_have_committed = False
             return False
+        except Exception:
+            self._undecided.add(snapshot.snapshot_id)
+            raise
         return True
 
     def _spec_of(self, file: File) -> Any:

@@ -66,8 +66,11 @@ def open_output(target: Target, run_id: str) -> Output:
         options = {
             "overwrite": target.overwrite,
             "resume": target.resume,
+            "is_shuffle": target.is_shuffle,
             "append": target.writing.append,
             "replace_partitions": target.writing.replace_partitions,
         }
         return Staging(target.out, run_id, **options)
-    return BucketOutput(target.out, overwrite=target.overwrite, resume=target.resume)
+    return BucketOutput(
+        target.out, overwrite=target.overwrite, resume=target.resume, is_shuffle=target.is_shuffle
+    )

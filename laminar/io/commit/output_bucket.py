@@ -10,37 +10,34 @@ last, as in Hadoop and Spark. A run that finds the files of a concurrent one wit
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import PurePath
 from types import TracebackType
-from typing import Final, Self, TypeVar
+from typing import Self
 
-from laminar.errors import ColumnTypeError, OutputError, StoreError
-from laminar.io.commit.outputs import UNFINISHED_TEXT, check_replaceable, stopped_run
+from laminar.errors import OutputError, StoreError
+from laminar.io.commit.outputs import MISLED, UNFINISHED_TEXT, check_replaceable, resumes
 from laminar.io.commit.replacement import Removal
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST, SUCCESS, UNFINISHED, is_part, partition_of
 from laminar.io.target import File, upload_of
 from laminar.storage.cloud.bucket import Bucket
 from laminar.storage.cloud.buckets import open_bucket
-
-T = TypeVar("T")
-
-REQUESTS_AT_ONCE: Final = 32
+from laminar.storage.cloud.request_threads import all_results
+from laminar.storage.cloud.retries import no_retries_once
 
 
 class BucketOutput:
     """See :class:`~laminar.io.commit.output.Output`."""
 
-    def __init__(self, out: str, *, overwrite: bool, resume: bool) -> None:
+    def __init__(self, out: str, *, overwrite: bool, resume: bool, is_shuffle: bool = True) -> None:
         self.place: str = out
         self.resumed = False
         self.removal: Removal | None = None
         self._display_name = display_name(out)
         self._overwrite = overwrite
-        self._resume = resume
+        self._resume, self._is_shuffle = resume, is_shuffle
         self._published = self._saved = False
 
     def check(self) -> None:
@@ -52,9 +49,13 @@ class BucketOutput:
     def __enter__(self) -> Self:
         self.check()
         with self._failing("write to"):
-            self.resumed = self._saved and self._resume
-            if self._saved and not (self._resume or self._overwrite):
-                raise stopped_run(self._display_name)
+            self.resumed = self._saved and resumes(
+                self._bucket.read(MANIFEST),
+                self._display_name,
+                resume=self._resume,
+                overwrite=self._overwrite,
+                is_shuffle=self._is_shuffle,
+            )
             if not self.resumed:
                 self._clear()
         return self
@@ -65,16 +66,18 @@ class BucketOutput:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if self._published or (self._saved and not isinstance(error, ColumnTypeError)):
+        if self._published or (self._saved and not isinstance(error, MISLED)):
             return
-        with suppress(StoreError):  # the next run cleans up instead
+        is_interrupted = error is not None and not isinstance(error, Exception)
+        # After an error here, the next run cleans up instead.
+        with suppress(StoreError), no_retries_once(lambda: is_interrupted):
             self._clear()
 
     def save(self, manifest: bytes) -> None:
         """See :meth:`.output.Output.save`."""
+        self._saved = True  # also if only the response is lost
         with self._failing("write to"):
             self._bucket.write(MANIFEST, manifest)
-        self._saved = True
 
     def saved(self) -> bytes:
         """See :meth:`.output.Output.saved`."""
@@ -98,17 +101,17 @@ class BucketOutput:
                 marker = f"{UNFINISHED}-{secrets.token_hex(4)}{suffix}"
             try:
                 self._bucket.write(marker, UNFINISHED_TEXT)
-                self._bucket.delete([SUCCESS])
-                _all(lambda one: self._bucket.complete(*one), done)
+                self._bucket.delete({SUCCESS}.intersection(earlier))
+                all_results(lambda one: self._bucket.complete(*one), done)
                 self._check_no_other_run({*earlier, *names})
             except StoreError:
                 with suppress(StoreError):
                     self._roll_back(names, marker)
                 raise
             self._published = True
-            self._bucket.delete(set(earlier).difference(names))
-            self._clear()
-            self._bucket.delete([marker])
+            self._bucket.delete(set(earlier).difference(names, [MANIFEST]))
+            self._abort(lambda name: partition_of(name) is not None)
+            self._bucket.delete([marker, MANIFEST])
             self._bucket.write(SUCCESS, b"")
         return ()
 
@@ -142,12 +145,15 @@ class BucketOutput:
                 foreign = name
                 break
             names.append(name)
+        is_unfinished = any(name.startswith(UNFINISHED) for name in names)
+        # The killed run had begun to publish, so it was allowed to replace these objects.
+        continues = is_unfinished and MANIFEST in names and self._resume and not self._is_shuffle
         if foreign or names not in ([], [MANIFEST]):
             check_replaceable(
                 self._display_name,
                 foreign,
-                any(name.startswith(UNFINISHED) for name in names),
-                overwrite=self._overwrite,
+                is_unfinished,
+                overwrite=self._overwrite or continues,
                 resume=self._resume,
             )
         return names
@@ -155,10 +161,13 @@ class BucketOutput:
     def _clear(self) -> None:
         """Remove the pending uploads and the manifest of unfinished runs."""
         self._abort(lambda name: partition_of(name) is not None)
-        self._bucket.delete([MANIFEST])
+        self._bucket.delete([MANIFEST] * self._saved)
+        self._saved = False
 
     def _abort(self, unwanted: Callable[[str], bool]) -> None:
-        _all(self._bucket.abort, [one for one in self._bucket.uploads() if unwanted(one.name)])
+        all_results(
+            self._bucket.abort, [one for one in self._bucket.uploads() if unwanted(one.name)]
+        )
 
     @contextmanager
     def _failing(self, action: str) -> Iterator[None]:
@@ -166,10 +175,3 @@ class BucketOutput:
             yield
         except StoreError as error:
             raise OutputError(f"cannot {action} {error}") from error
-
-
-def _all(call: Callable[[T], None], subjects: Sequence[T]) -> None:
-    """Apply ``call`` to all ``subjects`` concurrently."""
-    with ThreadPoolExecutor(REQUESTS_AT_ONCE) as threads:
-        for _ in threads.map(call, subjects):
-            pass

@@ -24,7 +24,7 @@ from types import TracebackType
 from typing import Self
 
 from laminar.durable import replace_file, sync_folder
-from laminar.errors import ColumnTypeError, OutputError
+from laminar.errors import OutputError
 from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import file_lock, link, rename
 from laminar.io.commit.replacement import Removal
@@ -45,6 +45,7 @@ class Staging:
         *,
         overwrite: bool,
         resume: bool = False,
+        is_shuffle: bool = True,
         append: bool = False,
         replace_partitions: bool = False,
     ) -> None:
@@ -55,7 +56,7 @@ class Staging:
         self._display_name = out
         self._run_id = run_id
         self._overwrite = overwrite
-        self._resume = resume
+        self._resume, self._is_shuffle = resume, is_shuffle
         self._append = append
         self._replace_partitions = replace_partitions
         self._replaceable: set[str] = set()
@@ -104,7 +105,7 @@ class Staging:
         self._in_use.close()
         if self._published:
             return
-        if isinstance(error, ColumnTypeError) or not (self.place / MANIFEST).exists():
+        if isinstance(error, outputs.MISLED) or not (self.place / MANIFEST).exists():
             shutil.rmtree(self.place, ignore_errors=True)
         self._remove_parents()
 
@@ -321,10 +322,14 @@ class Staging:
         """Create the staging folder or take over a resumable one; remove other leftovers."""
         place = (self._out, None) if self._inside else (self._out.parent, self._out.name)
         left = outputs.resumable(*place, resume=self._resume)
-        self.resumed = left is not None and self._resume
-        if left is not None and not (self._resume or self._overwrite):
-            remedy = f"delete {left} to start over" if self._append else "--overwrite starts over"
-            raise outputs.stopped_run(self._display_name, remedy)
+        self.resumed = left is not None and outputs.resumes(
+            (left / MANIFEST).read_bytes(),
+            self._display_name,
+            resume=self._resume,
+            overwrite=self._overwrite,
+            is_shuffle=self._is_shuffle,
+            remedy=f"delete {left} to start over" if self._append else "--overwrite starts over",
+        )
         outputs.remove_leftovers(*place, but=left if self.resumed else None)
         if left is not None and self.resumed:
             rename(left, self.place)

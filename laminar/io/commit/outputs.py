@@ -6,6 +6,7 @@ and a folder that contains one is never replaced.
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import shutil
@@ -16,11 +17,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from laminar.errors import OutputError
+from laminar.errors import ColumnTypeError, ExtremeValueError, OutputError, PartitioningError
 from laminar.io.commit.file_operations import folder_lock, is_locked, rename
 from laminar.io.naming import (
     LOCK,
     MANIFEST,
+    MAP_MANIFEST_START,
     UNFINISHED,
     hidden_name,
     hidden_pid,
@@ -29,8 +31,13 @@ from laminar.io.naming import (
     partition_of,
 )
 
+_log = logging.getLogger(__name__)
+
 LOST_AND_FOUND: Final = "lost+found"
 """Belongs to the file system of a mount point; it is not user data."""
+
+MISLED: Final = (ColumnTypeError, ExtremeValueError, PartitioningError)
+"""After these errors a job starts over, because the files that it has finished may be wrong."""
 
 _IN_USE: Final[set[Path]] = set()
 """The staging folders of this process's runs, for file systems without locks."""
@@ -68,12 +75,32 @@ def check_replaceable(
         raise OutputError(f"{place} exists and {what} (see --overwrite)")
 
 
-def stopped_run(place: object, remedy: str = "--overwrite starts over") -> OutputError:
-    """The error for a stopped run when neither ``--resume`` nor ``--overwrite`` is given."""
-    return OutputError(
-        f"a run into {place} was stopped after a checkpoint: --resume continues from there, "
-        f"{remedy}"
-    )
+def resumes(
+    manifest: bytes,
+    place: object,
+    *,
+    resume: bool,
+    overwrite: bool,
+    is_shuffle: bool,
+    remedy: str = "--overwrite starts over",
+) -> bool:
+    """Whether a run continues the stopped one that has left ``manifest``, or starts over.
+
+    Raises :class:`~laminar.errors.OutputError` if the user must choose. Programs rely on running a
+    failed ``map`` again as it is, so its work is no reason to refuse.
+    """
+    is_from_map = manifest.startswith(MAP_MANIFEST_START)
+    if resume and is_shuffle != is_from_map:
+        return True
+    if not (overwrite or is_from_map):
+        command = "--resume" if is_shuffle else "laminar shuffle --resume"
+        raise OutputError(
+            f"a run into {place} was stopped after a checkpoint: {command} continues from there, "
+            f"{remedy}"
+        )
+    if not overwrite:
+        _log.warning("starting over: the finished partitions of a run into %s are deleted", place)
+    return False
 
 
 def entries(out: Path) -> Iterator[os.DirEntry[str]]:

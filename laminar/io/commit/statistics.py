@@ -13,12 +13,12 @@ from decimal import Decimal
 from typing import Any, Final
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from laminar.io.dialects.metadata import NAN_COUNTS
 from laminar.io.location import below
 from laminar.io.nested import Field, FieldPath, is_text, storage, walk
-from laminar.io.read.sources import locate
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.parquet.footer import footer_of, parsed
 from laminar.io.target import File
 
 FOOTER_THREADS: Final = 16
@@ -61,9 +61,7 @@ def read_statistics(folder: str, files: Sequence[File]) -> list[dict[FieldPath, 
 
 
 def _read(name: str) -> dict[FieldPath, Column]:
-    filesystem, path = locate(name)
-    with filesystem.open_input_file(path) as file:
-        footer = pq.read_metadata(file)
+    footer = parsed(footer_of(InputFile(name, needs_tail=True)))
     nans = json.loads((footer.metadata or {}).get(NAN_COUNTS, b"{}"))
     groups = [footer.row_group(index) for index in range(footer.num_row_groups)]
     fields = [it for it in walk(footer.schema.to_arrow_schema()) if not it[1].type.num_fields]

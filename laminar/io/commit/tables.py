@@ -15,6 +15,7 @@ import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -27,6 +28,7 @@ from laminar.io.naming import IN_A_TABLE
 from laminar.io.output_options import ICEBERG, OutputOptions
 from laminar.io.target import File, Target
 from laminar.storage.cloud.buckets import open_bucket
+from laminar.storage.cloud.retries import with_retries
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -99,10 +101,10 @@ def load_table(writing: OutputOptions) -> Table:
         if kind == "delta":
             from laminar.io.commit.delta_table import DeltaTable
 
-            return DeltaTable(place, writing)
+            return with_retries(place, partial(DeltaTable, place, writing))
         from laminar.io.commit.iceberg_table import IcebergTable
 
-        return IcebergTable(place, writing)
+        return with_retries(str(writing.table), partial(IcebergTable, place, writing))
 
 
 def open_table(target: Target) -> Table | None:
@@ -142,7 +144,8 @@ def add_output(table: Table, target: Target, files: Iterable[File], schema: str)
     added = [file for file in files if file.rows]
     try:
         _mark(target.out)
-        if not commit_with_retries(lambda: table.add(str(target.out), added, columns)):
+        add = partial(table.add, str(target.out), added, columns)
+        if not commit_with_retries(partial(with_retries, table.folder, add)):
             raise OutputError(f"{COMMIT_ATTEMPTS_MAX} conflicts with other writers")
     except Exception as error:  # the table libraries have no common base class
         out = display_name(target.out)
@@ -161,7 +164,7 @@ def _mark(out: Path | str) -> None:
     if isinstance(out, Path):
         (out / IN_A_TABLE).touch()
     else:
-        open_bucket(out).write(IN_A_TABLE, b"")
+        open_bucket(out, known=True).write(IN_A_TABLE, b"")
 
 
 def as_stored(schema: pa.Schema, table: Table, target: Target) -> pa.Schema:

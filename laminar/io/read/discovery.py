@@ -9,28 +9,32 @@ from __future__ import annotations
 import fnmatch
 import os
 import re
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pathlib import PurePosixPath
 from typing import Final, TypeAlias
 from urllib.parse import unquote
-
-import pyarrow.fs as pafs
 
 from laminar.errors import InputError
 from laminar.io.hive import keys_of, outer_keys
 from laminar.io.location import below, display_name, is_uri
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.access.input_file import InputFile
-from laminar.io.read.listing import Entry, FixedListing, LocalListing, file_infos, list_uri
+from laminar.io.read.listing import (
+    Entry,
+    FixedListing,
+    LocalListing,
+    list_with_parents,
+    remote_names,
+)
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import EXTENSIONS, Kinds, SourceFile, local_path, reason
 from laminar.io.read.tables import iceberg_versions
 from laminar.io.read.tables.opening import guarded, open_version
 from laminar.io.read.tables.versions import TableKind, TableVersion
 from laminar.redaction import without_secrets
-from laminar.storage.cloud.retries import with_retries
 
 WILDCARD: Final = re.compile(r"[*?\[]")
 ANY_DEPTH: Final = "**"
@@ -39,7 +43,6 @@ UNREAD_LOGS: Final = frozenset({"_spark_metadata", ".hoodie"})
 """The commit logs of Spark Structured Streaming and Hudi."""
 
 _KNOWN: Final = " ".join(EXTENSIONS)
-_NOT_LISTABLE: Final = re.compile(r"DENIED|\b40[13]\b|Authorization|not a directory", re.IGNORECASE)
 
 Listing: TypeAlias = LocalListing | FixedListing
 
@@ -130,6 +133,8 @@ class _Place:
     """The name of a path as users write it."""
     root: str | None = None
     """Of a remote listing. Only the folders above it need further requests."""
+    above: Mapping[str, Future[list[str]]] = field(default_factory=dict)
+    """Listings of such folders that were made beside that of ``root``."""
 
 
 _LOCAL: Final = _Place(LocalListing(), str)
@@ -275,7 +280,8 @@ class _Search:
             raise InputError(
                 f"{os.fsencode(name)!r}: the name is not UTF-8, which Arrow requires: rename it"
             ) from error
-        return SourceFile(name, kind, size)
+        tags = place.listing.tags if isinstance(place.listing, FixedListing) else {}
+        return SourceFile(name, kind, size, tag=tags.get(path, ""))
 
     def table_in(
         self, place: _Place, path: str, names: Iterable[str] = (DELTA_LOG, "metadata")
@@ -355,18 +361,9 @@ def _names_in(place: _Place, parent: str, name: str) -> Collection[str]:
         return os.listdir(folder) if os.path.isdir(folder) and not unrelated else []
     if len(parent) >= len(place.root):
         return place.listing.entries(folder).keys()
-    uri = place.name_of(parent)
-
-    def request() -> list[str]:
-        try:
-            found = file_infos(uri, pafs.FileSelector(folder, allow_not_found=True))
-        except OSError as error:
-            if not _NOT_LISTABLE.search(str(error)):
-                raise
-            return []
-        return [info.base_name for info in found]
-
-    return with_retries(uri, request)
+    if started := place.above.get(folder):
+        return started.result()
+    return remote_names(place.name_of(parent), folder)
 
 
 def _names_iceberg(given: str) -> bool:
@@ -401,20 +398,21 @@ def _uri_start(given: str) -> tuple[_Place, str, Sequence[str]]:
     base = rest if wildcard is None else rest[: wildcard.start()].rpartition("/")[0] or "/"
     uri = f"{scheme}://{base}{question}{query}"
     listing: Listing = LocalListing()
+    above: dict[str, Future[list[str]]] = {}
     if (root := local_path(uri)) is None:
-        root, listing = list_uri(uri, given)
+        root, listing, above = list_with_parents(uri, given, _canonical(uri))
     elif not os.path.lexists(root):
         raise InputError(f"{given}: not found")
 
     def name_of(path: str) -> str:
         if len(path) >= len(root):
             return uri if path == root else below(uri, path.removeprefix(root).lstrip("/"))
-        above = base.rstrip("/").rsplit("/", root.count("/") - path.count("/"))[0]
-        return f"{scheme}://{above}{question}{query}"
+        parent = base.rstrip("/").rsplit("/", root.count("/") - path.count("/"))[0]
+        return f"{scheme}://{parent}{question}{query}"
 
     pattern = [unquote(part) for part in rest[len(base) :].split("/") if part]
     return (
-        _Place(listing, name_of, root if isinstance(listing, FixedListing) else None),
+        _Place(listing, name_of, root if isinstance(listing, FixedListing) else None, above),
         root,
         pattern,
     )

@@ -75,7 +75,7 @@ def inspect(
         schema = _table_columns(source.schema, source)
         return FileFacts(source, schema, (), row_bytes_of(schema))
     try:
-        opened = InputFile(source.name)
+        opened = InputFile(source.name, needs_tail=source.format == "parquet")
         seen = opened.fingerprint(source.rules)  # first, so that changes while reading are detected
         if source.deletes is not None:
             source = replace(source, deleted=source.deletes.load(source))

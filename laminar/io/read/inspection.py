@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -22,6 +21,8 @@ from laminar.io.read.text.json_numbers import merged
 from laminar.io.read.text.json_types import majorities, odd_field
 from laminar.io.read.text.long_records import PROCESS_LOCK, long_record_guard
 from laminar.io.read.text.records import EmptyFileError
+from laminar.storage.cloud.request_threads import all_results
+from laminar.task_clock import waiting_for_store
 
 INSPECTION_THREADS: Final = 8
 REMOTE_THREADS: Final = 16
@@ -55,9 +56,9 @@ def inspect_all(
         step = max(1, len(files) // (threads * 4))
         if len(files) < 2:
             return list(one(files))
-        with ThreadPoolExecutor(threads) as pool:
-            parts = pool.map(one, (files[at : at + step] for at in range(0, len(files), step)))
-            inspected = list(chain.from_iterable(parts))
+        parts = (files[at : at + step] for at in range(0, len(files), step))
+        with waiting_for_store() if threads == REMOTE_THREADS else nullcontext():
+            inspected: list[_Found] = list(chain.from_iterable(all_results(one, parts, threads)))
         if step > 1:  # many files: the freed footers of a large table take hundreds of megabytes
             trim_heaps()
         return inspected

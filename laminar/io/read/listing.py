@@ -4,20 +4,27 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
 import stat
 import threading
 from collections.abc import Iterable, Mapping
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
+from contextlib import closing, suppress
 from functools import partial
+from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.fs as pafs
 
 from laminar.errors import InputError
+from laminar.io.naming import DELTA_LOG, SUCCESS
 from laminar.io.read.sources import locate, reason
-from laminar.storage.cloud.retries import with_retries
+from laminar.storage.cloud.conditional_reads import ConditionalObject, conditional_object
+from laminar.storage.cloud.request_threads import SMALL_REQUESTS_AT_ONCE, RequestThreads
+from laminar.storage.cloud.retries import is_reached, with_retries
 
+_NOT_LISTABLE: Final = re.compile(r"DENIED|\b40[13]\b|Authorization|not a directory", re.IGNORECASE)
 FIRST_ANSWER_S: Final = 10.0
 FIRST_RETRIES_S: Final = 5
 """Google's library only reports why it gets no answer once it stops retrying."""
@@ -57,7 +64,10 @@ class LocalListing:
 class FixedListing:
     """A known set of files, by path and size."""
 
-    def __init__(self, sizes: Iterable[tuple[str, int]]) -> None:
+    def __init__(
+        self, sizes: Iterable[tuple[str, int]], tags: Iterable[tuple[str, str]] = ()
+    ) -> None:
+        self.tags = dict(tags)
         self._sizes = dict(sizes)
         self._folders: dict[str, dict[str, Entry]] = {}
         for path in self._sizes:
@@ -83,6 +93,8 @@ class FixedListing:
 def list_uri(uri: str, given: str) -> tuple[str, FixedListing]:
     """The path of a URI, and all files at or below it. Errors name ``given``."""
     try:
+        if tagged := _tagged_listing(uri):
+            return locate(uri)[1], tagged
         info = with_retries(uri, partial(_first_request, uri))
         if info.type == pafs.FileType.NotFound:
             raise InputError(f"{given}: not found")
@@ -100,7 +112,47 @@ def list_uri(uri: str, given: str) -> tuple[str, FixedListing]:
 
 def file_infos(uri: str, selector: pafs.FileSelector) -> list[pafs.FileInfo]:
     """One attempt to list a folder in the store of ``uri``."""
-    return locate(uri, retries=False)[0].get_file_info(selector)
+    return locate(uri)[0].get_file_info(selector)
+
+
+def _tagged_listing(uri: str) -> FixedListing | None:
+    """A folder with the entity tags of its files, which spare a request for each known file.
+
+    None leaves the listing to Arrow, with its retries and its rules for odd keys.
+    """
+
+    def is_object(found: ConditionalObject) -> bool:
+        with suppress(FileNotFoundError):
+            found.version()
+            return True
+        return False
+
+    try:
+        if (found := conditional_object(uri, may_decide=False)) is None:
+            return None
+        with closing(RequestThreads(1)) as thread:
+            exists = thread.submit(is_object, found)
+            versions = dict(found.below())
+            if exists.result():
+                return None
+    except OSError:
+        return None
+    # obstore shows the placeholder of a folder like an empty file.
+    folders = {
+        str(folder)
+        for name in set(map(posixpath.dirname, versions))
+        for folder in PurePosixPath(name, "_").parents
+    }
+    files = {
+        path: version for path, version in versions.items() if version.size or path not in folders
+    }
+    is_unclear = any(
+        not version.size and posixpath.basename(path) != SUCCESS for path, version in files.items()
+    )
+    if is_unclear or not files:
+        return None
+    sizes = ((path, version.size) for path, version in files.items())
+    return FixedListing(sizes, ((path, version.tag) for path, version in files.items()))
 
 
 def _first_request(uri: str) -> pafs.FileInfo:
@@ -111,10 +163,42 @@ def _first_request(uri: str) -> pafs.FileInfo:
 
     def request() -> None:
         try:
-            filesystem, path = locate(uri, retries=False)
+            filesystem, path = locate(uri)
             answer.set_result(filesystem.get_file_info(path))
         except Exception as error:  # noqa: BLE001 - raised by result()
             answer.set_exception(error)
 
     threading.Thread(target=request, daemon=True).start()
     return answer.result(FIRST_ANSWER_S)
+
+
+def list_with_parents(
+    uri: str, given: str, path: str
+) -> tuple[str, FixedListing, dict[str, Future[list[str]]]]:
+    """List ``uri``, and meanwhile the folders that would make one above ``path`` a table."""
+    # A first request has a short timeout, and names a wrong address.
+    parents = PurePosixPath(path).parents[:-1] if is_reached(uri) else ()
+    folders = [f"{parent}/{log}" for parent in parents for log in (DELTA_LOG, "metadata")]
+    threads = RequestThreads(SMALL_REQUESTS_AT_ONCE)
+    try:
+        above = {folder: threads.submit(remote_names, uri, folder) for folder in folders}
+        root, listing = list_uri(uri, given)
+        wait(above.values())
+    finally:
+        threads.close(wait=False)
+    return root, listing, above
+
+
+def remote_names(uri: str, folder: str) -> list[str]:
+    """The names in a folder of the store of ``uri``; none if it cannot be listed."""
+
+    def request() -> list[str]:
+        try:
+            found = file_infos(uri, pafs.FileSelector(folder, allow_not_found=True))
+        except OSError as error:
+            if not _NOT_LISTABLE.search(str(error)):
+                raise
+            return []
+        return [info.base_name for info in found]
+
+    return with_retries(uri, request)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import partial
 from itertools import accumulate, chain
 from pathlib import Path
@@ -17,8 +17,8 @@ from laminar.io.dialects.pandas import range_index
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import Budget
 from laminar.io.nested import is_text
-from laminar.io.read.access.input_file import InputFile, check_unchanged, whole_file
-from laminar.io.read.access.remote_file import side_by_side
+from laminar.io.read.access.input_file import InputFile, check_unchanged, confirm_reads, whole_file
+from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
 from laminar.io.read.footers import arrow_columns, is_arrow_stream
 from laminar.io.read.parquet.decoding import with_sorted_dictionaries
@@ -85,19 +85,28 @@ class Reader:
         self._first_rows: dict[str, list[int]] = {}
         """Where each batch starts, for the last Arrow file that had a pandas range index."""
 
-    def batches(self, *splits: Split) -> Iterator[pa.RecordBatch]:
+    def read_ahead(self, splits: Sequence[Split]) -> ReadAhead:
+        """Start the downloads for later calls of :meth:`batches`, from any thread.
+
+        Three share the budget: the current piece, this task's next ones, and the next task's.
+        """
+        return ReadAhead(splits, self._held.names, self._budget.ahead_bytes // 3)
+
+    def batches(self, *splits: Split, ahead: ReadAhead | None = None) -> Iterator[pa.RecordBatch]:
         """The rows of a split, or of a run of small ones, in batches of about ``batch_bytes``.
 
         Raises :class:`~laminar.errors.InputError` if a file cannot be read or, after its last
         batch, if it has changed since planning: do not use the rows before the end.
         """
+        if ahead is None:  # the caller of one split may want only its first rows
+            with closing(self.read_ahead(splits if splits[1:] else ())) as own:
+                yield from self.batches(*splits, ahead=own)
+            return
         limit = min(COMBINED_BYTES_MAX, self._budget.batch_bytes // 2) * (len(splits) > 1)
-        is_remote = len(splits) > 1 and local_path(splits[0].source) is None
-        contents = side_by_side(self._content, splits) if is_remote else map(self._content, splits)
         held: list[tuple[Split, pa.RecordBatch]] = []
         size = 0
-        for split, content in zip(splits, contents, strict=True):
-            for batch in self._rows(split, content):
+        for split in splits:
+            for batch in self._rows(split, ahead):
                 if held and not batch.schema.equals(held[0][1].schema):
                     yield from self._combined(held)
                     size = 0
@@ -107,28 +116,36 @@ class Reader:
                 if size >= limit:
                     yield from self._combined(held)
                     size = 0
+        confirm_reads(splits)
         yield from self._combined(held)
 
     def close(self) -> None:
         """Close the file that is kept open between splits."""
         self._groups.close()
 
-    def _content(self, split: Split) -> bytes | None:
+    def _content(self, split: Split, ahead: ReadAhead) -> bytes | None:
         """A file that can be decoded at once."""
         if not split.is_simple or (split.rows or 0) > self._budget.batch_rows(self._row_bytes):
             return None
-        return whole_file(split)
+        if local_path(split.source) is not None:
+            return whole_file(split)
+        file = _opened(split, ahead)
+        return file.last(file.size)
 
-    def _rows(self, split: Split, content: bytes | None) -> Iterator[pa.RecordBatch]:
-        read: Callable[[Split], Any] = {
-            "parquet": lambda it: self._groups.batches(it, self._row_bytes),
+    def _rows(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
+        read: Callable[[Split, ReadAhead], Any] = {
+            "parquet": self._parquet,
             "arrow": self._arrow,
             "csv": self._csv,
             "json": self._json,
         }[split.format]
         rows, guard = 0, long_record_guard(self._long_records, self._budget.batch_bytes)
         with reading(split), guard as self._before_growing:
-            for batch in read(split) if content is None else simple_rows(content, self._projection):
+            if (content := self._content(split, ahead)) is None:
+                batches = read(split, ahead)
+            else:
+                batches = simple_rows(content, self._projection)
+            for batch in batches:
                 rows += batch.num_rows
                 if batch.num_rows:
                     yield self._with_constants(batch, split)
@@ -136,7 +153,7 @@ class Reader:
                 raise InputError(
                     f"{split.source}: {rows:,} rows instead of the {split.rows:,} in its metadata"
                 )
-        if content is None:
+        if content is None and local_path(split.source) is not None:
             check_unchanged(split)
 
     def _combined(self, held: list[tuple[Split, pa.RecordBatch]]) -> Iterator[pa.RecordBatch]:
@@ -192,8 +209,11 @@ class Reader:
         for start in range(0, batch.num_rows, rows):
             yield batch.slice(start, rows)
 
-    def _arrow(self, split: Split) -> Iterator[pa.RecordBatch]:
-        batches = self._stored_arrow(split)
+    def _parquet(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
+        return self._groups.batches(split, ahead, self._row_bytes)
+
+    def _arrow(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
+        batches = self._stored_arrow(split, ahead)
         if split.scan is not None:
             batches = map(partial(_renamed, split.scan.renames), batches)
         first = next(batches, None)
@@ -203,17 +223,17 @@ class Reader:
         if index is None or index.column not in self._held.names:
             return batches
         if split.source not in self._first_rows:
-            with InputFile(split.source).open() as file:
+            with InputFile.planned(split).open() as file:
                 counts = map(len, arrow_columns(file, [0]))
                 self._first_rows = {split.source: list(accumulate(counts, initial=0))}
         starts = self._first_rows[split.source]
         is_valid = starts[-1] == len(index.values)
         return index.in_batches(batches, starts[split.pieces[0]]) if is_valid else batches
 
-    def _stored_arrow(self, split: Split) -> Iterator[pa.RecordBatch]:
+    def _stored_arrow(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         local = local_path(split.source)
         if local is None:
-            with InputFile(split.source).open() as file:
+            with _opened(split, ahead).open() as file:
                 for batch in _arrow_batches(file, split.pieces):
                     batch.validate(full=True)
                     yield batch
@@ -224,7 +244,7 @@ class Reader:
             row_bytes = batch.get_total_buffer_size() / max(1, batch.num_rows)
             yield from mapped.windows(batch, self._budget.batch_rows(row_bytes))
 
-    def _text_file(self, split: Split) -> TextFile:
+    def _text_file(self, split: Split, opened: InputFile) -> TextFile:
         return TextFile(
             split.source,
             min(TEXT_BLOCK_BYTES_MAX, self._budget.batch_bytes),
@@ -232,25 +252,31 @@ class Reader:
             None if self._options.bad_rows is None else lambda *_: None,  # planning listed them
             split.rules,
             self._before_growing,
-            opened=InputFile(split.source),
+            opened=opened,
         )
 
-    def _json(self, split: Split) -> Iterator[pa.RecordBatch]:
+    def _json(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         schema = without(self._logical, [name for name, _ in split.constants])
         wanted = None if self._options.select is None else set(schema.names)
         exact = _exact_types(schema, split)
         schema = schema or pa.schema({"": pa.null()})  # rows count even if no column is read
-        file = self._text_file(split)
+        opened = _opened(split, ahead)
+        file = self._text_file(split, opened)
         for piece in split.pieces if file.on_bad_row is None and is_divisible(file) else [None]:
+            if piece and piece != split.pieces[0]:
+                opened.hold(ahead.take(split, piece))
             yield from JsonReader(file, piece, wanted, schema, exact).batches(
                 dict(split.rounded), split.shadowed
             )
 
-    def _csv(self, split: Split) -> Iterator[pa.RecordBatch]:
+    def _csv(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         schema = without(self._logical, [name for name, _ in split.constants])
         renames, exact = split.scan.renames if split.scan else None, _exact_types(schema, split)
-        reader = CsvReader(self._text_file(split), self._options.csv, renames, exact)
+        opened = _opened(split, ahead)
+        reader = CsvReader(self._text_file(split, opened), self._options.csv, renames, exact)
         for piece in split.pieces:
+            if piece != split.pieces[0]:
+                opened.hold(ahead.take(split, piece))
             try:
                 for text in reader.batches(set(schema.names), piece):
                     yield self._typed(text, schema, split)
@@ -305,6 +331,13 @@ def reading(split: Split) -> Iterator[None]:
         if isinstance(error, InputError):
             raise
         raise unreadable(split.source, FORMATS[split.format], error) from error
+
+
+def _opened(split: Split, ahead: ReadAhead) -> InputFile:
+    """The file, which holds what was read ahead of the first piece."""
+    file = InputFile.planned(split)
+    file.hold(ahead.take(split, split.pieces[0]) if split.pieces else [])
+    return file
 
 
 def _exact_types(schema: pa.Schema, split: Split) -> dict[str, pa.DataType]:

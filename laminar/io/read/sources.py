@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import SplitResult, quote, urlsplit
 
 import pyarrow as pa
@@ -20,6 +20,10 @@ from laminar.io.read.plan import Rules, SourceFormat
 from laminar.redaction import with_escaped_password
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.clients import ALIASES, arrow_filesystem
+from laminar.storage.cloud.failures import by_words
+from laminar.storage.cloud.retries import with_retries
+
+T = TypeVar("T")
 
 EXTENSIONS: Final[dict[str, SourceFormat]] = {
     ".parquet": "parquet",
@@ -99,6 +103,8 @@ class SourceFile:
     """What the table's log records of some columns."""
     is_empty_table: bool = False
     """Whether it stands for a table without files, which only has a schema."""
+    tag: str = field(default="", compare=False)
+    """The entity tag of an object, if the listing has given one."""
 
     @property
     def partition_values(self) -> Keys:
@@ -114,10 +120,12 @@ def reason(error: BaseException) -> str:
     for kind, explanation in S3_REASONS.items():
         if f"AWS Error {kind}" in text:
             return explanation
+    if "Debug source:" in text and (failure := by_words(OSError(text))):  # from obstore
+        return failure.value
     return text.splitlines()[0]
 
 
-def locate(name: str, *, retries: bool = True) -> tuple[pafs.FileSystem, str]:
+def locate(name: str) -> tuple[pafs.FileSystem, str]:
     """The file system and the path on it of a file's name; see ``clients.arrow_filesystem``.
 
     Raises :class:`~laminar.errors.InputError` for a URI that Arrow cannot open.
@@ -125,11 +133,16 @@ def locate(name: str, *, retries: bool = True) -> tuple[pafs.FileSystem, str]:
     if not is_uri(name):
         return pafs.LocalFileSystem(), os.path.abspath(name)
     try:
-        return arrow_filesystem(name, retries=retries)
+        return arrow_filesystem(name)
     except (pa.ArrowException, OSError, ValueError) as error:
-        if not retries and "AWS Error" in str(error):  # from the request for the bucket's region
+        if "AWS Error" in str(error):  # from the request for the bucket's region
             raise
         raise InputError(f"{name}: invalid or unsupported URI: {reason(error)}") from error
+
+
+def on_filesystem(name: str, request: Callable[[Any, str], T]) -> T:
+    """Call the idempotent ``request`` with what :func:`locate` returns, and retry it if need be."""
+    return with_retries(name, lambda: request(*locate(name)))
 
 
 def plain_name(location: str) -> str:

@@ -6,19 +6,21 @@ import logging
 import os
 import platform
 import secrets
-import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 import pyarrow as pa
+from pyarrow.fs import FileSystem
 
 from laminar.errors import ConfigError, OutputError
 from laminar.io.location import below, display_name, is_uri, location
-from laminar.io.read.sources import locate, reason
+from laminar.io.read.sources import on_filesystem, reason
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.stream_files import small_batches
+from laminar.io.write.uploads import open_sink, upload
+from laminar.storage.cloud.retries import mark_reached
 
 log = logging.getLogger(__name__)
 
@@ -42,13 +44,13 @@ def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
     parent = parent if is_uri(parent) else os.path.abspath(parent)
     folder = below(parent, f".laminar-{purpose}-{secrets.token_hex(8)}")
     with _writing(folder):
-        filesystem, path = locate(folder)
-        filesystem.create_dir(path)
+        on_filesystem(folder, FileSystem.create_dir)
     try:
         yield folder
     finally:
         try:
-            locate(folder)[0].delete_dir(path)  # the first credentials may have expired
+            with suppress(FileNotFoundError):  # an attempt has succeeded without a response
+                on_filesystem(folder, FileSystem.delete_dir)
         except OSError as error:  # must not replace the job's result
             log.warning("cannot delete %s: %s", display_name(location(folder)), reason(error))
 
@@ -60,9 +62,8 @@ def moved_files(local: Path, parent: str | os.PathLike[str]) -> Iterator[tuple[s
         files = {source: below(folder, source.name) for source in sorted(local.iterdir())}
         for source, target in files.items():
             with _writing(folder):
-                filesystem, path = locate(target)
-                with source.open("rb") as file, filesystem.open_output_stream(path) as sink:
-                    shutil.copyfileobj(file, sink)
+                with source.open("rb") as file:
+                    upload(target, file)
                 source.unlink()
         yield tuple(files.values())
 
@@ -74,12 +75,11 @@ def write_block(block: pa.Table, *, folder: str) -> str:
     """
     schema = physical_schema(block.schema, ()).with_metadata(block.schema.metadata)
     file = below(folder, f"{secrets.token_hex(16)}.arrow")
-    with _writing(folder):
-        filesystem, path = locate(file)
-        with filesystem.open_output_stream(path) as sink, pa.ipc.new_stream(sink, schema) as writer:
-            for batch in block.to_batches():
-                for part in small_batches(batch):
-                    writer.write_batch(conform(part, schema))
+    mark_reached(folder)
+    with _writing(folder), open_sink(file) as sink, pa.ipc.new_stream(sink, schema) as writer:
+        for batch in block.to_batches():
+            for part in small_batches(batch):
+                writer.write_batch(conform(part, schema))
     return file
 
 

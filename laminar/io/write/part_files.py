@@ -24,6 +24,7 @@ from laminar.io.read.sources import reason
 from laminar.io.target import RESTART_REMEDY, File, receipt_of, upload_of
 from laminar.storage.cloud.bucket import Bucket, Upload, part_sizes
 from laminar.storage.cloud.buckets import open_bucket
+from laminar.task_clock import waiting_for_store
 
 T = TypeVar("T")
 
@@ -70,6 +71,9 @@ class PartFiles(Protocol):
 
     def check(self, files: Sequence[File]) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless an earlier run's files are intact."""
+
+    def lost(self, files: Sequence[File]) -> list[File]:
+        """Those of an earlier run's files that can no longer be published."""
 
 
 def part_files(place: Path | str, spill_dirs: Sequence[Path] = ()) -> PartFiles:
@@ -130,6 +134,11 @@ class FolderFiles:
                 raise ResumeError(f"cannot resume: {path}: {reason(error)}") from error
             if not same:
                 raise ResumeError(f"cannot resume: {path} was modified: {RESTART_REMEDY}")
+
+    def lost(self, files: Sequence[File]) -> list[File]:
+        """See :meth:`PartFiles.lost`."""
+        paths = ((file, self._folder / file.name) for file in files)
+        return [file for file, path in paths if not path.exists() or _receipt(path) != file.receipt]
 
 
 def _durable_receipt(path: Path) -> str:
@@ -199,7 +208,8 @@ class BucketFiles:
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
         """See :meth:`PartFiles.receipts`."""
         try:
-            return {name: self._files.pop(name).receipt() for name in names}
+            with waiting_for_store():
+                return {name: self._files.pop(name).receipt() for name in names}
         except (StoreError, OSError) as error:
             raise OutputError(f"cannot write {error}") from error
 
@@ -215,12 +225,22 @@ class BucketFiles:
                 f"{RESTART_REMEDY}"
             )
 
+    def lost(self, files: Sequence[File]) -> list[File]:
+        """See :meth:`PartFiles.lost`. A run that was killed may have completed some uploads."""
+        try:
+            completed = set(self.bucket.names())
+            uploads = {upload_of(file)[0]: file for file in files if file.name not in completed}
+            return [uploads[upload] for upload in self.bucket.missing(uploads)]
+        except StoreError as error:
+            raise OutputError(f"cannot list {error}") from error
+
     def submit(self, call: Callable[..., T], *arguments: Any) -> Future[T]:
         """Queue a request for the thread pool; blocks while too many are pending.
 
         Raises :class:`~laminar.errors.OutputError` when an earlier one has failed.
         """
-        self._free_slots.acquire()
+        with waiting_for_store():
+            self._free_slots.acquire()
         if self._error is not None:
             self._free_slots.release()
             raise OutputError(f"cannot write {self._error}") from self._error

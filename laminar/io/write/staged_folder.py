@@ -7,47 +7,51 @@ it, repeatedly. All methods raise ``OSError``.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-import pyarrow.fs as pafs
+from pyarrow.fs import FileSelector, FileSystem
 
 from laminar.durable import replace_file, sync_file, sync_folder
-from laminar.io.read.sources import locate
+from laminar.io.location import below
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.sources import local_path, locate, on_filesystem
+from laminar.io.write.uploads import open_sink
 
 COPY_BYTES_MAX: Final = 4 << 30
 """Files in a bucket are rolled at this size, as S3 copies at most 5 GiB in one request."""
 
 
 class StagedFolder:
-    """Names are paths relative to the folder. Keep it briefly: credentials may expire."""
+    """Names are paths relative to the folder."""
 
     def __init__(self, place: str) -> None:
-        self._files, self._root = locate(place)
-        self.is_local = isinstance(self._files, pafs.LocalFileSystem)
+        self._place, self.is_local = place, local_path(place) is not None
+        self._root = locate(place)[1]
 
     def names(self, folder: str = "") -> list[str]:
         """The entries directly in ``folder``."""
         if self.is_local:  # Arrow would also look at each entry, while others rename them
             return os.listdir(self._path(folder)) if os.path.exists(self._path(folder)) else []
-        selector = pafs.FileSelector(self._path(folder), allow_not_found=True)
-        return [entry.base_name for entry in self._files.get_file_info(selector)]
+        selector = FileSelector(self._path(folder), allow_not_found=True)
+        return [entry.base_name for entry in self._call(FileSystem.get_file_info, selector)]
 
     def size(self, name: str) -> int | None:
         """The size of a file in bytes; None if there is none."""
-        return self._files.get_file_info(self._path(name)).size
+        size: int | None = self._call(FileSystem.get_file_info, self._path(name)).size
+        return size
 
     def create(self, name: str) -> Any:
         """A new file to write to. It is durable once it is closed and passed to :meth:`sync`."""
         if self.is_local:
             self._with_parent(name).touch(exist_ok=False)  # Arrow would overwrite
-        return self._files.open_output_stream(self._path(name), compression=None)
+        return open_sink(below(self._place, name))
 
     def open(self, name: str) -> Any:
         """A file to read."""
-        return self._files.open_input_file(self._path(name))
+        return InputFile(below(self._place, name)).open()
 
     def replace(self, name: str, content: bytes) -> None:
         """Write a small file atomically and durably."""
@@ -63,7 +67,7 @@ class StagedFolder:
             if self.is_local:
                 os.rename(self._path(name), self._with_parent(target))
             else:
-                self._files.copy_file(self._path(name), self._path(target))
+                self._call(FileSystem.copy_file, self._path(name), self._path(target))
                 self.delete([name])
         except OSError:
             if self.size(name) is not None:
@@ -73,7 +77,7 @@ class StagedFolder:
         """Delete those of the files that exist."""
         for name in names:
             with suppress(FileNotFoundError):
-                self._files.delete_file(self._path(name))
+                self._call(FileSystem.delete_file, self._path(name))
 
     def sync(self, names: Iterable[str], *, content: bool) -> None:
         """Make the names of files durable, and optionally their ``content``."""
@@ -83,6 +87,9 @@ class StagedFolder:
         for parent in {parent for path in paths for parent in path.parents}:
             with suppress(FileNotFoundError):  # a consumer took the partition away
                 sync_folder(self._root / parent)
+
+    def _call(self, method: Callable[..., Any], *arguments: object) -> Any:
+        return on_filesystem(self._place, lambda files, _: method(files, *arguments))
 
     def _path(self, name: str) -> str:
         return f"{self._root.rstrip('/')}/{name}".rstrip("/")

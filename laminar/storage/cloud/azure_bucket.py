@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from typing import IO, Any, Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import IO, Any, Final, TypeVar
 
 from azure.core.exceptions import (
     AzureError,
     ClientAuthenticationError,
+    DecodeError,
     HttpResponseError,
+    IncompleteReadError,
     ResourceNotFoundError,
     ServiceRequestError,
     ServiceResponseError,
@@ -20,15 +22,14 @@ from azure.storage.blob import BlobBlock, ContainerClient
 from laminar.errors import StoreError
 from laminar.storage.cloud.azure_account import DOMAIN, AzurePlace, azure_place
 from laminar.storage.cloud.bucket import Upload
+from laminar.storage.cloud.failures import Failure, by_response
+from laminar.storage.cloud.request_threads import all_results
+from laminar.storage.cloud.retries import mark_reached, with_retries
 
-FIRST_RETRIES: Final = 1
+T = TypeVar("T")
+
 FIRST_TIMEOUT_S: Final = 4
-RETRIES: Final = 10
-BACKOFF_BASE: Final = 1.35
-"""Retry n waits this to the power of n, in seconds: about a minute in all."""
 TIMEOUT_S: Final = 60
-DELETIONS_AT_ONCE: Final = 32
-
 ONLY_ONE: Final = "-"
 """A placeholder upload id: Azure has one upload per name, without an id."""
 
@@ -37,14 +38,14 @@ class AzureBucket:
     """See :class:`~laminar.storage.cloud.bucket.Bucket`."""
 
     def __init__(self, uri: str, *, known: bool) -> None:
-        place = azure_place(uri)
+        self._uri, place = uri, azure_place(uri)
         self._prefix = place.path and place.path + "/"
         self._display_name = f"az://{place.container}/{place.path}".rstrip("/")
-        if not known:
-            first = _connect(place, FIRST_RETRIES, FIRST_TIMEOUT_S)
-            with self._failing():
-                first.get_container_properties()
-        self._container = _connect(place, RETRIES, TIMEOUT_S)
+        if known:
+            mark_reached(uri)
+        else:
+            self._call(_connect(place, FIRST_TIMEOUT_S).get_container_properties)
+        self._container = _connect(place, TIMEOUT_S)
 
     def __str__(self) -> str:
         return self._display_name
@@ -55,20 +56,16 @@ class AzureBucket:
 
     def read(self, name: str) -> bytes:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.read`."""
-        with self._failing(name):
-            content: bytes = self._blob(name).download_blob().readall()
+        content: bytes = self._call(lambda: self._blob(name).download_blob().readall(), name)
         return content
 
     def write(self, name: str, data: bytes) -> None:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.write`."""
-        with self._failing(name):
-            self._blob(name).upload_blob(data, overwrite=True)
+        self._call(partial(self._blob(name).upload_blob, data, overwrite=True), name)
 
     def delete(self, names: Iterable[str]) -> None:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.delete`."""
-        with ThreadPoolExecutor(DELETIONS_AT_ONCE) as threads:
-            for _ in threads.map(self._delete, names):
-                pass
+        all_results(lambda name: self._call(partial(self._delete, name), name), names)
 
     def begin(self, name: str) -> Upload:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.begin`."""
@@ -77,14 +74,13 @@ class AzureBucket:
     def send(self, upload: Upload, number: int, data: IO[bytes]) -> str:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.send`."""
         block = f"{number:05}"
-        with self._failing(upload.name):
-            self._blob(upload.name).stage_block(block, data.read())
+        self._call(partial(self._blob(upload.name).stage_block, block, data.read()), upload.name)
         return block
 
     def complete(self, upload: Upload, parts: Sequence[str]) -> None:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.complete`."""
-        with self._failing(upload.name):
-            self._blob(upload.name).commit_block_list([BlobBlock(part) for part in parts])
+        blocks = [BlobBlock(part) for part in parts]
+        self._call(partial(self._blob(upload.name).commit_block_list, blocks), upload.name)
 
     def abort(self, upload: Upload) -> None:
         """Do nothing: Azure deletes uncommitted blocks after a week."""
@@ -102,31 +98,35 @@ class AzureBucket:
                 yield Upload(name, ONLY_ONE)
 
     def _list(self, include: str) -> Iterator[str]:
-        with self._failing():
-            for blob in self._container.list_blobs(self._prefix, include=[include]):
+        def page(token: str | None) -> tuple[list[Any], str | None]:
+            pages = self._container.list_blobs(self._prefix, include=[include]).by_page(token)
+            return list(next(pages)), pages.continuation_token
+
+        token = None
+        while True:
+            blobs, token = self._call(partial(page, token))
+            for blob in blobs:
                 if (blob.metadata or {}).get("hdi_isfolder") != "true":
                     yield blob.name.removeprefix(self._prefix)
+            if not token:
+                return
 
     def _delete(self, name: str) -> None:
-        with self._failing(name):
-            try:
-                self._blob(name).delete_blob()
-            except ResourceNotFoundError:
-                return
+        with suppress(ResourceNotFoundError):
+            self._blob(name).delete_blob()
 
     def _blob(self, name: str) -> Any:
         return self._container.get_blob_client(self._prefix + name)
 
-    @contextmanager
-    def _failing(self, name: str | None = None) -> Iterator[None]:
+    def _call(self, request: Callable[[], T], name: str | None = None) -> T:
         try:
-            yield
+            return with_retries(self._uri, request, _failure)
         except AzureError as error:
             where = self._display_name if name is None else f"{self._display_name}/{name}"
             raise StoreError(f"{where}: {_reason(error)}") from error
 
 
-def _connect(place: AzurePlace, retries: int, timeout_s: int) -> Any:
+def _connect(place: AzurePlace, timeout_s: int) -> Any:
     url = place.endpoint or f"https://{place.account}.blob{DOMAIN}"
     credential: Any = place.key or place.token
     if credential is None:
@@ -139,18 +139,20 @@ def _connect(place: AzurePlace, retries: int, timeout_s: int) -> Any:
         url,
         place.container,
         credential=credential,
-        retry_total=retries,
-        # Each kind of failure has a limit of its own, which is 3 unless it is set.
-        retry_connect=retries,
-        retry_read=retries,
-        retry_status=retries,
-        # The default backoff, 15 s + 3^n, would make ten retries last a day.
-        initial_backoff=0,
-        increment_base=BACKOFF_BASE,
-        random_jitter_range=1,
+        retry_total=0,
         connection_timeout=min(timeout_s, 10),
         read_timeout=timeout_s,
     )
+
+
+def _failure(error: Exception) -> Failure | None:
+    if isinstance(
+        error, ServiceRequestError | ServiceResponseError | IncompleteReadError | DecodeError
+    ):
+        return Failure.UNREACHABLE
+    if not isinstance(error, HttpResponseError):
+        return None
+    return by_response(error.status_code, None) if error.status_code else Failure.UNREACHABLE
 
 
 def _reason(error: AzureError) -> str:

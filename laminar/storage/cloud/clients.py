@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 from laminar.errors import ConfigError
@@ -30,13 +30,13 @@ if TYPE_CHECKING:
 
 ALIASES: Final = {"s3a": "s3", "gcs": "gs"}
 
+_BUCKETS: Final = tuple(f"{scheme}://" for scheme in ("s3", "gs", *ALIASES, *AZURE_SCHEMES))
 _S3_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 
 _CREDENTIALS_VALID: Final = timedelta(minutes=10)
 """``botocore`` never returns credentials that expire sooner."""
 
 CLIENTS_MAX: Final = 32
-WRITE_RETRIES: Final = 10
 _TIMEOUTS_S: Final[dict[str, Any]] = {"connect_timeout": 5, "request_timeout": 30}
 """By default, a response that pauses for three seconds counts as lost."""
 
@@ -45,6 +45,7 @@ _KNOWN_OPTIONS: Final = {"endpoint_override", "scheme", "region"}
 
 _ARROW_NAMES: Final = {
     ENDPOINT: "endpoint_override",
+    "aws_region": "region",
     "aws_access_key_id": "access_key",
     "aws_secret_access_key": "secret_key",
     "aws_session_token": "session_token",
@@ -66,42 +67,71 @@ _ICEBERG_NAMES: Final = {
 }
 
 
-def arrow_filesystem(uri: str, *, retries: bool = True) -> tuple[pafs.FileSystem, str]:
+class S3Address(NamedTuple):
+    """An object, and the settings of its bucket, which include the region."""
+
+    bucket: str
+    key: str
+    settings: dict[str, str]
+
+
+def s3_address(uri: str) -> S3Address | None:
+    """None for another service, or if the URI has options that only Arrow knows."""
+    root, bucket, key = _divided(uri)
+    options = dict(parse_qsl(root.partition("?")[2]))
+    if not (root.startswith("s3://") and bucket and options.keys() <= _KNOWN_OPTIONS):
+        return None
+    settings, region = aws_settings(root) | _temporary_credentials(root), options.get("region")
+    if ENDPOINT in settings:
+        region = settings.get("aws_region", "us-east-1")
+    return S3Address(bucket, key, settings | {"aws_region": region or _region(bucket)})
+
+
+def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
     """Arrow's file system for ``uri``, and the path on it.
 
     A process keeps one client for each store, until its credentials change: call this for each
-    file. Without ``retries``, an S3 client leaves them to :mod:`.retries`.
+    attempt. An S3 client leaves all retries to :mod:`.retries`.
     """
     if _is_azure(uri):
         place = azure_place(uri)
         options = tuple(arrow_options(place).items())
         return _client("az", options, _context()), f"{place.container}/{place.path}"
-    scheme, _, rest = _canonical(uri).partition("://")
-    address, question, query = rest.partition("?")
-    host, _, key = address.partition("/")
-    bucket = host.rpartition("@")[2]
-    if scheme not in ("s3", "gs") or not bucket:
-        return _from_uri(f"{scheme}://{rest}")
-    path, root = f"{bucket}/{unquote(key)}".rstrip("/"), f"{scheme}://{host}{question}{query}"
+    root, bucket, key = _divided(uri)
+    if not (root.startswith(("s3://", "gs://")) and bucket):
+        return _from_uri(_canonical(uri))
+    path = f"{bucket}/{key}".rstrip("/")
+    if address := s3_address(uri):
+        known = address.settings
+        given = tuple((new, known[old]) for old, new in _ARROW_NAMES.items() if old in known)
+        return _client("s3", given, _context()), path
     settings = aws_settings(root) | _temporary_credentials(root)
-    if scheme == "s3" and dict(parse_qsl(query)).keys() <= _KNOWN_OPTIONS:
-        region = dict(parse_qsl(query)).get("region")
-        if ENDPOINT in settings:
-            region = settings.get("aws_region", "us-east-1")
-        given = {new: settings[old] for old, new in _ARROW_NAMES.items() if old in settings}
-        chosen = given | {"region": region or _region(bucket), "retries": retries}
-        return _client("s3", tuple(chosen.items()), _context()), path
-    if ENDPOINT in settings and "endpoint_override=" not in query:
+    if ENDPOINT in settings and "endpoint_override=" not in root:
         protocol, _, server = settings[ENDPOINT].rpartition("://")
         root += f"&scheme={protocol or 'https'}&endpoint_override={server}"
     return _client(root, tuple(settings.items()), _context()), path
 
 
-def store_of(uri: str) -> object:
-    """Equal for URIs that one service answers."""
-    scheme, _, rest = uri.partition("://")
-    address, _, query = rest.partition("?")
-    return scheme, address.partition("/")[0], query, _context()
+def service_of(uri: str) -> object:
+    """Equal for URIs that have one address, whatever their buckets."""
+    root, host, _ = _divided(uri)
+    scheme, query = root.partition("://")[0], root.partition("?")[2]
+    is_account = scheme in AZURE_SCHEMES and "@" in root
+    names_server = is_account or scheme not in ("s3", "gs", *AZURE_SCHEMES)
+    return scheme, host if names_server else "", query, _context()
+
+
+def obstore_agrees(settings: dict[str, str]) -> bool:
+    """Whether ``obstore`` would use the same endpoint as Arrow."""
+    return not (_is_overridden(settings) or os.environ.get("AWS_ENDPOINT"))
+
+
+def _divided(uri: str) -> tuple[str, str, str]:
+    """The URI of the bucket with all options, the bucket, and the key."""
+    scheme, _, rest = _canonical(uri).partition("://")
+    address, question, query = rest.partition("?")
+    host, _, key = address.partition("/")
+    return f"{scheme}://{host}{question}{query}", host.rpartition("@")[2], unquote(key).rstrip("/")
 
 
 def forget_clients() -> None:
@@ -119,7 +149,7 @@ def _client(kind: str, settings: tuple[tuple[str, Any], ...], _context: object) 
         return pafs.AzureFileSystem(**options)
     if kind != "s3":
         return _from_uri(kind)[0]
-    strategy: Any = pafs.AwsDefaultS3RetryStrategy(WRITE_RETRIES if options.pop("retries") else 0)
+    strategy: Any = pafs.AwsDefaultS3RetryStrategy(0)
     return pafs.S3FileSystem(**options, retry_strategy=strategy, **_TIMEOUTS_S)
 
 
@@ -161,6 +191,7 @@ def open_obstore(uri: str) -> Any:
     options: dict[str, Any] = {
         "config": settings or None,
         "client_options": {"allow_http": True} if http else None,
+        "retry_config": {"max_retries": 0} if uri.lower().startswith(_BUCKETS) else None,
         "credential_provider": provide if _temporary_credentials(uri) else None,
     }
     return from_url(_plain(uri), **options)

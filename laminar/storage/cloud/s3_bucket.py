@@ -1,12 +1,12 @@
 """A bucket of S3 or an S3-compatible service.
 
-``botocore`` resolves the credentials, endpoint and region in the standard way, signs requests, and
-retries those that were throttled or got no response.
+``botocore`` resolves the credentials, endpoint and region in the standard way, and signs requests.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import IO, Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
@@ -14,24 +14,29 @@ from urllib.parse import SplitResult, unquote, urlsplit
 from botocore import exceptions
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
+from botocore.parsers import ResponseParserError
 
 from laminar.errors import StoreError
 from laminar.storage.cloud.aws_session import new_session
 from laminar.storage.cloud.aws_settings import endpoint_of
 from laminar.storage.cloud.bucket import Upload
+from laminar.storage.cloud.failures import Failure, by_response
+from laminar.storage.cloud.retries import mark_reached, with_retries
 
 CONNECTIONS: Final = 32
-FIRST_ATTEMPTS: Final = 2
 FIRST_TIMEOUT_S: Final = 4
 """The first request fails fast if the service is unreachable."""
 
-ATTEMPTS: Final = 10
 TIMEOUT_S: Final = 60
-"""Once the service has responded, a throttled request is retried for about a minute."""
-
 DELETED_AT_ONCE: Final = 1000
 
 READ_BYTES: Final = 1 << 20
+PAGE_MARKERS: Final = ("ContinuationToken", "KeyMarker", "UploadIdMarker")
+ERRORS: Final = (BotoCoreError, ClientError, ResponseParserError)
+NO_RESPONSE: Final = (
+    *(exceptions.ConnectionError, exceptions.HTTPClientError, exceptions.IncompleteReadError),
+    *(exceptions.FlexibleChecksumError, ResponseParserError),
+)
 
 REASONS: Final = {
     "AccessDenied": "access denied",
@@ -53,16 +58,23 @@ class S3Bucket:
     """
 
     def __init__(self, uri: str, *, known: bool) -> None:
-        parts = urlsplit(uri)
+        self._uri, parts = uri, urlsplit(uri)
         self._bucket = parts.netloc.rpartition("@")[2]
         prefix = unquote(parts.path).strip("/")
         self._display_name = f"{parts.scheme}://{self._bucket}/{prefix}".rstrip("/")
         self._prefix = prefix and prefix + "/"
+        self._is_minio = False
         try:
-            if not known:
-                first = self._connect(parts, _config(FIRST_ATTEMPTS, FIRST_TIMEOUT_S))
-                self._call(first.list_objects_v2, Prefix=self._prefix, MaxKeys=1)
-            self._client = self._connect(parts, _config(ATTEMPTS, TIMEOUT_S))
+            self._client = self._connect(parts, _config(TIMEOUT_S))
+            # Waiting for "100 Continue" would add a round trip to each upload.
+            self._client.meta.events.register("before-sign.s3", _without_expectation)
+            if known:
+                mark_reached(uri)
+            else:
+                first = self._connect(parts, _config(FIRST_TIMEOUT_S))
+                self._is_minio = _is_minio(
+                    self._call(first.list_objects_v2, Prefix=self._prefix, MaxKeys=1)
+                )
         except (BotoCoreError, ValueError) as error:
             raise StoreError(f"{self._display_name}: {_reason(error)}") from error
 
@@ -89,14 +101,21 @@ class S3Bucket:
     def delete(self, names: Iterable[str]) -> None:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.delete`."""
         left = iter(names)
-        while some := [{"Key": self._prefix + name} for name in islice(left, DELETED_AT_ONCE)]:
-            answer = self._call(
-                self._client.delete_objects, Delete={"Objects": some, "Quiet": True}
-            )
-            for refused in answer.get("Errors", ()):
+        while keys := [self._prefix + name for name in islice(left, DELETED_AT_ONCE)]:
+            self._call(partial(self._delete, keys))
+
+    def _delete(self, keys: list[str], **where: str) -> None:
+        """A response with the status 200 lists the keys that have failed; they stay in ``keys``."""
+        objects = {"Objects": [{"Key": key} for key in keys], "Quiet": True}
+        errors = self._client.delete_objects(Delete=objects, **where).get("Errors", ())
+        keys[:] = [error["Key"] for error in errors]
+        for error in errors:
+            if by_response(None, error.get("Code")) is None:
                 raise StoreError(
-                    f"cannot delete s3://{self._bucket}/{refused['Key']}: {refused.get('Message')}"
+                    f"cannot delete s3://{self._bucket}/{error['Key']}: {error.get('Message')}"
                 )
+        if errors:
+            raise ClientError({"Error": errors[0]}, "DeleteObjects")
 
     def begin(self, name: str) -> Upload:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.begin`."""
@@ -104,13 +123,13 @@ class S3Bucket:
 
     def send(self, upload: Upload, number: int, data: IO[bytes]) -> str:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.send`."""
-        answer = self._call(
-            self._client.upload_part,
-            upload.name,
-            UploadId=upload.id,
-            PartNumber=number,
-            Body=_LargeReads(data),
-        )
+        start = data.tell()
+
+        def attempt(**where: Any) -> Any:
+            data.seek(start)
+            return self._client.upload_part(Body=_LargeReads(data), **where)
+
+        answer = self._call(attempt, upload.name, UploadId=upload.id, PartNumber=number)
         tag: str = answer["ETag"]
         return tag
 
@@ -142,10 +161,11 @@ class S3Bucket:
 
     def uploads(self) -> Iterator[Upload]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.uploads`."""
-        for page in self._pages("list_multipart_uploads", self._prefix):
-            if self._prefix and _is_minio(page):
-                # MinIO lists the uploads of one exact key or of the whole bucket, not of a prefix.
-                yield from self._uploads_in(self._pages("list_multipart_uploads", ""))
+        # MinIO lists the uploads of one exact key or of the whole bucket, not of a prefix.
+        for page in self._pages("list_multipart_uploads", "" if self._is_minio else self._prefix):
+            if _is_minio(page) and not self._is_minio:
+                self._is_minio = True
+                yield from self.uploads()
                 return
             yield from self._uploads_in([page])
 
@@ -173,19 +193,26 @@ class S3Bucket:
         return new_session().create_client("s3", config=config, **options)
 
     def _pages(self, operation: str, prefix: str) -> Iterator[dict[str, Any]]:
-        pages = iter(
-            self._client.get_paginator(operation).paginate(Bucket=self._bucket, Prefix=prefix)
-        )
-        while (page := self._call(lambda **_: next(pages, None))) is not None:
-            yield page
+        """A paginator of ``botocore`` would end silently after a failed request."""
+        markers: dict[str, str] = {}
+        while True:
+            yield (page := self._call(getattr(self._client, operation), Prefix=prefix, **markers))
+            if not page.get("IsTruncated"):
+                return
+            last = markers
+            markers = {name: value for name in PAGE_MARKERS if (value := page.get(f"Next{name}"))}
+            if markers in ({}, last):
+                raise StoreError(
+                    f"{self}: the service cut a listing, and did not name its next page"
+                )
 
     def _call(self, call: Callable[..., Any], name: str | None = None, **options: Any) -> Any:
         """Make a request, for the object ``name`` if one is given."""
         if name is not None:
             options["Key"] = self._prefix + name
         try:
-            return call(Bucket=self._bucket, **options)
-        except (BotoCoreError, ClientError) as error:
+            return with_retries(self._uri, partial(call, Bucket=self._bucket, **options), _failure)
+        except ERRORS as error:
             where = self._display_name if name is None else f"{self._display_name}/{name}"
             raise StoreError(f"{where}: {_reason(error)}") from error
 
@@ -205,13 +232,24 @@ class _LargeReads:
         return self._file.read(size if size < 0 else max(size, READ_BYTES))
 
 
-def _config(attempts: int, timeout_s: int) -> Config:
+def _config(timeout_s: int) -> Config:
     return Config(
         connect_timeout=min(timeout_s, 10),
         read_timeout=timeout_s,
-        retries={"mode": "standard", "total_max_attempts": attempts},
+        retries={"mode": "standard", "total_max_attempts": 1},
         max_pool_connections=CONNECTIONS,
     )
+
+
+def _without_expectation(request: Any, **_: object) -> None:
+    del request.headers["Expect"]
+
+
+def _failure(error: Exception) -> Failure | None:
+    if isinstance(error, ClientError):
+        status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+        return by_response(status, error.response["Error"].get("Code"))
+    return Failure.UNREACHABLE if isinstance(error, NO_RESPONSE) else None
 
 
 def _is_minio(response: dict[str, Any]) -> bool:

@@ -13,6 +13,7 @@ from laminar.io.write import part_files as part_files_module
 from laminar.io.write.part_files import part_files
 from laminar.storage.cloud.bucket import PART_BYTES
 from tests.storage import moto_server
+from tests.storage.fast_clock import FastClock
 
 pytestmark = moto_server.missing
 
@@ -112,7 +113,7 @@ def test_a_failure_to_publish_one_file_rolls_back_all(service, out):
 def test_a_run_killed_while_publishing_leaves_an_unreadable_output(service, out, monkeypatch):
     with output(out) as new:
         files = written(new, NEW)
-        monkeypatch.setattr(new, "_clear", lambda: 1 / 0)
+        monkeypatch.setattr(new, "_abort", lambda _: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             new.publish(files)
     assert service.objects(out) == [NEW, "part-unfinished.parquet"]
@@ -181,9 +182,9 @@ def test_a_full_disk_is_reported(service, out, monkeypatch):
 
 
 def test_a_service_error_fails_the_write(service, out, monkeypatch):
-    monkeypatch.setattr("laminar.storage.cloud.s3_bucket.ATTEMPTS", 1)
+    FastClock(monkeypatch)
     with output(out) as new:
-        service.refuse(100, "POST .*uploads")
+        service.refuse(1000, "POST .*uploads")
         with pytest.raises(
             OutputError, match=r"cannot write s3://lake/.*: the service is too busy"
         ):

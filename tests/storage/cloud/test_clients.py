@@ -14,6 +14,7 @@ from laminar.storage.cloud.clients import delta_options, iceberg_properties, ope
 from laminar.storage.cloud.object_store import ObjectStore
 from tests.storage import azurite
 from tests.storage.aws_profiles import only_profile
+from tests.storage.fast_clock import FastClock
 
 
 @pytest.mark.parametrize(
@@ -45,13 +46,12 @@ def test_checkpoints_use_the_azure_connection_string(monkeypatch):
         assert open_bucket("az://lake").read("state/a") == b"record"
 
 
-def test_azure_retries_ten_times_within_two_minutes(monkeypatch):
+def test_azure_retries_for_five_minutes(monkeypatch):
     class Busy(BaseHTTPRequestHandler):
         def do_DELETE(self):
             self.send_error(503)
 
-    pauses = []
-    monkeypatch.setattr("azure.core.pipeline.transport.HttpTransport.sleep", pauses.append)
+    clock = FastClock(monkeypatch)
     with HTTPServer(("127.0.0.1", 0), Busy) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setenv(
@@ -61,8 +61,7 @@ def test_azure_retries_ten_times_within_two_minutes(monkeypatch):
         with pytest.raises(StoreError, match="Service Unavailable"):
             open_bucket("az://lake", known=True).delete(["a"])
         server.shutdown()
-    assert len(pauses) == 10
-    assert sum(pauses) < 120
+    assert 300 <= clock.now <= 306
 
 
 def test_expiring_credentials_are_refreshed(monkeypatch, tmp_path):

@@ -1,13 +1,17 @@
 """The object store, in memory and on an S3 server that injects faults."""
 
+import pickle
 import random
 from datetime import timedelta
 
+import cloudpickle
 import pytest
 
 from laminar.errors import AlreadyExistsError, StoreError
+from laminar.storage.cloud import retries
 from laminar.storage.cloud.object_store import ObjectStore
 from laminar.testing.storage import STORE_CHECKS
+from tests.storage.fast_clock import FastClock
 from tests.storage.s3_server import S3Server
 from tests.wiring import free_addr
 
@@ -26,9 +30,8 @@ def server():
 
 
 @pytest.fixture
-def three_attempts(monkeypatch):
-    monkeypatch.setattr("laminar.storage.cloud.object_store.BACKOFF_S", (0, 0))
-    monkeypatch.setattr("laminar.storage.cloud.object_store.ATTEMPTS_MAX", 3)
+def clock(monkeypatch):
+    return FastClock(monkeypatch)
 
 
 def bucket_of(server, **options):
@@ -69,42 +72,44 @@ def test_a_create_whose_response_was_lost_succeeds(server):
         store.create("a", b"yours")
 
 
-def test_an_error_is_one_line_and_names_the_object(server):
-    server.faults = ["throttled"]
+def test_an_error_is_one_line_and_names_the_object(server, clock):
+    server.faults = ["throttled"] * 200
     store = ObjectStore(bucket_of(server, retry_config={"max_retries": 0}))
     with pytest.raises(StoreError, match=r"^cannot write S3Store\(.*bucket.*\)/a: .*503.*$"):
         store.create("a", b"")
 
 
-def test_a_conflicting_put_is_retried(server, three_attempts):
+def test_a_conflicting_put_is_retried(server, clock):
     store = ObjectStore(bucket_of(server))
-    server.faults = ["conflict"] * 5
-    with pytest.raises(StoreError, match="3 attempts conflicted"):
+    server.faults = ["conflict"] * 135
+    with pytest.raises(StoreError, match="conflicts with concurrent requests"):
         store.create("a", b"record")
+    server.faults = ["conflict"] * 2
     store.create("a", b"record")
     assert server.objects == {"a": b"record"}
 
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("check", STORE_CHECKS, ids=lambda check: check.__name__)
-def test_reset_connections_do_not_change_results(check, seed, server, monkeypatch):
-    monkeypatch.setattr("laminar.storage.cloud.object_store.BACKOFF_S", (0, 0))
-    monkeypatch.setattr("laminar.storage.cloud.object_store.ATTEMPTS_MAX", 40)
+def test_reset_connections_do_not_change_results(check, seed, server, clock):
     server.resets = random.Random(seed).choices(["before", "after", None, None], k=30)
-    check(ObjectStore(bucket_of(server, retry_config=NO_BACKOFF)))
+    store = ObjectStore(bucket_of(server, retry_config=NO_BACKOFF))
+    store.names()
+    check(store)
 
 
-def test_persistent_resets_are_reported(server, three_attempts):
-    server.resets = ["before"] * 4
+def test_a_copy_in_a_worker_knows_that_the_store_was_reached(server, clock):
+    store = ObjectStore(bucket_of(server, retry_config={"max_retries": 0}))
+    store.names()
+    retries._services.clear()
+    server.resets = ["before"] * 200
     with pytest.raises(StoreError, match=r"^cannot write .*/a: .*error sending request$"):
-        ObjectStore(bucket_of(server)).create("a", b"")
-    assert server.resets == ["before"]
+        pickle.loads(cloudpickle.dumps(store)).create("a", b"")
+    assert clock.now >= 300
 
 
-def test_a_refused_connection_is_retried_by_obstore_alone(server, monkeypatch):
-    pauses = []
-    monkeypatch.setattr("laminar.storage.cloud.object_store.time.sleep", pauses.append)
+def test_a_wrong_address_fails_within_seconds(server, clock):
     server.url = f"http://{free_addr()}"
-    with pytest.raises(StoreError, match="after 10 retries"):
+    with pytest.raises(StoreError, match="error sending request"):
         ObjectStore(bucket_of(server, retry_config=NO_BACKOFF)).create("a", b"")
-    assert not any(pauses)
+    assert clock.now < 10

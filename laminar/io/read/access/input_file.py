@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
 import pyarrow as pa
 import xxhash
+from pyarrow.fs import FileSystem
 
 from laminar.errors import InputError
-from laminar.io.read.access.remote_file import Cursor, RemoteFile, changed
+from laminar.io.read.access.remote_file import Cursor, Held, RemoteFile, changed
 from laminar.io.read.plan import Rules, Split
-from laminar.io.read.sources import local_path, locate, reason
-from laminar.storage.cloud.retries import with_retries
+from laminar.io.read.sources import local_path, on_filesystem, reason
+from laminar.storage.cloud.conditional_reads import Version, conditional_object
+from laminar.storage.cloud.request_threads import all_results
+from laminar.storage.cloud.retries import mark_reached
 
 TAIL_BYTES: Final = 64 << 10
 """The end of a file, which has the footer of most Parquet and Arrow files."""
@@ -24,18 +27,33 @@ TAIL_BYTES: Final = 64 << 10
 class InputFile:
     """It holds no descriptor. Its methods raise ``OSError``."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(
+        self, name: str, version: Version | None = None, *, needs_tail: bool = False
+    ) -> None:
         self.name = name
         self.path = local_path(name)
         self.remote: RemoteFile | None = None
         self._tail: bytes | None = None
         self._status: os.stat_result | None = None
         if self.path is None:
-            self.remote = RemoteFile(name)
+            self.remote = RemoteFile(name, version, TAIL_BYTES * needs_tail)
             self.size = self.remote.size
         else:
             self._status = os.stat(self.path)
             self.size = self._status.st_size
+
+    @classmethod
+    def planned(cls, split: Split) -> InputFile:
+        """The file of ``split``. Call :func:`confirm_reads` before relying on its bytes."""
+        mark_reached(split.source)
+        file = cls(split.source, _planned_version(split))
+        file.check(split)
+        return file
+
+    def hold(self, parts: Held) -> None:
+        """Use ``parts`` of a remote file for later reads, instead of those of the last call."""
+        if self.remote:
+            self.remote.hold(parts)
 
     @property
     def tail(self) -> bytes:
@@ -73,7 +91,7 @@ class InputFile:
         times are coarse. It has no inode number: mounts of one bucket do not agree on those.
         """
         if self.remote and self.remote.tag and rules.since_0_4:
-            return f"{self.size} tag {self.remote.tag}"
+            return tagged_fingerprint(self.size, self.remote.tag)
         modified_ns = self._status.st_mtime_ns if self._status else _modified_ns(self.name)
         if rules.since_0_4:
             return f"{self.size} {modified_ns} {xxhash.xxh3_64_hexdigest(self.tail)}"
@@ -91,6 +109,11 @@ def fingerprint(name: str, rules: Rules = Rules.CURRENT) -> str:
     return InputFile(name).fingerprint(rules)
 
 
+def tagged_fingerprint(size: int, tag: str) -> str:
+    """The fingerprint of an object with this entity tag."""
+    return f"{size} tag {tag}"
+
+
 def without_scan(planned: str) -> str:
     """The fingerprint of a file alone, without what its table's deletes and renames add."""
     return planned.partition(" scan ")[0]
@@ -105,6 +128,18 @@ def check_unchanged(split: Split) -> None:
     """Raise :class:`~laminar.errors.InputError` if the file has changed since planning."""
     with _still_there(split):
         InputFile(split.source).check(split)
+
+
+def confirm_reads(splits: Iterable[Split]) -> None:
+    """:func:`check_unchanged` for the remote files whose reads were not conditional."""
+    unconfirmed = [
+        split
+        for split in splits
+        if local_path(split.source) is None
+        if not (_planned_version(split) and conditional_object(split.source, may_decide=False))
+    ]
+    if unconfirmed:
+        all_results(check_unchanged, unconfirmed)
 
 
 def whole_file(split: Split) -> bytes:
@@ -130,8 +165,10 @@ def _still_there(split: Split) -> Iterator[None]:
 
 
 def _modified_ns(name: str) -> int | None:
-    def request() -> int | None:
-        filesystem, path = locate(name, retries=False)
-        return filesystem.get_file_info(path).mtime_ns
+    modified_ns: int | None = on_filesystem(name, FileSystem.get_file_info).mtime_ns
+    return modified_ns
 
-    return with_retries(name, request)
+
+def _planned_version(split: Split) -> Version | None:
+    size, has_tag, tag = without_scan(split.fingerprint).partition(" tag ")
+    return Version(int(size), tag) if has_tag else None

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
+from typing import Any, Final, TypeAlias
 
 from laminar.errors import InputError
 from laminar.io.read.sources import locate
+from laminar.storage.cloud.conditional_reads import ConditionalObject, Version, conditional_object
+from laminar.storage.cloud.failures import by_words
+from laminar.storage.cloud.request_threads import side_by_side
 from laminar.storage.cloud.retries import with_retries
+from laminar.task_clock import waiting_for_store
 
-T = TypeVar("T")
-R = TypeVar("R")
+Data: TypeAlias = bytes | memoryview
+Held: TypeAlias = list[tuple[int, Data]]
+"""Parts of a file in memory, with their offsets."""
 
-REQUESTS_AT_ONCE: Final = 8
 GAP_BYTES_MAX: Final = 256 << 10
 """Reading a gap of this size between two ranges takes less time than another request."""
 
-REQUEST_BYTES_MAX: Final = 4 << 20
+REQUEST_BYTES: Final = 4 << 20
 HEAD_BYTES: Final = 128 << 10
 
 
@@ -30,18 +33,25 @@ def changed(name: str) -> InputError:
 
 
 class RemoteFile:
-    """Its methods raise ``OSError``, or the error of :func:`changed`."""
+    """Its methods raise ``OSError``, or the error of :func:`changed`.
 
-    def __init__(self, name: str) -> None:
+    Without a ``version``, a request finds the current one, and may bring ``tail_bytes`` with it.
+    """
+
+    def __init__(self, name: str, version: Version | None = None, tail_bytes: int = 0) -> None:
         self.name = name
-        self._file: Any = with_retries(name, self._open)
-        self.size, self.tag = _version(self._file)
-        """The entity tag is empty if the store has none."""
-        self._kept: list[tuple[int, bytes]] = []
-        self._prefetched: list[tuple[int, bytes]] = []
+        self._file: Any = None
+        self._object: ConditionalObject | None = None
+        self._kept: Held = []
+        self._prefetched: Held = []
+        self._version = version or with_retries(name, lambda: self._find_version(tail_bytes))
+        self.size, self.tag = self._version
 
     def read_at(self, size: int, offset: int) -> bytes:
         """Fewer than ``size`` bytes only at the end of the file."""
+        return b"".join(self._parts(size, offset))
+
+    def _parts(self, size: int, offset: int) -> list[Data]:
         parts, stop = [], min(self.size, offset + size)
         while offset < stop:
             held = (*self._prefetched, *self._kept)
@@ -54,7 +64,7 @@ class RemoteFile:
                 start, data = offset, self._request(range(offset, end))
             parts.append(data[offset - start : stop - start])
             offset += len(parts[-1])
-        return b"".join(parts)
+        return parts
 
     def keep(self, size: int, offset: int) -> bytes:
         """Like :meth:`read_at`, for bytes that will be read again."""
@@ -63,35 +73,77 @@ class RemoteFile:
             self._kept.append((offset, data))
         return data
 
-    def prefetch(self, ranges: Iterable[range]) -> None:
-        """Hold these ranges instead of those of the last call."""
-        self._prefetched = []
-        self._prefetched = list(self.fetch(ranges))
+    def hold(self, parts: Held) -> None:
+        """Hold ``parts`` instead of earlier ones, unless those are the whole file."""
+        if sum(len(data) for _, data in self._prefetched[:1]) < self.size:
+            self._prefetched = parts
 
-    def fetch(self, ranges: Iterable[range]) -> Iterator[tuple[int, bytes]]:
-        """Offsets and bytes that cover ``ranges``, which are read side by side."""
-        return side_by_side(
-            lambda it: (it.start, self.read_at(len(it), it.start)), requests(ranges)
+    def prefetch(self, ranges: Iterable[range]) -> None:
+        """Hold these ranges too."""
+        missing = (wanted for wanted in requests(ranges) if not self.holds(wanted))
+        with waiting_for_store():
+            self._prefetched = [*self._prefetched, *self.fetch(missing)]
+
+    def holds(self, wanted: range) -> bool:
+        """Whether one part in memory has all of ``wanted``."""
+        held = (*self._prefetched, *self._kept)
+        return any(
+            start <= wanted.start and wanted.stop <= start + len(data) for start, data in held
         )
 
+    def fetch(self, ranges: Iterable[range]) -> Iterator[tuple[int, Data]]:
+        """Offsets and bytes that cover ``ranges``, which are read side by side."""
+
+        def part(wanted: range) -> tuple[int, Data]:
+            parts = self._parts(len(wanted), wanted.start)
+            return wanted.start, parts[0] if len(parts) == 1 else b"".join(parts)
+
+        joined = requests(ranges)
+        return side_by_side(part, joined) if len(joined) > 1 else map(part, joined)
+
+    def _find_version(self, tail_bytes: int) -> Version:
+        if (found := conditional_object(self.name)) is None:
+            self._file = self._open()
+            return _version(self._file)
+        try:
+            if tail_bytes:
+                version, tail = found.tail(tail_bytes)
+                self._kept.append((version.size - len(tail), bytes(tail)))
+                return version
+        except OSError as error:
+            if by_words(error):  # otherwise the object may be empty, and then has no range
+                raise
+        return found.version()
+
     def _open(self) -> Any:
-        filesystem, path = locate(self.name, retries=False)
+        filesystem, path = locate(self.name)
         return filesystem.open_input_file(path)
 
-    def _request(self, wanted: range) -> bytes:
-        files = [self._file]
+    def _request(self, wanted: range) -> Data:
+        known = [self._object]  # a retry gets current credentials
 
-        def attempt() -> bytes:
-            file = files.pop() if files else self._open()
-            if _version(file) != (self.size, self.tag):
+        def attempt() -> Data:
+            found = self._object = (known.pop() if known else None) or conditional_object(self.name)
+            data = found.read(wanted, self._version) if found else self._read_with_arrow(wanted)
+            if data is None:
                 raise changed(self.name)
-            data: bytes = file.read_at(len(wanted), wanted.start)
             if len(data) < len(wanted):
+                self._file = None
                 raise EOFError("the response is incomplete")
-            self._file = file
             return data
 
         return with_retries(self.name, attempt)
+
+    def _read_with_arrow(self, wanted: range) -> bytes | None:
+        file = self._file = self._file or self._open()
+        if _version(file) != self._version:
+            return None
+        try:
+            data: bytes = file.read_at(len(wanted), wanted.start)
+        except OSError:
+            self._file = None  # its credentials may have expired
+            raise
+        return data
 
 
 class Cursor:
@@ -130,26 +182,16 @@ def requests(ranges: Iterable[range]) -> list[range]:
             joined[-1] = range(joined[-1].start, max(joined[-1].stop, one.stop))
         else:
             joined.append(one)
-    return [
-        range(start, min(one.stop, start + REQUEST_BYTES_MAX))
-        for one in joined
-        for start in one[::REQUEST_BYTES_MAX]
-    ]
+    return [part for whole in joined for part in _divided(whole)]
 
 
-def side_by_side(call: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
-    """``map``, with at most :data:`REQUESTS_AT_ONCE` results that are not consumed yet."""
-    with ThreadPoolExecutor(REQUESTS_AT_ONCE) as threads:
-        started: deque[Future[R]] = deque()
-        for item in items:
-            if len(started) == REQUESTS_AT_ONCE:
-                yield started.popleft().result()
-            started.append(threads.submit(call, item))
-        while started:
-            yield started.popleft().result()
+def _divided(whole: range) -> list[range]:
+    count = max(1, round(len(whole) / REQUEST_BYTES))
+    ends = (whole.start + len(whole) * number // count for number in range(count + 1))
+    return [range(start, stop) for start, stop in pairwise(ends) if stop > start]
 
 
-def _version(file: Any) -> tuple[int, str]:
+def _version(file: Any) -> Version:
     """From the answer to the request that opened it."""
     tags = (value for key, value in file.metadata().items() if key.lower() == "etag")
-    return file.size(), next(tags, b"").decode().strip('"')
+    return Version(file.size(), next(tags, b"").decode().strip('"'))

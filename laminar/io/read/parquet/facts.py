@@ -86,7 +86,7 @@ def inspect_parquet(
 def group_ranges(facts: FileFacts, columns: Collection[str]) -> list[Ranges]:
     """The statistics of each row group; where it has none, those in the log of the file's table."""
     source = facts.source
-    metadata = parsed(facts.footer or footer_of(InputFile(source.name)))
+    metadata = parsed(facts.footer or footer_of(InputFile(source.name, needs_tail=True)))
     stored = stored_names(facts.scan, metadata.schema.to_arrow_schema())
     names = {stored[name]: name for name in columns if name in stored}
     logged = source.statistics(columns) if source.statistics else {}

@@ -11,6 +11,7 @@ import pyarrow.parquet as pq
 
 from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
 from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet.footer import chunk_ranges, footer_of, parsed, selectable
 from laminar.io.read.parquet.pages import pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
@@ -44,9 +45,9 @@ class RowGroupReader:
         self._folder = folder
         self._open: tuple[InputFile, ParquetInput] | None = None
 
-    def batches(self, split: Split, row_bytes: float) -> Iterator[pa.RecordBatch]:
+    def batches(self, split: Split, ahead: ReadAhead, row_bytes: float) -> Iterator[pa.RecordBatch]:
         """The rows of a split, in the file's types, if each takes about ``row_bytes``."""
-        source, file = self._opened(split)
+        source, file = self._opened(split, ahead)
         scanner = split.scan and Scanner(split.scan, file.metadata)
         stored = stored_names(split.scan, file.schema_arrow)
         stored = {name: stored[name] for name in stored if name not in split.shadowed}
@@ -61,8 +62,11 @@ class RowGroupReader:
             if metadata.total_byte_size > PAGES_BYTES_MIN:
                 pa.default_memory_pool().release_unused()  # free the previous group's pages
             if source.remote:
+                if group != split.pieces[0]:
+                    source.hold([])
+                    source.hold(ahead.take(split, group))
                 chunks = chunk_ranges(metadata, columns)
-                fits = sum(map(len, chunks)) <= self._budget.ahead_bytes
+                fits = sum(map(len, chunks)) <= self._budget.ahead_bytes - 2 * ahead.size_bytes
                 source.remote.prefetch(chunks if fits else ())
             bundles = self._bundles(source, metadata, columns)
             if len(bundles) > 1:
@@ -125,11 +129,15 @@ class RowGroupReader:
             yield from whole.slice(start, rows).combine_chunks().to_batches()
             mapped.release()
 
-    def _opened(self, split: Split) -> tuple[InputFile, ParquetInput]:
-        if self._open is None or self._open[0].name != split.source:
+    def _opened(self, split: Split, ahead: ReadAhead) -> tuple[InputFile, ParquetInput]:
+        """The file, which holds what was read ahead of the first row group."""
+        first = ahead.take(split, split.pieces[0]) if split.pieces else []
+        if self._open is not None and self._open[0].name == split.source:
+            self._open[0].hold(first)
+        else:
             self.close()
-            source = InputFile(split.source)
-            source.check(split)
+            source = InputFile.planned(split)
+            source.hold(first)
             shared = self._budget.pages_bytes // (4 * len(self._logical))
             most = REMOTE_BUFFER_BYTES_MAX if source.remote else READ_BUFFER_BYTES_MAX
             file = ParquetInput(

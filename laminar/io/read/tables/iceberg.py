@@ -25,7 +25,6 @@ from pyiceberg.types import ListType, MapType
 
 from laminar.errors import InputError
 from laminar.io.nested import is_text
-from laminar.io.read.access.remote_file import side_by_side
 from laminar.io.read.sources import (
     Deletes,
     FieldIdentity,
@@ -39,6 +38,7 @@ from laminar.io.read.tables.iceberg_deletes import DeleteFiles
 from laminar.io.read.where.bounds import ALL_NULL, is_ordered
 from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
+from laminar.storage.cloud.request_threads import side_by_side
 
 SNAPSHOTS_CACHED: Final = 16
 

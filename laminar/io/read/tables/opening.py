@@ -8,7 +8,6 @@ from typing import TypeVar
 from laminar.errors import ConfigError, InputError, LaminarError
 from laminar.extras import install_command
 from laminar.io.library_errors import library_reason
-from laminar.io.location import is_uri
 from laminar.io.read.tables.versions import TableKind, TableLog, TableVersion
 from laminar.storage.cloud.retries import with_retries
 
@@ -48,8 +47,7 @@ def open_log(kind: TableKind, table: str, part: str) -> TableLog:
 def guarded(kind: TableKind, table: str, read: Callable[[], T]) -> T:
     """Call a table's library, with the retries of any other read, and with Laminar's errors."""
     try:
-        is_remote = is_uri(table) or table.startswith("iceberg:")
-        return with_retries(table, read) if is_remote else read()
+        return with_retries(table, read)
     except ImportError as error:
         raise ConfigError(
             f"{table} requires an extra ({install_command(kind.lower())}): {error}"

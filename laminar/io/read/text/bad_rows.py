@@ -11,14 +11,14 @@ import os
 import shutil
 import tempfile
 import threading
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.fs as pafs
 
 from laminar.errors import OutputError
 from laminar.io.location import display_name, is_uri
-from laminar.io.read.sources import local_path, locate, reason
+from laminar.io.read.sources import local_path, on_filesystem, reason
 from laminar.io.read.text.records import Record
 
 _START: Final = b'{"file": '
@@ -46,8 +46,8 @@ class BadRows:
 
     def write(self, name: str) -> None:
         """Write the report to a path or URI. Only an earlier report is ever replaced."""
-        filesystem, path = locate(name)
-        try:
+
+        def check(filesystem: Any, path: str) -> None:
             if filesystem.get_file_info(path).type != pafs.FileType.NotFound:
                 with filesystem.open_input_stream(path) as existing:
                     if existing.read(len(_START)) not in (b"", _START):
@@ -56,9 +56,15 @@ class BadRows:
                         )
             elif local_path(name) is not None:
                 filesystem.create_dir(os.path.dirname(path))
+
+        def store(filesystem: Any, path: str) -> None:
             self._spool.seek(0)
             with filesystem.open_output_stream(path) as report:
                 shutil.copyfileobj(self._spool, report)
+
+        try:
+            on_filesystem(name, check)
+            on_filesystem(name, store)
         except (pa.ArrowException, OSError) as error:
             raise OutputError(f"cannot write --bad-rows {name}: {reason(error)}") from error
 
