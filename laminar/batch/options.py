@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import inspect
 import os
+import re
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
+from numbers import Integral, Real
 from typing import Any, Final, TypeAlias, TypeVar
 
 from laminar.errors import ConfigError
@@ -25,6 +27,8 @@ PerInput: TypeAlias = T | Mapping[str, T]
 """One value for all inputs, or values by input name."""
 
 CAPACITY_TIMEOUT_S: Final = 600.0
+DASHBOARD_ADDR: Final = "127.0.0.1:0"
+IDEMPOTENT_RETRIES: Final = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,6 +128,48 @@ class WriteOptions:
         )
         others = ("output_format", "compression", "overwrite")
         return {"writing": writing} | {name: getattr(self, name) for name in others}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallOptions:
+    """How the user's functions are called. Raises :class:`~laminar.errors.ConfigError`."""
+
+    idempotent: bool = False
+    retries: int | None = None
+    task_timeout_s: float | None = None
+
+    def __post_init__(self) -> None:
+        retries, timeout_s = self.retries, self.task_timeout_s
+        if retries is not None and not (_is_a(retries, Integral) and retries >= 0):
+            raise ConfigError(f"retries must be a whole number from 0, got {retries!r}")
+        if timeout_s is not None and not (_is_a(timeout_s, Real) and timeout_s > 0):
+            raise ConfigError(f"task_timeout_s must be more than 0 seconds, got {timeout_s!r}")
+
+    @property
+    def retry_count(self) -> int:
+        """``retries``, or its default."""
+        return IDEMPOTENT_RETRIES * bool(self.idempotent) if self.retries is None else self.retries
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReportOptions:
+    """Where the page of a job is shown. Raises :class:`~laminar.errors.ConfigError`."""
+
+    report: Name | None = None
+    dashboard: bool | str = False
+
+    def __post_init__(self) -> None:
+        path = os.fspath(self.report) if isinstance(self.report, os.PathLike) else self.report
+        is_page = isinstance(path, str) and re.fullmatch(r"(?i)(?!\w+:/)[^\0]+\.html?", path)
+        if path is not None and not is_page:  # which also keeps it from replacing an input
+            raise ConfigError(f"--report must be a local path that ends in .html, got {path!r}")
+        given: object = self.dashboard
+        if not isinstance(given, bool | str | None):
+            raise ConfigError(f'dashboard must be True or "HOST:PORT", got {given!r}')
+
+
+def _is_a(number: object, kind: type) -> bool:
+    return isinstance(number, kind) and not isinstance(number, bool)
 
 
 def _local_folder(given: object) -> str:

@@ -6,7 +6,8 @@
                       for each job: BeginJob; DefineStage, DefinePlan and Inputs, before the first
                       RunTask that needs them; CancelTask, CopyOutput and DropOutput; EndJob
     worker → driver   Ready; Report, periodically; Draining; LinkFailure
-                      for each RunTask: Notice and FilePiece; Flushing; then Finished or Failed
+                      for each RunTask: Notice, FilePiece, Calling and CallsFinished; Flushing;
+                      then Finished or Failed
                       Copied, for each CopyOutput
 
 Both directions are pickled. The driver unpickles only Laminar's own values, so that a worker cannot
@@ -16,6 +17,7 @@ make it run code.
 from __future__ import annotations
 
 import io
+import math
 import pickle
 import sys
 from base64 import b64decode, b64encode
@@ -28,10 +30,12 @@ from typing import Any, BinaryIO, Final, TypeAlias
 from laminar import errors
 from laminar.batch.exchange.merge_plan import Ranging
 from laminar.batch.exchange.shares import Portion, Share
+from laminar.batch.report.stage_record import KeySample
 from laminar.batch.scheduling.stages import Input, TaskId
 from laminar.batch.summary import WorkerProgress
 from laminar.batch.user_code import UserCode
 from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.task_times import TaskTimes
 
 WORKER_MODULE: Final = "laminar.batch"
 
@@ -54,6 +58,26 @@ class Output:
 
 
 @dataclass(frozen=True, slots=True)
+class CallResult:
+    """The durable result of one call of a task that makes several."""
+
+    value: Any
+    inputs: tuple[bytes, ...]
+    """The digests of the task's inputs. An attempt that reads other rows cannot use it."""
+
+
+@dataclass(frozen=True, slots=True)
+class RunningCall:
+    """A call of the user's code that has not returned."""
+
+    partition: int | None
+    """None if the call is the whole task."""
+    seconds: float = 0.0
+    """Without the time for its input and its output."""
+    stack: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Peers:
     """The addresses of workers that have arrived, by node id; None for those that are gone."""
 
@@ -73,6 +97,10 @@ class JobSettings:
     """The folders that the user has chosen for all scratch files."""
     reports_partitions: bool = False
     """Whether the workers' progress has the rows of each partition."""
+    samples_keys: bool = False
+    call_timeout_s: float | None = None
+    excessive_bytes: float = math.inf
+    """A worker of this size reports its calls, however short."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +123,8 @@ class DefineStage:
     """Set if the outputs of the stage will be merged."""
     keeps_thread: bool = False
     """Whether its tasks run in the one thread that a worker has for users' functions."""
+    prefetches: bool = False
+    """Whether ``work`` is :class:`~laminar.batch.worker.attempt.Prefetching`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +158,8 @@ class RunTask:
     """For each portion that the task reads, its sizes; None if it is a whole input."""
     argument: Any
     plan: int | None = None
+    finished: Mapping[int, CallResult] | None = None
+    """The results of earlier attempts, by partition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,6 +237,23 @@ class FilePiece:
 
 
 @dataclass(frozen=True, slots=True)
+class Calling:
+    """Sent periodically for a long call. With a timeout, also at each start and end."""
+
+    attempt: int
+    call: RunningCall | None
+    rss_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class CallsFinished:
+    """Results that outlast their attempt, by partition."""
+
+    attempt: int
+    results: Mapping[int, CallResult]
+
+
+@dataclass(frozen=True, slots=True)
 class Flushing:
     """An attempt has left its thread, and waits until its files are durable."""
 
@@ -217,6 +266,9 @@ class Finished:
 
     attempt: int
     output: Output
+    times: TaskTimes = TaskTimes()  # noqa: RUF009 - immutable
+    calls: int = 0
+    sample: KeySample | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,6 +281,8 @@ class Failed:
     lost: tuple[ShuffleOutput, ...] = ()
     """The inputs that it could not read, if that is the cause."""
     is_disk_full: bool = False
+    raised_by: RunningCall | None = None
+    """The call, if the user's code has raised the error."""
 
     def error(self, context: str = "") -> errors.LaminarError:
         """The exception for the caller; classes with further arguments become ``WorkerError``."""
@@ -269,6 +323,8 @@ FromWorker: TypeAlias = (
     | LinkFailure
     | Notice
     | FilePiece
+    | Calling
+    | CallsFinished
     | Flushing
     | Finished
     | Failed

@@ -5,21 +5,23 @@ from __future__ import annotations
 import os
 import secrets
 import shutil
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from laminar.batch.sizing import PARTITIONS_MAX
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Summary, with_removal
 from laminar.durable import sync_folder
 from laminar.errors import OutputError
 from laminar.io.commit.output import Output, open_output
+from laminar.io.commit.outputs import files_in
 from laminar.io.commit.replacement import Removal
 from laminar.io.commit.tables import Table, add_output, open_table
 from laminar.io.location import display_name
+from laminar.io.naming import MANIFEST
 from laminar.io.target import File
 
 ATTEMPTS: Final = ".attempts"
@@ -71,17 +73,52 @@ class TaskOutput:
 
     def __init__(self, spec: JobSpec, output: Output | None, table: Table | None, run: str) -> None:
         self._spec, self._output, self._table = spec, output, table
-        self._place = place = output.place if output else Path(spec.out)
+        self.place = place = output.place if output else Path(spec.out)
         attempts = place / ATTEMPTS if isinstance(place, Path) else place
         self.destination = Destination(spec, attempts, run, output is None)
+        self._kept: set[str] | None = None if output and output.resumed else set()
+        """The files that the manifest names; None until an earlier run's have been taken over."""
+
+    def saved(self) -> bytes | None:
+        """The manifest of the run that this one resumes, if any."""
+        return self._output.saved() if self._output and self._output.resumed else None
+
+    def take_over(self, files: Sequence[File]) -> list[File]:
+        """Keep these files of the earlier run, and delete its others; returns the lost ones."""
+        from laminar.io.write.part_files import part_files  # loads Arrow
+
+        self._kept, attempts = {file.name for file in files}, self.destination.place
+        if not isinstance(attempts, Path):
+            return part_files(attempts).lost(files)
+        with _writing(attempts):
+            for name in self._kept:  # the run may have been killed while it published
+                if (attempts.parent / name).exists():
+                    (attempts / name).parent.mkdir(parents=True, exist_ok=True)
+                    os.rename(attempts.parent / name, attempts / name)
+            for path in attempts.parent.iterdir():
+                if path.name not in (ATTEMPTS, MANIFEST):
+                    (shutil.rmtree if path.is_dir() else os.unlink)(path)
+            self.tidy()
+            return part_files(attempts).lost(files)
+
+    def save(self, manifest: bytes, files: Iterable[File]) -> None:
+        """Replace the manifest. ``files`` then outlast a failure."""
+        if self._output is not None:
+            self._kept = {*(self._kept or ()), *(file.name for file in files)}
+            self._output.save(manifest)
+
+    def tidy(self) -> None:
+        """Delete the files of attempts, except those that a later run can use."""
+        if isinstance(attempts := self.destination.place, Path) and self._kept is not None:
+            with suppress(OSError):  # the next run deletes what is left
+                for name in set(files_in(attempts)) - self._kept:
+                    (attempts / name).unlink(missing_ok=True)
 
     def publish(self, files: Collection[File], schema: str) -> Published:
         """Raises :class:`~laminar.errors.OutputError`."""
-        if isinstance(self._place, Path):
-            with _writing(self._place):
-                self._choose(self._place, files)
-        elif self._output is not None:
-            self._output.delete_begun(range(PARTITIONS_MAX), {file.name for file in files})
+        if isinstance(self.place, Path):
+            with _writing(self.place):
+                self._choose(self.place, files)
         if self._output is None:
             return Published()
         return publish(self._spec, self._output, self._table, files, schema)
@@ -115,8 +152,8 @@ def task_output(spec: JobSpec, *, writes_files: bool) -> Iterator[TaskOutput]:
         result = TaskOutput(spec, output, table, run_id)
         if isinstance(place := result.destination.place, Path):
             with _writing(place):
-                place.mkdir()
-            stack.callback(shutil.rmtree, place, ignore_errors=True)
+                place.mkdir(exist_ok=True)
+            stack.callback(result.tidy if writes_files else partial(shutil.rmtree, place, True))
         yield result
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import re
 from abc import ABC
@@ -155,7 +154,6 @@ class JobSpec:
             compute=Compute(inputs, choose_partitions=partitions is None),
             partitions=1 if partitions is None else partitions,
             **size._asdict(),
-            save_every_s=math.inf,  # a later run could not tell whether the function has changed
             **options,
         )
 
@@ -191,6 +189,7 @@ class JobSpec:
             columns=self.reading.select,
             overwrite=self.overwrite,
             resume=self.resume,
+            is_shuffle=self.compute is None,
         )
 
     def for_table(self, writing: OutputOptions | None) -> JobSpec:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
@@ -13,6 +13,8 @@ from laminar.io.commit.replacement import Removal
 from laminar.redaction import without_secrets
 
 _log = logging.getLogger(__name__)
+events_log = logging.getLogger("laminar.batch.events")
+"""Gets each loss, retry and warning of a job when it happens."""
 
 PEERS_PER_S_MAX = 32
 
@@ -56,7 +58,7 @@ def unpacked(text: str) -> dict[int, Any]:
 
 @dataclass(frozen=True, slots=True)
 class StageProgress:
-    """A stage of a SQL query that is running or has finished."""
+    """A stage of a job that is running or has finished."""
 
     number: int
     description: str
@@ -70,6 +72,35 @@ class StageProgress:
     is_finished: bool = False
     tasks: int = 0
     tasks_finished: int = 0
+    inputs: tuple[int, ...] = ()
+    """The stages that it reads."""
+    function: str = ""
+    """The names of the user's functions that it calls."""
+    started_s: float = 0.0
+    waiting_s: float = 0.0
+    """When it was added to the job, and how long it then waited for its first worker."""
+    median_s: float = 0.0
+    largest_s: float = 0.0
+    largest_task: str = ""
+    """The times of its median and its longest task, and what that one worked on."""
+    reading_s: float = 0.0
+    fetching_s: float = 0.0
+    computing_s: float = 0.0
+    writing_s: float = 0.0
+    """Sums over its finished tasks. They read input files, and fetch the rows of other tasks."""
+    store_wait_s: float = 0.0
+    """The part of reading and writing that was spent waiting for object storage."""
+    retries: int = 0
+    lost_s: float = 0.0
+    """The time of the attempts that failed, or whose output was lost."""
+    hot_key: str = ""
+    hot_key_share: float = 0.0
+    """A key with a large share of its rows. Keys are sampled for a report or a dashboard."""
+
+    @property
+    def task_seconds(self) -> float:
+        """The time of all its finished tasks."""
+        return self.reading_s + self.fetching_s + self.computing_s + self.writing_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +116,10 @@ class TaskAttempt:
     """Whether the task has been started before: it has failed, lost its output, or was slow."""
     state: Literal["running", "finished", "failed", "cancelled"] = "running"
     ended_s: float | None = None
+    is_lost: bool = False
+    """Whether it failed because its worker was lost."""
+    count: int = 1
+    """In a timeline, the number of similar attempts that it stands for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +141,7 @@ class Snapshot:
     lost: tuple[WorkerProgress, ...] = ()
     """The last reports of workers that were lost and replaced."""
     losses: tuple[str, ...] = ()
-    """One message per lost or slow worker."""
+    """One message per event, such as a lost worker or a retry."""
     rows_saved: int = 0
     """Rows covered by the last resume checkpoint."""
     computed: tuple[int, int] | None = None
@@ -115,6 +150,10 @@ class Snapshot:
     """For ``laminar.sql``: the stages so far."""
     attempts: tuple[TaskAttempt, ...] = ()
     """For ``laminar.sql`` and ``map_partitions``: the latest 2,000, in the order of their start."""
+    all_stages: tuple[StageProgress, ...] = ()
+    """The stages so far, for every kind of job."""
+    timeline: tuple[TaskAttempt, ...] = ()
+    """All attempts, for every kind of job. Beyond some thousands, similar ones are merged."""
 
     @property
     def rows_read(self) -> int:
@@ -193,10 +232,11 @@ class Summary:
         object.__setattr__(self, "notes", tuple(map(without_secrets, self.notes)))
 
 
-def log_notes(summary: Summary) -> Summary:
+def log_notes(summary: Summary, logged: Container[str] = ()) -> Summary:
     """Log its notes: they can be about skipped input, and few callers read the summary."""
     for note in summary.notes:
-        _log.warning("%s", note)
+        if note not in logged:
+            _log.warning("%s", note)
     return summary
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.batch.worker.calls import raised_by_user
 from laminar.errors import ConfigError, ExtremeValueError, LaminarError, QueryError
 from laminar.extras import install_command
 from laminar.io.memory_budget import MIB
@@ -227,6 +228,10 @@ def with_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     return conform(batch, schema) if len(schema) else batch
 
 
+_PYTHON_ERROR: Final = re.compile(r"PyErr \{|Execution error: [A-Z]\w+(: |$)")
+"""DataFusion passes on the exception of a scalar function in full, and of others only its text."""
+
+
 @contextmanager
 def engine_errors(where: str) -> Iterator[None]:
     """Raise DataFusion's errors, which are plain exceptions or panics, as ``QueryError``."""
@@ -238,7 +243,8 @@ def engine_errors(where: str) -> Iterator[None]:
         reason = reason_of(error)
         if reason == EXTREME_VALUE:
             raise ExtremeValueError(reason) from error
-        raise QueryError(f"{where}: {_with_remedy(reason)}") from error
+        failure = QueryError(f"{where}: {_with_remedy(reason)}")
+        raise (raised_by_user(failure) if _PYTHON_ERROR.search(str(error)) else failure) from error
 
 
 def reason_of(error: BaseException) -> str:

@@ -10,6 +10,7 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.batch.inputs import check_table_names
+from laminar.batch.options import CallOptions
 from laminar.batch.spec import JobSpec
 from laminar.errors import ConfigError
 from laminar.io.commit.tables import open_table
@@ -37,8 +38,7 @@ class SqlJob:
     session: Session = field(default_factory=Session)
     views: tuple[str, ...] = ()
     """Statements of earlier calls, which precede ``text``."""
-    is_idempotent: bool = False
-    """Whether two attempts of a task may call the functions at the same time."""
+    calls: CallOptions = CallOptions()  # noqa: RUF009 - immutable
 
     @classmethod
     def of(cls, text: str, spec: JobSpec, *, writes_files: bool, **options: Any) -> SqlJob:

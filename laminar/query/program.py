@@ -17,9 +17,10 @@ from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Outcome
 from laminar.batch.driver.stage import Stage as TaskStage
 from laminar.batch.exchange.shares import Portion
+from laminar.batch.options import CallOptions
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings, Output
-from laminar.batch.publisher import Destination
+from laminar.batch.publisher import Destination, TaskOutput
 from laminar.batch.results import TaskFiles
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
 from laminar.batch.sizing import PARTITIONS_MAX
@@ -75,12 +76,19 @@ class QueryProgram:
         """See ``Program``."""
         return self.job.writes_files
 
+    @property
+    def calls(self) -> CallOptions:
+        """See ``Program``."""
+        return self.job.calls
+
     def settings(self, destination: Destination) -> JobSettings:
         """See ``Program``."""
         code = UserCode.of_this_process(is_remote=self.is_remote) if self.job.functions else None
         return JobSettings(Memory(self.spec.memory_limit_bytes).buffer_bytes, code)
 
-    async def run(self, job: batch.Job, pool: Pool, *, cautious: bool) -> Outcome:
+    async def run(
+        self, job: batch.Job, pool: Pool, output: TaskOutput, *, cautious: bool
+    ) -> Outcome:
         """See ``Program``."""
         plan = self.plan
         if cautious:
@@ -89,7 +97,7 @@ class QueryProgram:
             )
         outputs = await _Run(self.job, plan, job, pool).until_result()
         await anyio.to_thread.run_sync(_check_inputs, plan)
-        results: list[TaskFiles] = [result for output in outputs for result in output.value]
+        results: list[TaskFiles] = [result for task in outputs for result in task.value]
         files = tuple(file for result in results for file in result.files)
         notes = tuple(dict.fromkeys(note for result in results for note in result.notes))
         return Outcome(
@@ -159,7 +167,7 @@ class _Run:
     def _for_round(self, stage: Stage, number: int) -> QueryPlan:
         """The plan, with only the first pieces of a table if those may have enough rows."""
         plan = self._plan
-        if stage.plan is None or stage.output is None or self._calls_functions(stage.plan):
+        if stage.plan is None or stage.output is None or self._functions_in(stage.plan):
             return plan
         scan, rows = limited_scan(stage.plan) or (None, 0)
         table = table_of(scan, plan.tables) if scan else None
@@ -177,9 +185,9 @@ class _Run:
         plan, description = self._for_round(stage, number), self._plan.describe(stage)
         name = f"stage {stage.number} ({description})"
         plans: list[BoundPlan] = []
-        tasks, calls_functions = [Task(0, None, (), 0)], bool(self._query.functions)
+        tasks, functions = [Task(0, None, (), 0)], self._functions_in(stage.plan)
+        calls_functions = bool(functions)
         if stage.plan is not None:
-            calls_functions = self._calls_functions(stage.plan)
             # A function may be slow on few rows.
             bytes_min = 0 if calls_functions else task_sizes.least_bytes(self._pool.cores)
             width = partial(self._width, stage.plan)
@@ -194,14 +202,17 @@ class _Run:
         # A user's function may return the same array again, with other values.
         hints = WriteHints(are_immutable=not calls_functions, neighbours=partitions // readers)
         emission = replace(emission, sample_rows=sample_rows(len(tasks)), hints=hints)
+        time_zone = plan.session.time_zone
         work = StageWork(
-            name, emission, self._memory, plan.batch_rows, plan.session.time_zone, whole
+            name, emission, self._memory, plan.batch_rows, time_zone, whole, calls_functions
         )
         portions = [_portions(task, plans, emission) for task in tasks]
         spec = StageSpec(
             list(map(_task_spec, tasks, portions)),
             is_durable=stage.output in (None, "sample"),
-            is_exclusive=calls_functions and not self._query.is_idempotent,
+            is_exclusive=calls_functions and not self._query.calls.idempotent,
+            # Behind a slow function, a queued task would wait while other workers are idle.
+            prefetches=not calls_functions and any(task.downloads for task in tasks),
             bundle_starts=_plan_starts(tasks),
             replaces_inputs=stage.output == "range" and isinstance(stage.plan, ops.Read),
         )
@@ -217,12 +228,18 @@ class _Run:
             plan_numbers=[task.plan for task in tasks],
             partitions=partitions,
             readers=readers,
+            function=", ".join(functions),
         )
 
-    def _calls_functions(self, plan: Plan) -> bool:
-        names = [function.name.encode() for function in self._query.functions]
-        operators = (it for it in ops.walk(plan) if names and isinstance(it, ops.Operator))
-        return any(name in it.message.encode() for it in operators for name in names)
+    def _functions_in(self, plan: Plan | None) -> list[str]:
+        """The names of the user's functions that a stage calls."""
+        names = [function.name for function in self._query.functions]
+        if plan is None or not names:
+            return names
+        encoded = [
+            node.message.encode() for node in ops.walk(plan) if isinstance(node, ops.Operator)
+        ]
+        return [name for name in names if any(name.encode() in node for node in encoded)]
 
     def _emission(self, stage: Stage) -> Emission:
         emission = Emission(stage.output_schema, stage.keys, self._plan.partitions)

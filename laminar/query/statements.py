@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from laminar.errors import QueryError
+from laminar.errors import ConfigError, QueryError
 from laminar.query.corrections.algebra.expressions import quoted, string
 from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
@@ -15,6 +15,11 @@ from laminar.query.corrections.faults import UncheckedError
 _CHANGES: Final = ("CreateView", "CreateTable", "Drop")
 _QUERIES: Final = ("Query", "Explain", "ExplainTable", "")
 _DESCRIBE: Final = re.compile(r"(?is)(?>\s|--[^\n]*|/\*.*?\*/)*+desc(?:ribe)?\b")
+_EXPLAIN_ANALYZE: Final = re.compile(
+    r"(?is){space}*+explain{space}++analy[sz]e\b({space}++verbose\b)?".format(
+        space=r"(?>\s|--[^\n]*|/\*.*?\*/)"
+    )
+)
 _REWRITE: Final = "compute the new rows with CREATE OR REPLACE TABLE name AS SELECT"
 _REMEDIES: Final = {
     **dict.fromkeys(("Insert", "Update", "Delete", "Merge", "Truncate", "AlterTable"), _REWRITE),
@@ -93,6 +98,19 @@ def described_query(text: str) -> str | None:
     if kind == "ExplainTable":
         return all_of(syntax.defined_name(tree["table_name"]))
     return syntax.blank(heading[0]) + text[heading.end() :]
+
+
+def analyzed_script(text: str, *, has_out: bool) -> str | None:
+    """``text`` without the ``EXPLAIN ANALYZE`` before its last statement; None if it has none."""
+    if not re.search(r"(?i)analy[sz]e", text):
+        return None
+    last = syntax.split(text)[-1]
+    if not (heading := _EXPLAIN_ANALYZE.match(last)):
+        return None
+    if has_out:
+        raise ConfigError("EXPLAIN ANALYZE discards the result: omit out, or use report instead")
+    start = len(last) - len(last.lstrip())
+    return text[:start] + syntax.blank(heading[0][start:]) + text[heading.end() :]
 
 
 def all_of(name: str) -> str:

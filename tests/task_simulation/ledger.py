@@ -103,7 +103,8 @@ class Ledger:
         task, worker = order.task, order.worker
         own = [attempt for attempt in self.attempts.values() if attempt.worker == worker]
         busy = len(own) - sum(attempt.is_flushing for attempt in own)
-        require(busy < self.slots[worker] and worker not in self.draining, "slots", order)
+        room = self.slots[worker] * (1 + self.job.stages[task.stage].prefetches)
+        require(busy < room and worker not in self.draining, "slots", order)
         require([output.task for output in inputs] == self.job.inputs(task), "inputs", order)
         require(all(it in self.kept and it not in self.worthless for it in inputs), "inputs", order)
         require(task in self.needed(), "needless", order)

@@ -43,6 +43,10 @@ class Machine:
         self._reported_at = self._arrival(self._reported_at)
         self._clock.at(self._reported_at, function, *arguments)
 
+    def raise_in_tasks(self):
+        for attempt in sorted(self.running):
+            self._later(0, self._stop, attempt, self._world.raised)
+
     def _arrival(self, previous):
         return max(previous, self._clock.now + self._rng.uniform(0, LATENCY_S))
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskId, TaskSpec
 from laminar.batch.task_sizes import evenly
 
-FAULTS = ("crash", "reclaim", "drain", "freeze", "slow", "small disk", "damage", "arrival")
+FAULTS = ("crash", "reclaim", "drain", "freeze", "slow", "small disk", "damage", "error", "arrival")
 """What can happen to a worker."""
 
 
@@ -86,6 +86,7 @@ def job_of(rng):
             is_durable=is_last,
             is_exclusive=rng.random() < 0.2,
             replaces_inputs=rng.random() < 0.1,
+            prefetches=rng.random() < 0.2,
         )
         if size > 1 and not is_last and rng.random() < merged_share:
             stages += merged(stage, number, rng.randint(1, size // 2), rng.randint(1, 3))

@@ -213,3 +213,15 @@ def test_a_second_attempt_may_start_beside_attempts_that_wait_for_storage():
     scheduler.attempt_flushing(flushing.attempt)
     started = {(order.task, order.worker) for order in scheduler.orders(100)}
     assert started == {(slow.task, flushing.worker)}
+
+
+def test_a_task_that_has_raised_waits_for_its_retry_without_a_slot():
+    scheduler = Scheduler()
+    scheduler.worker_arrived("a", 1)
+    scheduler.add_stage(0, StageSpec([TaskSpec(1)] * 2, is_durable=True))
+    [first] = scheduler.orders(0)
+    scheduler.attempt_raised(first.attempt, retry_at=5)
+    [second] = scheduler.orders(1)
+    scheduler.attempt_finished(second.attempt, "output", 0, 2)
+    assert scheduler.orders(4.9) == []
+    assert [order.task for order in scheduler.orders(5)] == [first.task]

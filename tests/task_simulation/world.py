@@ -67,6 +67,8 @@ class World:
             machine.slowness = SLOWNESS
         elif kind == "small disk":
             machine.capacity = self.rng.randint(0, 4)
+        elif kind == "error":
+            machine.raise_in_tasks()
         elif machine.disk:
             del machine.disk[self.rng.choice(list(machine.disk))]
 
@@ -117,6 +119,11 @@ class World:
         self.ledger.ended(attempt)
         self.scheduler.attempt_failed(attempt, "an input is lost")
         self._after("failed read" if lost else "stopped", attempt, lost)
+
+    def raised(self, attempt):
+        self.ledger.ended(attempt)
+        self.scheduler.attempt_raised(attempt, self.clock.now + self.rng.uniform(0, 4))
+        self._after("raised", attempt)
 
     def disk_full(self, attempt, name):
         self.ledger.ever_full.add(name)

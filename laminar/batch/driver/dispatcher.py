@@ -13,11 +13,12 @@ from laminar.batch import protocol
 from laminar.batch.driver.job import Job
 from laminar.batch.driver.members import Member, Members
 from laminar.batch.driver.task_inputs import TaskInputs
-from laminar.batch.protocol import Failed, FromWorker, Output
+from laminar.batch.protocol import Calling, CallsFinished, Failed, FromWorker, Output, RunningCall
 from laminar.batch.scheduling import orders
 from laminar.batch.scheduling.scheduler import Scheduler
-from laminar.errors import NAMED_MAX
+from laminar.errors import NAMED_MAX, FunctionError
 from laminar.hosting.supervisor import WorkerSupervisor
+from laminar.redaction import without_secrets
 from laminar.shuffle.retained.handle import ShuffleOutput
 
 LEFTOVER_MAX_S: Final = 10.0
@@ -56,6 +57,8 @@ class Dispatcher:
             deadline = anyio.current_time() + LEFTOVER_MAX_S
             member.attempts = {number: min(at, deadline) for number, at in member.attempts.items()}
             if self.job and member.job == self.job.number:
+                for attempt in self.job.flushing.intersection(member.attempts):
+                    member.send(protocol.CancelTask(attempt))
                 member.send(protocol.EndJob())
         self.job = self._disk_failure = None
         self._outputs, self._copied, self._excluded = {}, {}, {}
@@ -68,9 +71,7 @@ class Dispatcher:
         job = self.job
         match message:
             case protocol.Report():
-                if message.job == member.job and message.progress:
-                    member.update(message.progress)
-                    member.job = 0 if message.is_last else member.job
+                member.update(message)
                 return
             case protocol.FilePiece() if job and job.number == message.job:
                 job.keep(message)
@@ -86,12 +87,16 @@ class Dispatcher:
             case protocol.LinkFailure(peer, reason, lost) if peer in self._members.by_node:
                 target = self._members.by_node[peer].worker
                 self._supervisor.link_failed(member.worker, target, reason, lost=lost)
-            case protocol.Flushing(attempt):
+            case protocol.Flushing(attempt) if job:
                 self.scheduler.attempt_flushing(attempt)
-            case protocol.Finished(attempt, output):
-                self._finished(member, attempt, output)
+                job.flushing.add(attempt)
+            case protocol.Calling() | protocol.CallsFinished():
+                self._follow_call(member, message)
+                return
+            case protocol.Finished():
+                self._finished(member, message)
             case protocol.Failed():
-                member.attempts.pop(message.attempt, None)
+                self._forget(member, message.attempt)
                 self._failed(member, message)
             case protocol.Copied(number, handle):
                 original = self._copied.pop(number, Output())
@@ -99,13 +104,56 @@ class Dispatcher:
                 self.scheduler.copy_ended(number, copy)
         self.dispatch()
 
-    def _finished(self, member: Member, attempt: int, output: Output) -> None:
-        member.attempts.pop(attempt, None)
+    def _follow_call(self, member: Member, message: Calling | CallsFinished) -> None:
+        job = self.job
+        task = job.progress.task_of(message.attempt) if job else None
+        if isinstance(message, CallsFinished):
+            if job and task:
+                job.calls_finished(task, message.results)
+        elif (call := message.call) is None:
+            member.calls.pop(message.attempt, None)
+        else:
+            member.calls[message.attempt] = call, anyio.current_time()
+            if job and task and job.stages[task.stage].function:
+                for text in job.calls.warnings(task, call, message.rss_bytes):
+                    job.announce(f"{job.call_name(task, call)} {text}{_where(member, call)}")
+
+    def end_hung_calls(self) -> None:
+        """A thread cannot be stopped, so its worker is killed."""
+        job, now = self.job, anyio.current_time()
+        for member in self._members:
+            for attempt, (call, reported_at) in list(member.calls.items()):
+                if job is None or attempt not in member.attempts:
+                    del member.calls[attempt]
+                elif attempt not in member.retry_at and job.calls.has_timed_out(
+                    call, now - reported_at
+                ):
+                    member.retry_at[attempt] = now + self._timed_out(job, member, attempt, call)
+                    member.worker.process.kill("was stopped to end a call that had timed out")
+
+    def _timed_out(self, job: Job, member: Member, attempt: int, call: RunningCall) -> float:
+        if (task := job.progress.task_of(attempt)) is None:  # another attempt has won
+            return 0.0
+        problem = f"timed out after {job.calls.timeout_s:g} s (task_timeout_s)"
+        error = FunctionError(f"{job.call_name(task, call)} {problem}{_where(member, call)}")
+        if (pause_s := job.call_failed(task, call, error)) is None:
+            job.progress.attempt_ended(attempt, "failed", job.seconds)
+        return pause_s or 0.0
+
+    def _finished(self, member: Member, report: protocol.Finished) -> None:
+        attempt, output = report.attempt, report.output
+        self._forget(member, attempt)
         if (job := self.job) and (task := job.progress.task_of(attempt)):
-            job.finished(attempt, task, self._known(output))
+            self._known(output)
+            job.finished(task, report)
             if (spec := job.stages[task.stage].spec).replaces_inputs:
                 self._inputs.forget(spec.tasks[task.task].inputs)
         self.scheduler.attempt_finished(attempt, output, output.digest, anyio.current_time())
+
+    def _forget(self, member: Member, attempt: int) -> None:
+        member.attempts.pop(attempt, None)
+        if self.job:
+            self.job.attempt_ended(attempt)
 
     def _known(self, output: Output) -> Output:
         if output.handle is not None and self.job is not None:
@@ -114,7 +162,7 @@ class Dispatcher:
 
     def _failed(self, member: Member, failure: Failed) -> None:
         job, scheduler = self.job, self.scheduler
-        if job is None or not job.progress.task_of(failure.attempt):
+        if job is None or not (task := job.progress.task_of(failure.attempt)):
             scheduler.attempt_failed(failure.attempt, failure.message)
             return
         job.progress.attempt_ended(failure.attempt, "failed", job.seconds)
@@ -126,6 +174,9 @@ class Dispatcher:
             scheduler.attempt_failed(failure.attempt, reason)
             lost = (self._outputs[handle] for handle in failure.lost if handle in self._outputs)
             scheduler.outputs_lost(lost, reason)
+        elif failure.raised_by is not None:
+            pause_s = job.call_failed(task, failure.raised_by, failure.error())
+            scheduler.attempt_raised(failure.attempt, anyio.current_time() + (pause_s or 0.0))
         elif scheduler.attempt_failed(failure.attempt, reason):
             job.fail(failure.error())
 
@@ -133,16 +184,21 @@ class Dispatcher:
         """Its process has exited."""
         self._members.remove(member)
         self._draining.discard(member)
+        for attempt, retry_at in member.retry_at.items():
+            self.scheduler.attempt_raised(attempt, retry_at)
         self.scheduler.worker_lost(member.node, reason, crashed=member.worker.process.has_crashed)
         if job := self.job:
             tasks = list(filter(None, map(job.progress.task_of, member.attempts)))
             for attempt in member.attempts:
-                job.progress.attempt_ended(attempt, "failed", job.seconds)
+                is_lost = attempt not in member.retry_at
+                job.progress.attempt_ended(attempt, "failed", job.seconds, is_lost=is_lost)
+                job.attempt_ended(attempt)
             if member.is_retired:
                 job.warn(f"{member.name} received SIGTERM, and has handed over its work")
             else:
                 what = f" (while {job.activity(tasks[-1])})" if tasks else ""
-                job.progress.worker_lost(f"{reason}{what}; starting a replacement", member.progress)
+                text = without_secrets(f"{reason}{what}; starting a replacement")
+                job.progress.worker_lost(text, member.progress)
         member.progress = None
         self.dispatch()
 
@@ -188,6 +244,8 @@ class Dispatcher:
         match order:
             case orders.Run() if job:
                 self._run(member, order, job)
+            case orders.Cancel(attempt) if job and job.failure and attempt in job.flushing:
+                pass  # a resumed job can use its result, so it has until the job's end
             case orders.Cancel(attempt):
                 member.send(protocol.CancelTask(attempt))
                 if job:
@@ -225,8 +283,11 @@ class Dispatcher:
             member.send(protocol.DefinePlan(stage.number, plan, stage.plans[plan]))
         portions = stage.portions[index] if stage.portions else ()
         shares = {portion: self._inputs.prepare(member, portion) for portion in portions}
-        member.send(
-            protocol.RunTask(order.attempt, order.task, shares, stage.arguments[index], plan)
-        )
+        argument, finished = stage.arguments[index], job.results.get(order.task)
+        member.send(protocol.RunTask(order.attempt, order.task, shares, argument, plan, finished))
         member.attempts[order.attempt] = math.inf
         job.progress.attempt_started(order.attempt, member.number, order.task, job.seconds)
+
+
+def _where(member: Member, call: RunningCall) -> str:
+    return f"; in {member.name}" + f", it is at:\n{call.stack}" * bool(call.stack)

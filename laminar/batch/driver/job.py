@@ -2,30 +2,34 @@
 
 from __future__ import annotations
 
-import logging
+import random
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 import anyio
 
+from laminar.batch.driver.call_policy import CallPolicy
 from laminar.batch.driver.members import Members
-from laminar.batch.driver.progress import Progress
 from laminar.batch.driver.stage import Stage, with_merges
 from laminar.batch.hosts import TIMEOUTS
-from laminar.batch.protocol import FilePiece, JobSettings, Output
+from laminar.batch.protocol import CallResult, FilePiece, Finished, JobSettings, Output, RunningCall
 from laminar.batch.publisher import Destination
+from laminar.batch.report.monitor import Monitor
+from laminar.batch.report.progress import Progress
+from laminar.batch.report.stage_record import TaskResult
 from laminar.batch.scheduling.orders import Complete, GiveUp
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import TaskId
-from laminar.batch.summary import OnProgress, Snapshot, Summary
+from laminar.batch.summary import OnProgress, Snapshot, StageProgress, Summary, events_log
 from laminar.batch.worker.results import cannot_keep
 from laminar.errors import LaminarError, WorkerError
 from laminar.io.location import display_name
-
-_log = logging.getLogger(__name__)
+from laminar.redaction import without_secrets
+from laminar.units import duration
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +43,8 @@ class JobRequest:
     on_progress: OnProgress | None
     wants_totals: bool
     """Whether to wait for the workers' last reports, which complete the summary."""
+    retries: int
+    monitor: Monitor | None
 
 
 class Job:
@@ -55,6 +61,13 @@ class Job:
         self.number, self.request = number, request
         self.stages: dict[int, Stage] = {}
         self.progress = Progress()
+        limit_bytes = request.destination.spec.memory_limit_bytes
+        timeout_s = request.settings.call_timeout_s
+        self.calls = CallPolicy(request.retries, timeout_s, limit_bytes, random.Random())
+        self.results: dict[TaskId, dict[int, CallResult]] = {}
+        """Those of the finished calls of unfinished tasks, by partition."""
+        self.flushing: set[int] = set()
+        """The attempts that have computed their result, and wait for storage."""
         self.failure: BaseException | None = None
         self.phase = "starting"
         self.present: Callable[[Snapshot], Snapshot] = lambda snapshot: snapshot
@@ -62,6 +75,7 @@ class Job:
         self._scheduler, self._members, self._dispatch = scheduler, members, dispatch
         self._completed: deque[Complete[Output]] = deque()
         self._changed = anyio.Event()
+        self._logged = 0
 
     # -- for the job's code ------------------------------------------------------------------
 
@@ -78,9 +92,16 @@ class Job:
             writing, merging = parts
             self._scheduler.release(writing.number)  # only the merges read its outputs
             merges = len(merging.arguments)
-        self.progress.stage_added(
-            stage.number, stage.description, len(stage.arguments), self.seconds, merges
+        sources = {source.stage for task in stage.spec.tasks for source in task.inputs}
+        planned = StageProgress(
+            stage.number,
+            stage.description,
+            tasks=len(stage.arguments),
+            inputs=(*stage.follows, *sorted(sources)),
+            function=stage.function,
+            started_s=self.seconds,
         )
+        self.progress.stage_added(planned, stage.name_of, merges)
         self.show()
         self._dispatch()
 
@@ -96,6 +117,12 @@ class Job:
             await self._changed.wait()
         self._check()
         return self._completed.popleft()
+
+    async def wait_for_flushes(self) -> None:
+        """After a failure, wait until the results that were already computed are stored."""
+        while self.flushing:
+            self._changed = anyio.Event()
+            await self._changed.wait()
 
     def summary(
         self, rows: int, bytes_written: int, partitions: int, notes: Sequence[str]
@@ -131,8 +158,12 @@ class Job:
 
     def warn(self, text: str) -> None:
         """Show a warning now, and in the summary."""
-        if self.progress.warn(text) and self.request.on_progress is None:
-            _log.warning("%s", text)  # nothing else would show it while the job waits
+        self.progress.warn(without_secrets(text))
+        self.show()
+
+    def announce(self, text: str) -> None:
+        """Show an event now; the summary does not repeat it."""
+        self.progress.events.append(without_secrets(text))
         self.show()
 
     # -- for the pool ------------------------------------------------------------------------
@@ -142,14 +173,56 @@ class Job:
         """Since the user's call began."""
         return time.perf_counter() - self.request.started
 
-    def finished(self, attempt: int, task: TaskId, output: Output) -> None:
+    def finished(self, task: TaskId, report: Finished) -> None:
         """An attempt that was not cancelled has an output."""
-        self.progress.attempt_finished(attempt, output, self.seconds)
+        output = report.output
+        result = TaskResult(output.rows, output.size_bytes, output.spilled_bytes)
+        self.progress.attempt_finished(report.attempt, result, report.times, self.seconds)
+        self.results.pop(task, None)
+        if report.sample is not None:
+            self.progress.sampled(task.stage, report.sample)
+        if report.calls:
+            self.calls.finished(task, report.times.computing / report.calls)
+        self._pass_on(self.stages[task.stage].check, task.task, output)
+
+    def attempt_ended(self, attempt: int) -> None:
+        """The attempt has finished or failed, or its worker is lost."""
+        self.flushing.discard(attempt)
+        if self.failure is not None:
+            self._changed.set()
+
+    def calls_finished(self, task: TaskId, results: Mapping[int, CallResult]) -> None:
+        """A later attempt of ``task`` need not repeat these calls."""
+        self.results.setdefault(task, {}).update(results)
+        for partition, result in results.items():
+            self._pass_on(self.stages[task.stage].on_result, partition, result.value)
+
+    def _pass_on(self, take: Callable[[int, Any], None] | None, key: int, value: object) -> None:
         try:
-            if check := self.stages[task.stage].check:
-                check(task.task, output)
+            if take is not None:
+                take(key, value)
         except LaminarError as error:
             self.fail(error)
+
+    def call_name(self, task: TaskId, call: RunningCall) -> str:
+        """The subject of a message about ``call``."""
+        function = self.stages[task.stage].function
+        if call.partition is not None:
+            return f"the call of {function} on partition {call.partition}"
+        calling = f", which calls {function}," * bool(function)
+        return f"task {task.task} of stage {abs(task.stage)}{calling}"
+
+    def call_failed(self, task: TaskId, call: RunningCall, error: LaminarError) -> float | None:
+        """The pause before its retry. Without one, the job fails with ``error``."""
+        failures, pause_s = self.calls.failed(task, call.partition)
+        if pause_s is None:
+            self.fail(type(error)(f"after {failures} attempts, {error}") if failures > 1 else error)
+        else:
+            self.progress.paused(task.stage, pause_s)
+            self.announce(
+                f"retry {failures} of {self.calls.retries} in {duration(pause_s)}: {error}"
+            )
+        return pause_s
 
     def complete(self, order: Complete[Output]) -> None:
         """A stage has all its outputs."""
@@ -187,9 +260,25 @@ class Job:
             self.fail(cannot_keep(place, error))
 
     def show(self) -> None:
-        """Pass a snapshot to the progress callback, whose error ends the job."""
-        if self.request.on_progress is None or self.failure is not None:
+        """Log new events, and pass a snapshot to the callback, whose error ends the job."""
+        on_progress, monitor = self.request.on_progress, self.request.monitor
+        self._log_events()
+        if on_progress is None and not (monitor and monitor.is_watched):
             return
+        snapshot = self.record()
+        try:
+            if on_progress is not None and self.failure is None:
+                on_progress(snapshot)
+        except BaseException as error:  # noqa: BLE001 - raised in the job's own task
+            self.fail(error)
+
+    def _log_events(self) -> None:
+        events, self._logged = self.progress.events[self._logged :], len(self.progress.events)
+        for text in events:
+            events_log.warning("%s", text)
+
+    def record(self) -> Snapshot:
+        """Take a snapshot, and give it to the monitor."""
         slots, seconds = self._members.slots, self.seconds
         silences = (
             0.0 if it.worker.exited or not it.address else it.worker.silent_s for it in slots
@@ -204,17 +293,21 @@ class Job:
             pids=tuple(0 if it.worker.exited else it.worker.process.pid for it in slots),
             silent_s=tuple(it * (it >= TIMEOUTS.warning_s) for it in silences),
         )
-        recorded = replace(
-            snapshot,
-            lost=tuple(self.progress.lost),
-            losses=tuple(self.progress.events),
-            stages=self.progress.stages(seconds),
-            attempts=self.progress.attempts,
+        stages = self.progress.stages(seconds)
+        snapshot = self.present(
+            replace(
+                snapshot,
+                lost=tuple(self.progress.lost),
+                losses=tuple(self.progress.events),
+                stages=stages,
+                attempts=self.progress.attempts,
+                all_stages=stages,
+                timeline=self.progress.timeline,
+            )
         )
-        try:
-            self.request.on_progress(self.present(recorded))
-        except BaseException as error:  # noqa: BLE001 - raised in the job's own task
-            self.fail(error)
+        if self.request.monitor is not None:
+            self.request.monitor.record(snapshot)
+        return snapshot
 
     def _check(self) -> None:
         if self.failure is not None:

@@ -12,7 +12,7 @@ from itertools import count
 import anyio
 from anyio.abc import TaskGroup
 
-from laminar.batch.protocol import Peers, ToWorker, encode_command
+from laminar.batch.protocol import Peers, Report, RunningCall, ToWorker, encode_command
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.summary import WorkerProgress
 from laminar.hosting.cores import WorkerSize
@@ -28,6 +28,10 @@ class Member:
         """Empty until it is ready."""
         self.attempts: dict[int, float] = {}
         """Those that have not ended, each with the time by which it must."""
+        self.calls: dict[int, tuple[RunningCall, float]] = {}
+        """By attempt: the latest report of its call, and when that arrived."""
+        self.retry_at: dict[int, float] = {}
+        """The attempts for whose timeout it is being killed."""
         self.is_retired = False
         self.job = 0
         """The job that it has begun, and to which the fields below belong."""
@@ -42,8 +46,11 @@ class Member:
         """Its name in messages, with its pid and machine."""
         return self.worker.process.name
 
-    def update(self, progress: WorkerProgress) -> None:
+    def update(self, report: Report) -> None:
         """Take a report, which omits the rows by partition unless it has new ones."""
+        if report.job != self.job or (progress := report.progress) is None:
+            return
+        self.job = 0 if report.is_last else self.job
         if self.progress is not None and not progress.partition_rows:
             progress = replace(progress, partition_rows=self.progress.partition_rows)
         self.progress = progress

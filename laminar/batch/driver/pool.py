@@ -105,6 +105,7 @@ class Pool:
                 yield job
             except BaseException:
                 self._end_job()
+                job.record()
                 with anyio.CancelScope(shield=True):
                     await self._stop_attempts()
                 raise
@@ -201,6 +202,7 @@ class Pool:
             for member in self._members:
                 if min(member.attempts.values(), default=now) < now:
                     member.worker.process.kill("has not stopped a task of an earlier job")
+            self._dispatcher.end_hung_calls()
             self._dispatcher.dispatch()
             if self._job is None or self._dispatcher.scheduler.usable_workers:
                 staffed_at = now

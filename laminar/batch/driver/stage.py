@@ -40,11 +40,23 @@ class Stage:
     keeps_thread: bool = False
     ranging: Ranging | None = None
     """See :class:`~laminar.batch.protocol.DefineStage`."""
+    follows: tuple[int, ...] = ()
+    """Stages that it depends on without reading their outputs."""
+    function: str = ""
+    """The names of the user's functions that it calls."""
+    name_of: Callable[[int], str] | None = None
+    """What a task works on, if its number says little."""
+    on_result: Callable[[int, Any], None] | None = None
+    """Called with the partition and the result of a call, before its task has finished."""
 
     @cached_property
     def definition(self) -> bytes:
         """The command that gives the stage to a worker."""
-        return encode_command(DefineStage(self.number, self.work, self.ranging, self.keeps_thread))
+        return encode_command(
+            DefineStage(
+                self.number, self.work, self.ranging, self.keeps_thread, self.spec.prefetches
+            )
+        )
 
 
 def with_merges(stage: Stage, cluster: WorkerSize) -> list[Stage]:

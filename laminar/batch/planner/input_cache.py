@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from laminar.batch.spec import JobSpec
 from laminar.errors import InputError
-from laminar.io.read.access.input_file import fingerprint, without_scan
-from laminar.io.read.access.remote_file import side_by_side
+from laminar.io.read.access.input_file import fingerprint, tagged_fingerprint, without_scan
 from laminar.io.read.sources import SourceFile, local_path
+from laminar.storage.cloud.request_threads import all_results
 
 if TYPE_CHECKING:
     from laminar.io.read.file_facts import FileFacts
@@ -49,7 +49,9 @@ class InputCache:
         version = spec.inputs, spec.by, spec.reading, spec.size, files
         entry = self._entries.pop(key, None)
         is_valid = entry and entry.version == version and cautious <= entry.was_cautious
-        if not (entry and is_valid and spec.reading.bad_rows is None and _are_same(entry.opened)):
+        if not (
+            entry and is_valid and spec.reading.bad_rows is None and _are_same(entry.opened, files)
+        ):
             value, facts = make()
             opened = {it.source.name: it.fingerprint for it in facts if it.fingerprint}
             entry = _Entry(version, cautious, opened, value)
@@ -60,12 +62,16 @@ class InputCache:
         return found
 
 
-def _are_same(fingerprints: Mapping[str, str]) -> bool:
+def _are_same(fingerprints: Mapping[str, str], files: Sequence[SourceFile]) -> bool:
     def is_same(name: str) -> bool:
         try:
             return fingerprint(name) == without_scan(fingerprints[name])
         except (OSError, EOFError, InputError):  # the planner explains it
             return False
 
-    is_local = all(map(local_path, fingerprints))
-    return all(map(is_same, fingerprints) if is_local else side_by_side(is_same, fingerprints))
+    listed = {
+        file.name: tagged_fingerprint(file.size_bytes, file.tag) for file in files if file.tag
+    }
+    unknown = [name for name, known in fingerprints.items() if listed.get(name) != known]
+    is_local = all(map(local_path, unknown))
+    return all(map(is_same, unknown) if is_local else all_results(is_same, unknown))

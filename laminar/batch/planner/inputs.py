@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
 from typing import Final, TypeAlias
 
@@ -19,12 +19,14 @@ from laminar.errors import ConfigError, InputError, UnsupportedKeyError
 from laminar.io.commit.tables import open_table
 from laminar.io.naming import hash_of, partition_of
 from laminar.io.nested import is_text
-from laminar.io.read.access.remote_file import side_by_side
 from laminar.io.read.inspection import check_report_path
 from laminar.io.read.plan import Plan
 from laminar.io.read.sources import SourceFile
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.storage.cloud.names import is_remote
+from laminar.storage.cloud.request_threads import side_by_side
+from laminar.task_clock import waiting_for_store
 
 Partitioning: TypeAlias = tuple[HashName, int]
 
@@ -35,7 +37,8 @@ def input_files(spec: JobSpec, specs: Mapping[str, JobSpec]) -> dict[str, Found]
     """List the files of each input, and refuse a job that would overwrite any of them."""
     # Not from the splits: files that are empty or filtered out have none.
     listed = side_by_side(find_files, map(PlanRequest, specs.values()))
-    found = dict(zip(specs, listed, strict=True))
+    with waiting_for_store() if any(map(is_remote, spec.inputs)) else nullcontext():
+        found = dict(zip(specs, listed, strict=True))
     every_file = [file.name for it in found.values() for file in it.files]
     check_apart(spec, every_file)
     for report in filter(None, (one.reading.bad_rows for one in specs.values())):

@@ -9,10 +9,12 @@ from pathlib import Path
 import pyarrow as pa
 
 from laminar.batch.spec import JobSpec
+from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Layout, Split
 from laminar.io.read.readers import Reader
 from laminar.io.schema import physical_schema, selected, unpack_schema, without
 from laminar.io.write.derived import derive
+from laminar.task_clock import timed
 
 
 class SplitReader:
@@ -44,9 +46,13 @@ class SplitReader:
             long_records,
         )
 
-    def batches(self, *splits: Split) -> Iterator[pa.RecordBatch]:
+    def read_ahead(self, splits: Sequence[Split]) -> ReadAhead:
+        """See :meth:`Reader.read_ahead`."""
+        return self._reader.read_ahead(splits)
+
+    def batches(self, *splits: Split, ahead: ReadAhead | None = None) -> Iterator[pa.RecordBatch]:
         """See :meth:`Reader.batches`."""
-        for batch in self._reader.batches(*splits):
+        for batch in timed("reading", self._reader.batches(*splits, ahead=ahead)):
             yield derive(batch, self._derived, self.schema)
 
     def close(self) -> None:

@@ -43,6 +43,8 @@ class Scheduler(Generic[H]):
         self._durations: dict[int, Durations] = {}
         self._incomplete: dict[int, None] = {}
         self._has_failed = False
+        self._retry_at: dict[Task[H], float] = {}
+        """Tasks that wait for a retry. They count as running, so their inputs stay."""
 
     # -- the job -----------------------------------------------------------------------------
 
@@ -152,6 +154,11 @@ class Scheduler(Generic[H]):
         """
         return self._fail(number, reason)
 
+    def attempt_raised(self, number: int, retry_at: float) -> None:
+        """Its own code has failed. The caller limits how often that may happen."""
+        if (attempt := self._attempts.end(number)) and not attempt.is_cancelled:
+            self._retry_at[attempt.task] = retry_at
+
     def disk_full(self, number: int, reason: str) -> None:
         """An attempt has failed for lack of space. Its worker frees some, or is excluded."""
         attempt = self._attempts.by_number.get(number)
@@ -187,6 +194,7 @@ class Scheduler(Generic[H]):
         if is_due := now >= self._next_check:
             self._next_check = now + CHECK_INTERVAL_S
             self._readmit()
+            self._end_pauses(now)
             self._workers.resume(now)
             self._assignments.withdraw_inactive()
             self._drain()
@@ -217,6 +225,8 @@ class Scheduler(Generic[H]):
             else:
                 alone = task.stage.runs_alone or self._retries.runs_alone(task.id)
                 chosen = self._workers.newest_idle() if alone else self._workers.least_busy()
+                if chosen is None and not alone and self._may_queue(task):
+                    chosen = self._workers.shortest_queue()
                 if chosen is None:
                     break
                 task = self._claimed(task, chosen)
@@ -225,6 +235,10 @@ class Scheduler(Generic[H]):
         for skipped in postponed:
             self._lineage.set_running(skipped, False)
         return task is None
+
+    def _may_queue(self, task: Task[H]) -> bool:
+        """The last tasks of a stage go to whichever worker is free first."""
+        return task.stage.prefetches and len(task.group.waiting) >= len(self._workers.by_name)
 
     def _is_ordinary(self, task: Task[H]) -> bool:
         """Whether any free slot can start ``task``, without a further condition."""
@@ -272,6 +286,8 @@ class Scheduler(Generic[H]):
             live = self._attempts.live(task)
             if len(live) != 1 or task.stage.is_exclusive or self._retries.runs_alone(task.id):
                 continue
+            if task in self._retry_at:
+                continue
             expected_s = self._durations[task.id.stage].expected_s(task.size_bytes)
             if live[0].worker.paused_until is not None:
                 expected_s = 0
@@ -280,6 +296,11 @@ class Scheduler(Generic[H]):
                 choose = self._workers.newest_idle if alone else self._workers.least_busy
                 if worker := choose([attempt.worker for attempt in attempts]):
                     self._attempts.start(task, worker, now, alone=alone)
+
+    def _end_pauses(self, now: float) -> None:
+        for task in [task for task, retry_at in self._retry_at.items() if retry_at <= now]:
+            del self._retry_at[task]
+            self._lineage.set_running(task, bool(self._attempts.live(task)))
 
     def _drain(self) -> None:
         for worker in [worker for worker in self._workers if worker.is_draining]:

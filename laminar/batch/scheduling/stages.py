@@ -47,6 +47,8 @@ class StageSpec:
     """The first task of each *bundle*: consecutive tasks that should run on one worker."""
     replaces_inputs: bool = False
     """Whether the tasks only rearrange their inputs. They run on the holder, and free them."""
+    prefetches: bool = False
+    """Whether a task can download its input while it waits on a worker for a slot."""
 
     @cached_property
     def outsized_bytes(self) -> float:

@@ -90,6 +90,15 @@ class Workers(Generic[H]):
         candidates = (worker for worker in self.free if worker not in other_than)
         return min(candidates, key=lambda it: it.load / it.slots, default=None)
 
+    def shortest_queue(self) -> Worker[H] | None:
+        """A worker that has fewer tasks waiting than it has slots."""
+        candidates = (
+            worker
+            for worker in self
+            if worker.load < 2 * worker.slots and worker.is_active and worker.reserved_by is None
+        )
+        return min(candidates, key=lambda worker: worker.load / worker.slots, default=None)
+
     def newest_idle(self, other_than: Collection[Worker[H]] = ()) -> Worker[H] | None:
         """It has the fewest outputs to lose, and its machine is the least likely to go next."""
         idle = (it for it in reversed(self.by_name.values()) if it.is_active and not it.load)

@@ -4,29 +4,49 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from threading import Lock
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from threading import Lock, get_ident
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 import numpy as np
 import pyarrow as pa
 
 from laminar.batch.exchange.ranged_rows import RangedRows
 from laminar.batch.exchange.shares import Portion, handles_of
-from laminar.batch.protocol import DefineStage, FromWorker, Inputs, Notice, Output, RunTask
+from laminar.batch.protocol import (
+    Calling,
+    CallResult,
+    CallsFinished,
+    DefineStage,
+    FromWorker,
+    Inputs,
+    JobSettings,
+    Notice,
+    Output,
+    RunningCall,
+    RunTask,
+)
+from laminar.batch.report.stage_record import KeySample
 from laminar.batch.scheduling.stages import Input
+from laminar.batch.worker.calls import Call, FinishedCalls, is_raised_by_user, stack_of
+from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.errors import ClosedError, OutputLostError
 from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.shuffle.buffer.segments import Step, narrowed
 from laminar.shuffle.retained.handle import Layout, Partitions, ShuffleOutput
 from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
 from laminar.shuffle.retained.read_plan import ALL_ROWS
+from laminar.task_clock import TaskClock, in_phase, timed
 
 if TYPE_CHECKING:  # the driver imports this module, and has no node
     from laminar.blocking.node import BlockingNode
 
 T = TypeVar("T")
+
+LONG_CALL_S: Final = 1.0
+SAMPLED_EVERY: Final = 101
 
 Flush: TypeAlias = Callable[[], Output]
 """Waits until the files of a task are durable. Meanwhile, its thread runs the next task."""
@@ -37,6 +57,13 @@ class Work(Protocol):
 
     def run(self, attempt: Attempt, argument: Any) -> Output | Flush:
         """Run a task. An exception fails the job, unless an input was lost or the disk is full."""
+
+
+class Prefetching(Work, Protocol):
+    """Work that reads remote files."""
+
+    def prefetch(self, attempt: Attempt, argument: Any) -> object:
+        """Start the downloads of a task that may have to wait for a thread. Must not block."""
 
 
 @dataclass(slots=True)
@@ -75,6 +102,7 @@ class JobState:
     """What a worker has of one job."""
 
     number: int
+    settings: JobSettings
     buffers: Callable[[], BufferPool]
     """Returns the same pool each time. Raises :class:`~laminar.errors.SpillError`."""
     stages: dict[int, DefineStage] = field(default_factory=dict)
@@ -91,7 +119,7 @@ class JobState:
 
 
 class Attempt:
-    """One run of a task, in one thread. Only :meth:`cancel` and :meth:`lose` come from others."""
+    """One run of a task, in one thread. Others only cancel it, and report on it."""
 
     def __init__(self, order: RunTask, job: JobState, worker: Resources) -> None:
         self.number, self.task, self.job, self.worker = order.attempt, order.task, job, worker
@@ -107,6 +135,67 @@ class Attempt:
         """Why a read has failed; the task's code may have replaced or ignored that error."""
         self.written: ShuffleOutput | None = None
         self._reads: dict[pa.RecordBatchReader, Sequence[ShuffleOutput]] = {}
+        self.clock, self.kept = TaskClock(), ExitStack()
+        """``kept`` is closed when the attempt leaves its thread."""
+        self.sample: KeySample | None = None
+        self.call: Call | None = None
+        self.calls, self.finished_calls = 0, FinishedCalls()
+        self.raised_by: RunningCall | None = None
+        self._earlier = order.finished or {}
+        self._started: dict[Hashable, Any] = {}
+        self._announcing = Lock()
+
+    def started(self, key: Hashable, start: Callable[[], AbstractContextManager[T]]) -> T:
+        """The download for ``key``, which :meth:`Prefetching.prefetch` may have started."""
+        if key not in self._started:
+            self._started[key] = self.kept.enter_context(start())
+        found: T = self._started[key]
+        return found
+
+    @contextmanager
+    def calling(self, partition: int | None = None) -> Iterator[None]:
+        """The block is one call of the user's code, which the driver may retry or end."""
+        self.calls += 1
+        self._set_call(Call(partition, get_ident(), self.clock.times.computing))
+        try:
+            yield
+        except Exception as error:
+            self.raised_by = RunningCall(partition) if is_raised_by_user(error) else None
+            raise
+        finally:
+            self._set_call(None)
+
+    def _set_call(self, call: Call | None) -> None:
+        with self._announcing:
+            self.call = call
+            if self.job.settings.call_timeout_s is not None:
+                self.worker.send(Calling(self.number, call and RunningCall(call.partition)))
+
+    def report_call(self, rss_bytes: int) -> None:
+        """Tell the driver where the current call is, unless that is of no interest yet."""
+        settings = self.job.settings
+        is_watched = settings.call_timeout_s is not None or rss_bytes > settings.excessive_bytes
+        with self._announcing:
+            if (call := self.call) is not None:
+                seconds = self.clock.times.computing - call.computed_s
+                if is_watched or (settings.code is not None and seconds >= LONG_CALL_S):
+                    running = RunningCall(call.partition, seconds, stack_of(call))
+                    self.worker.send(Calling(self.number, running, rss_bytes))
+
+    def earlier_results(self) -> dict[int, Any]:
+        """By partition, the results of the calls that other attempts have made on the same rows."""
+        earlier = self._earlier.items()
+        return {key: result.value for key, result in earlier if result.inputs == self._digests}
+
+    def report_results(self) -> None:
+        """Wait until the finished calls are durable, and hand their results to the driver."""
+        if durable := self.finished_calls.flush():
+            results = {key: CallResult(value, self._digests) for key, value in durable.items()}
+            self.worker.send(CallsFinished(self.number, results))
+
+    @property
+    def _digests(self) -> tuple[bytes, ...]:
+        return tuple(inputs.digest for inputs in self.inputs.values())
 
     def outputs(self, portion: Portion) -> Sequence[ShuffleOutput]:
         """The handles that describe just ``portion``, for the outputs that have rows in it."""
@@ -130,7 +219,7 @@ class Attempt:
             self._reads[reader] = outputs
             try:
                 self.lose()
-                yield from filter(len, self.checked(reader))
+                yield from filter(len, self.checked(timed("fetching", reader)))
             except OutputLostError as error:
                 self.lost = self.lost or OutputLostError(str(error), outputs=error.outputs)
                 raise
@@ -141,6 +230,9 @@ class Attempt:
         self, batches: Iterable[pa.RecordBatch], hints: WriteHints, **placement: Any
     ) -> ShuffleOutput:
         """Keep the task's output; ``placement`` are options of ``write_shuffle``."""
+        batches = timed("computing", batches)
+        if self.job.settings.samples_keys and placement.get("partitions", 1) > 1:
+            batches = self._sampled(batches, placement.get("by", ()), placement["schema"])
         if self.stage.ranging is not None:
             key = RangedRows, self.task.stage
             if key not in self.job.shared:
@@ -150,10 +242,22 @@ class Attempt:
             hints = hints._replace(neighbours=1)
         name = f"stage {abs(self.task.stage)}"
         options = WriteOptions(memory_limit=self.job.buffers(), hints=hints, **placement)
-        self.written = self.worker.node._retained.write_blocking(
-            name, self.checked(batches), options
-        )
+        with in_phase("writing"):
+            self.written = self.worker.node._retained.write_blocking(
+                name, self.checked(batches), options
+            )
         return self.written
+
+    def _sampled(
+        self, batches: Iterable[pa.RecordBatch], by: Sequence[int | str], schema: pa.Schema
+    ) -> Iterator[pa.RecordBatch]:
+        names = [schema.field(key).name for key in by]
+        keys = HeavyHitters(by, SAMPLED_EVERY, names)
+        for batch in batches:
+            keys.add(batch)
+            yield batch
+            del batch
+        self.sample = KeySample(keys.rows, keys.top())
 
     def write_steps(
         self, steps: Iterable[Step], schema: pa.Schema, partitions: int, selected: range
@@ -161,7 +265,10 @@ class Attempt:
         """Keep the task's output, whose steps have ascending partitions within ``selected``."""
         name, options = f"stage {self.task.stage}", WriteOptions(memory_limit=self.job.buffers())
         layout = Layout(name, partitions, schema.serialize().to_pybytes(), (), ())
-        with self.worker.node._retained.writing_blocking(name, options) as output:
+        with (
+            in_phase("writing"),
+            self.worker.node._retained.writing_blocking(name, options) as output,
+        ):
             for step in self.checked(steps):
                 output.add_run(schema, step)
             numbers = narrowed(np.arange(selected.start, selected.stop))

@@ -32,6 +32,11 @@ from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.sources import reason
 from laminar.node.node import Node
 from laminar.shuffle.buffer.partition_buffer import BufferPool
+from laminar.storage.cloud.retries import no_retries_once
+from laminar.task_clock import in_phase
+
+RESULTS_AGE_S: Final = 0.25
+"""Most tasks end sooner, and need no message for the results of their first calls."""
 
 NO_SPACE: Final = ("No space left on device", "Disk quota exceeded")
 
@@ -40,7 +45,7 @@ class _Job:
     """A job on this worker, which outlasts its end until its attempts and copies have stopped."""
 
     def __init__(self, order: protocol.BeginJob, worker: Resources, sent: tuple[int, int]) -> None:
-        self.state = JobState(order.job, self._buffers)
+        self.state = JobState(order.job, order.settings, self._buffers)
         self.sent_before = sent
         self.users = 1
         self._settings, self._worker = order.settings, worker
@@ -136,8 +141,9 @@ class Executor:
             case protocol.RunTask(number):
                 attempt = self._attempts[number] = Attempt(command, job.state, self._worker)
                 threads = self._function_thread if attempt.stage.keeps_thread else self._threads
-                run = partial(attempt.stage.work.run, attempt, command.argument)
-                self._start(threads, job, self._step, attempt, run)
+                self._start(
+                    threads, job, self._step, attempt, _first_step(attempt, command.argument)
+                )
             case protocol.CopyOutput():
                 self._start(self._copiers, job, self._copy, command)
             case protocol.EndJob():
@@ -150,6 +156,11 @@ class Executor:
         self._function_thread.shutdown()
         self._flushers.shutdown()
         self._copiers.shutdown()
+
+    def warn(self, text: str) -> None:
+        """Pass a warning to the current job, from any thread."""
+        if job := self._job:
+            self._worker.send(protocol.Notice(job.state.number, text))
 
     def _change_peers(self, command: protocol.Peers) -> None:
         arrived = {peer: addr for peer, addr in command.addresses.items() if addr is not None}
@@ -197,7 +208,8 @@ class Executor:
     def _step(self, job: _Job, attempt: Attempt, step: Callable[[], Output | Flush]) -> None:
         message: Finished | Failed
         try:
-            output = step()
+            with attempt.clock.running("writing"), no_retries_once(lambda: attempt.is_cancelled):
+                output = step()
             attempt.check()  # its code may have ignored the error of a read
             if not isinstance(output, Output):
                 self._worker.send(Flushing(attempt.number))
@@ -205,11 +217,14 @@ class Executor:
                 return
             job.count_partitions(attempt, output)
             spilled = output.spilled_bytes + job.new_spills()
-            message = Finished(attempt.number, replace(output, spilled_bytes=spilled))
+            output, times = replace(output, spilled_bytes=spilled), attempt.clock.times
+            message = Finished(attempt.number, output, times, attempt.calls, attempt.sample)
         except Exception as error:  # noqa: BLE001 - reported to the driver
             message = _failure(attempt, root_cause(error))
             if attempt.written is not None:
                 self._node.drop_output(attempt.written)
+            if not attempt.is_cancelled:
+                attempt.report_results()
         attempt.cancel()  # closes the reads that its code has left open
         del self._attempts[attempt.number]
         self._worker.send(message)
@@ -237,6 +252,14 @@ class Executor:
             )
             if is_last:
                 self._job = None
+            elif job is not None:
+                self._report_calls(job)
+
+    def _report_calls(self, job: _Job) -> None:
+        for attempt in self._attempts.copy().values():
+            attempt.report_call(rss_bytes())
+            if attempt.finished_calls.is_due(RESULTS_AGE_S):
+                self._start(self._flushers, job, lambda _, due: due.report_results(), attempt)
 
     def _progress(self, job: _Job, now: float) -> WorkerProgress:
         sent, unencoded = (
@@ -259,10 +282,32 @@ class Executor:
             )
 
 
+def _first_step(attempt: Attempt, argument: object) -> Callable[[], Output | Flush]:
+    """Start the downloads of a task now, and return what runs it once it has a thread."""
+    failure = None
+    try:
+        if attempt.stage.prefetches:
+            with no_retries_once(lambda: attempt.is_cancelled):
+                attempt.stage.work.prefetch(attempt, argument)
+    except Exception as error:  # noqa: BLE001 - raised by the step
+        failure = error
+
+    def step() -> Output | Flush:
+        with attempt.kept, in_phase("computing"):
+            if failure is not None:
+                raise failure
+            result: Output | Flush = attempt.stage.work.run(attempt, argument)
+        return result
+
+    return step
+
+
 def _failure(attempt: Attempt, error: BaseException) -> Failed:
     failed = partial(Failed, attempt.number)
     if attempt.lost is not None:
         return failed("WorkerError", str(attempt.lost), tuple(attempt.lost.outputs))
+    if attempt.raised_by is not None and not _is_disk_full(error):
+        return failed(type(error).__name__, str(error), raised_by=attempt.raised_by)
     if isinstance(error, LaminarError) or attempt.is_cancelled:
         return failed(type(error).__name__, str(error), is_disk_full=_is_disk_full(error))
     if isinstance(error, MemoryError):

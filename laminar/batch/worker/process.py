@@ -37,6 +37,7 @@ from laminar.io.memory_budget import LIBRARY_BYTES, MIB
 from laminar.io.write.temporary_folder import temporary_folder, temporary_place
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
+from laminar.storage.cloud.retries import forward_warnings
 
 REPORT_INTERVAL_S: Final = 0.25
 IDLE_REPORT_INTERVAL_S: Final = 1.0
@@ -161,6 +162,7 @@ def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
         signal.signal(signal.SIGTERM, lambda *_: process.start(partial(process.send, Draining())))
         worker = Resources(node, process.folder, process.send)
         executor = Executor(worker, threads, process.fail)
+        forward_warnings(executor.warn)
         process.send(Ready(node.local_addr))
         process.start(partial(node.call, process.watch))
         process.start(partial(process.report_periodically, executor, worker))

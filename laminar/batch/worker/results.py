@@ -19,6 +19,7 @@ from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError
 from laminar.io.memory_budget import Budget
 from laminar.io.target import File
+from laminar.task_clock import in_phase, timed
 
 PIECE_BYTES: Final = 45 << 10
 
@@ -35,7 +36,7 @@ def write_files(
     from laminar.batch.worker.result_writer import ResultWriter
     from laminar.io.write.part_files import part_files
 
-    with _place(attempt, to) as place:
+    with in_phase("writing"), _place(attempt, to) as place:
         with attempt.job.lock:
             if (writer := attempt.job.shared.get(place)) is None:
                 writer = ResultWriter(
@@ -44,7 +45,7 @@ def write_files(
             if place == to.place:
                 attempt.job.shared[place] = writer
         name = f"{to.run_id}{attempt.number:x}"
-        flush = writer.write(partition, name, attempt.checked(batches))
+        flush = writer.write(partition, name, attempt.checked(timed("computing", batches)))
         if place == to.place:
             return flush
         written = flush()  # before its folder is deleted
@@ -56,10 +57,10 @@ def write_stream(
 ) -> TaskFiles:
     """Write ``batches`` for the caller as they are: an IPC stream can have any schema."""
     name, rows = f"part-{attempt.task.task:05}-{attempt.number:x}.arrows", 0
-    with _place(attempt, to) as place:
+    with in_phase("writing"), _place(attempt, to) as place:
         try:
             with pa.OSFile(f"{place}/{name}", "wb") as file, pa.ipc.new_stream(file, schema) as out:
-                for batch in attempt.checked(batches):
+                for batch in attempt.checked(timed("computing", batches)):
                     out.write_batch(batch)
                     rows += len(batch)
                 size = file.tell()

@@ -80,9 +80,8 @@ class Narrowing:
         if table.is_plain:  # DataFusion has applied the conditions on folders
             files = {table.file(it.path).source for it in scans.files_of(scan)}
             pieces = [it for it in pieces if it[0].source in files]
-        known = [
-            (table.ranges(split, piece, demand.columns), split.constants) for split, piece in pieces
-        ]
+        columns = demand.columns
+        known = [(table.ranges(split, piece, columns), split.constants) for split, piece in pieces]
         kept, is_exact = possible(self._engine, table, demand, known)
         pieces = list(compress(pieces, kept))
         if demand.rows is not None and is_exact and table.spec.reading.where is None:

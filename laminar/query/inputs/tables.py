@@ -31,6 +31,7 @@ from laminar.io.location import display_name
 from laminar.io.naming import partition_of
 from laminar.io.nested import is_text, leaves, map_fields
 from laminar.io.read.access.input_file import check_unchanged, planned_size
+from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.dataset import split_of
 from laminar.io.read.file_facts import FileFacts, Piece, fixed_bytes
 from laminar.io.read.parquet.facts import group_ranges
@@ -259,6 +260,15 @@ class Table:
         for name in self.names:
             context.catalog().schema().register_table(name, provider)
 
+    def read_ahead(self, columns: Sequence[str]) -> ReadAhead:
+        """Start the downloads for :meth:`convert` of all its splits."""
+        reader = SplitReader(self.spec, self.plan.layout, self._read_for(columns).names)
+        return reader.read_ahead(self.plan.splits)
+
+    def _read_for(self, columns: Sequence[str]) -> pa.Schema:
+        stored = [name for name in columns if name != FILE_COLUMN]
+        return selected(self.schema, stored or self.schema.names[:1])
+
     def convert(
         self,
         engine: Engine,
@@ -267,13 +277,13 @@ class Table:
         path: Path,
         checked: Callable[[Any], Iterable[Any]] = iter,
         rows: int | None = None,
+        ahead: ReadAhead | None = None,
     ) -> None:
         """Write the rows of ``splits`` as Arrow IPC, or at least so many ``rows`` of them.
 
         Other columns only keep their positions.
         """
-        stored = [name for name in columns if name != FILE_COLUMN]
-        wanted = selected(self.schema, stored or self.schema.names[:1])
+        wanted = self._read_for(columns)
         schema = self._with_file_column(
             pa.schema(
                 field if field.name in wanted.names else pa.field(field.name, pa.null())
@@ -289,7 +299,7 @@ class Table:
                     name = (
                         run[0].source if local_path(run[0].source) else display_name(run[0].source)
                     )
-                    for batch in reader.batches(*run):
+                    for batch in reader.batches(*run, ahead=ahead):
                         read = dict(zip(wanted.names, conform(batch, wanted).columns, strict=True))
                         if self.has_file_column:
                             read[FILE_COLUMN] = pa.repeat(name, len(batch))

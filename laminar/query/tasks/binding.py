@@ -260,7 +260,8 @@ class Binding:
                 split_of(table.facts[name], [piece for _, piece in pieces])
                 for name, pieces in groupby(part, lambda it: it[0].source)
             )
-            feeds.append(Download(tuple((self._name("parquet"), it) for it in splits), columns))
+            named = tuple((self._name("parquet"), split) for split in splits)
+            feeds.append(Download(named, columns, self.memory.limit_bytes // self.memory.threads))
         copies = [
             [scans.renamed(files[it.source], name) for name, it in feed.files] for feed in feeds
         ]

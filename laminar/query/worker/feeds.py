@@ -6,7 +6,7 @@ import os
 import pickle
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import chain
@@ -20,6 +20,7 @@ from laminar.batch.exchange.shares import Portion
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.partitioned_input import verified_keys
+from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.partition.hash_partitioner import HashPartitioner
@@ -29,6 +30,7 @@ from laminar.query.memory import divided
 from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.buffer.segments import joined, sized
 from laminar.shuffle.retained.read_plan import ALL_ROWS
+from laminar.storage.cloud.names import is_remote
 
 COALESCED_BYTES: Final = 4 << 20
 """DataFusion sorts each batch by itself and merges them all, so a sort of a large job's small
@@ -164,10 +166,22 @@ class Convert:
     rows: int | None = None
     """So many are enough."""
 
+    @property
+    def reads_ahead(self) -> bool:
+        """Whether it needs all rows of remote files."""
+        return self.rows is None and any(
+            is_remote(split.source) for split in self.table.plan.splits
+        )
+
+    def start(self, attempt: Attempt) -> ReadAhead:
+        """Start its downloads, unless they are running."""
+        return attempt.started(self.name, lambda: closing(self.table.read_ahead(self.columns)))
+
     def prepare(self, place: Place) -> None:
         path, splits = place.new_file(self.name), self.table.plan.splits
+        ahead = self.start(place.attempt) if self.reads_ahead else None
         self.table.convert(
-            place.engine, splits, self.columns, path, place.attempt.checked, self.rows
+            place.engine, splits, self.columns, path, place.attempt.checked, self.rows, ahead
         )
 
 

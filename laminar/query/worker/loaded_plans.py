@@ -40,6 +40,7 @@ class Loaded:
     started: set[int] = field(default_factory=set)
     users: int = 0
     has_failed: bool = False
+    scan_ns: int = 0
     spilled_bytes: int = 0
 
 

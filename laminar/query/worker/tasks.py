@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
@@ -20,7 +20,9 @@ from laminar.batch.publisher import Destination
 from laminar.batch.results import TaskFiles
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.attempt import Attempt, Resources
+from laminar.batch.worker.calls import is_raised_by_user, raised_by_user
 from laminar.batch.worker.results import durable_output, write_files, write_stream
+from laminar.errors import QueryError
 from laminar.io.memory_budget import divide
 from laminar.query.engine import Engine, engine_errors, with_types
 from laminar.query.job import QueryPlan
@@ -31,13 +33,15 @@ from laminar.query.plan.operators import Operator, Plan, Read, SortKey
 from laminar.query.script import Session
 from laminar.query.worker import bloom
 from laminar.query.worker.digest import Digest
-from laminar.query.worker.feeds import Feed, Fetch, Links, Place
+from laminar.query.worker.downloads import Download
+from laminar.query.worker.feeds import Convert, Feed, Fetch, Links, Place
 from laminar.query.worker.freed_memory import ScanMemory
 from laminar.query.worker.loaded_plans import Loaded, LoadedPlans, Need
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
 from laminar.query.worker.single_task import run_script
 from laminar.shuffle.arrow.codec import empty_batch
 from laminar.shuffle.retained.options import WriteHints
+from laminar.task_clock import in_phase
 
 
 class BoundPlan(NamedTuple):
@@ -57,6 +61,15 @@ class Task(NamedTuple):
     """None if the stage has no rows to read, or is the whole query."""
     feeds: tuple[Feed, ...]
     size_bytes: int
+
+    @property
+    def downloads(self) -> list[Download | Convert]:
+        """The feeds that read remote files."""
+        return [
+            feed
+            for feed in self.feeds
+            if isinstance(feed, Download) or (isinstance(feed, Convert) and feed.reads_ahead)
+        ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,17 +105,23 @@ class StageWork:
     time_zone: str | None
     whole: QueryPlan | None = None
     """For a query that one task plans and runs."""
+    calls_functions: bool = False
+
+    def prefetch(self, attempt: Attempt, task: Task) -> None:
+        """See :class:`~laminar.batch.worker.attempt.Prefetching`."""
+        for feed in task.downloads[:1]:  # the memory is for one at a time
+            feed.start(attempt)
 
     def run(self, attempt: Attempt, task: Task) -> Output:
         """Raises :class:`~laminar.errors.QueryError` or another error of a job."""
         spills: list[int] = []
-        with closing(self._rows(attempt, task, spills)) as rows:
+        with attempt.calling(), closing(self._rows(attempt, task, spills)) as rows:
             output = self._emit(attempt, task, rows)
         return replace(output, spilled_bytes=sum(spills))
 
     def _rows(self, attempt: Attempt, task: Task, spills: list[int]) -> Any:
         schema = self.emission.schema
-        with ExitStack() as kept, engine_errors(self.name):
+        with _naming_task(attempt), ExitStack() as kept, engine_errors(self.name):
             batches: Iterator[pa.RecordBatch] = iter(())
             if self.whole is not None:
                 batches = self._whole_query(attempt, self.whole, kept)
@@ -138,16 +157,33 @@ class StageWork:
         key = attempt.job.number, task.plan, broadcasts, owner
         only_scans = not any(isinstance(feed, Fetch) for feed in task.feeds)
         need = Need(key, abs(attempt.task.stage), bound.broadcast_bytes, only_scans)
-        loaded = kept.enter_context(state.plans.using(need, partition, attempt.check))
-        with loaded.lock:
+        with in_phase("fetching"):  # it waits for the memory of its broadcast tables
+            loaded = kept.enter_context(state.plans.using(need, partition, attempt.check))
+        with in_phase("fetching" if bound.shared else "computing"), loaded.lock:
             if loaded.plan is None:
                 for feed in bound.shared:
                     feed.prepare(Place(attempt, engine, state.links, loaded.prefix, loaded.kept))
                 loaded.plan = engine.load(_encoded(bound.plan, engine, loaded.prefix))
         for feed in task.feeds:
-            feed.prepare(Place(attempt, engine, state.links, loaded.prefix, kept))
-        kept.callback(lambda: spills.append(_new_spills(loaded)))
+            with in_phase("fetching" if isinstance(feed, Fetch) else "reading"):
+                feed.prepare(Place(attempt, engine, state.links, loaded.prefix, kept))
+        kept.callback(lambda: spills.append(self._take_metrics(loaded, attempt)))
         return engine.execute(loaded.plan, partition)
+
+    def _take_metrics(self, loaded: Loaded, attempt: Attempt) -> int:
+        """Count the plan's scanning since the last call as reading; returns its new spills."""
+        with loaded.lock:
+            metrics = loaded.plan.collect_metrics()
+            spilled, scanned_ns = loaded.spilled_bytes, loaded.scan_ns
+            loaded.spilled_bytes = sum(values.spilled_bytes or 0 for _, values in metrics)
+            loaded.scan_ns = sum(
+                values.sum_by_name("time_elapsed_processing") or 0
+                for operator, values in metrics
+                if "file_type=parquet" in operator
+            )
+            if not self.calls_functions:  # DataFusion may call them within the scan
+                attempt.clock.count_as_reading((loaded.scan_ns - scanned_ns) / 1e9)
+            return loaded.spilled_bytes - spilled
 
     def _emit(self, attempt: Attempt, task: Task, rows: Iterator[pa.RecordBatch]) -> Output:
         emission, placement = self.emission, dict[str, Any]()
@@ -243,8 +279,11 @@ def _encoded(plan: Plan, engine: Engine, prefix: str) -> bytes:
     return ops.encode(with_paths(plan))
 
 
-def _new_spills(loaded: Loaded) -> int:
-    with loaded.lock:
-        before = loaded.spilled_bytes
-        loaded.spilled_bytes = sum(it.spilled_bytes or 0 for _, it in loaded.plan.collect_metrics())
-        return loaded.spilled_bytes - before
+@contextmanager
+def _naming_task(attempt: Attempt) -> Iterator[None]:
+    try:
+        yield
+    except QueryError as error:
+        if not is_raised_by_user(error):
+            raise
+        raise raised_by_user(QueryError(f"task {attempt.task.task} of {error}")) from error

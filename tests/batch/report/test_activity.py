@@ -4,11 +4,12 @@ from pathlib import Path
 import pytest
 
 from laminar.admin.overview import Recorder, TaskBar
-from laminar.batch.activity import run_activity
+from laminar.batch.report.activity import CallState, run_activity
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Snapshot, StageProgress, TaskAttempt, WorkerProgress, packed
 
 SPEC = JobSpec(inputs=("a", "b"), by=("id",), out=Path("out"), partitions=4, workers=3)
+CALL = CallState("shuffle")
 ONE = WorkerProgress(
     "reading", 600, 7_000, 9, 200, 50, 60, 70, packed({0: 5, 3: 1}), packed({1: 2.5})
 )
@@ -19,8 +20,8 @@ NOW = Snapshot(
 
 
 def test_activity_summarizes_a_snapshot():
-    found = run_activity(SPEC, NOW)
-    assert found.headline.title == "a … → out"
+    found = run_activity(SPEC, NOW, CALL)
+    assert (found.headline.title, found.headline.subtitle) == ("shuffle by id", "a, b → out")
     assert (found.headline.read, found.headline.written) == (0.6, 0.2)
     assert found.headline.left_s == pytest.approx(15)  # 0.4 of reading and writing took 10 s
     assert [(worker.name, worker.state) for worker in found.workers] == [
@@ -37,16 +38,16 @@ def test_the_title_omits_credentials():
     spec = replace(
         SPEC, inputs=("s3://key:secret@lake/events?region=eu",), out="s3://me:word@lake/o"
     )
-    assert run_activity(spec, NOW).headline.title == "s3://lake/events → s3://lake/o"
+    assert run_activity(spec, NOW, CALL).headline.subtitle == "s3://lake/events → s3://lake/o"
 
 
 def test_progress_uses_bytes_if_the_row_count_is_unknown():
-    headline = run_activity(SPEC, replace(NOW, rows_total=None)).headline
+    headline = run_activity(SPEC, replace(NOW, rows_total=None), CALL).headline
     assert (headline.read, headline.written) == (0.35, None)
 
 
 def test_the_headline_shows_the_final_state():
-    headline = run_activity(SPEC, NOW, "failed: no space").headline
+    headline = run_activity(SPEC, NOW, CallState("shuffle", "failed", "no space")).headline
     assert (headline.state, headline.ended, headline.left_s) == ("failed: no space", True, None)
 
 
@@ -58,15 +59,11 @@ def test_each_worker_has_a_lane_with_its_attempts(stages):
         TaskAttempt(0, 1, 2, 3.0, False, "finished", 4.0),
         TaskAttempt(2, 1, 1, 5.0, True),
     )
-    activity = run_activity(SPEC, replace(NOW, attempts=attempts, stages=stages))
+    activity = run_activity(SPEC, replace(NOW, timeline=attempts, stages=stages), CALL)
     first, second, third = Recorder().add(activity).tasks
     assert [[(bar.start_s, bar.end_s) for bar in row] for row in first.rows] == [
         [(1.0, 3.0), (3.0, 4.0)],
         [(2.0, 5.0)],
     ]
     assert (second.worker, second.rows) == ("worker 1", ())
-    assert third.rows == ((TaskBar("stage 1, task 1", 5.0, 10.0, "running", True),),)
-
-
-def test_a_shuffle_has_no_tasks():
-    assert Recorder().add(run_activity(SPEC, NOW)).tasks == ()
+    assert third.rows == ((TaskBar("stage 1, task 1", 5.0, 10.0, "running", True, stage=1),),)

@@ -1,0 +1,64 @@
+"""Serves the dashboard of batch jobs from a thread of its own."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from typing import Self
+
+from anyio.from_thread import start_blocking_portal
+
+from laminar.admin.dashboard import Dashboard
+from laminar.admin.overview import Activity, Headline, Overview, Recorder
+from laminar.admin.server import HttpServer
+from laminar.batch.options import DASHBOARD_ADDR
+from laminar.config import AdminConfig
+from laminar.errors import ConfigError, StreamBrokenError
+
+
+class DashboardServer:
+    """A context manager. Without an ``overview``, it shows one job after another."""
+
+    def __init__(self, listen: bool | str, overview: Callable[[], Overview] | None = None) -> None:
+        self.url = ""
+        self.overview: Callable[[], Overview] = overview or _idle
+        self._listen = listen if isinstance(listen, str) else DASHBOARD_ADDR
+        self._is_kept, self._running = overview is None, ExitStack()
+
+    def __enter__(self) -> Self:
+        """Raises :class:`~laminar.errors.ConfigError` if the address is invalid or taken."""
+        with ExitStack() as stack:
+            portal = stack.enter_context(start_blocking_portal(name="laminar-dashboard"))
+            try:
+                self.url = stack.enter_context(portal.wrap_async_context_manager(self._serving()))
+            except StreamBrokenError as error:
+                raise ConfigError(f"the dashboard {error}: change --dashboard-listen") from error
+            self._running = stack.pop_all()
+        with suppress(OSError):  # a closed standard error does not stop a job
+            print(f"dashboard: {self.url}", file=sys.stderr, flush=True)  # noqa: T201
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._is_kept = False
+        self._running.close()
+
+    @asynccontextmanager
+    async def _serving(self) -> AsyncIterator[str]:
+        dashboard = Dashboard(self._current)
+        config = AdminConfig(allow_remote=True)  # a non-loopback address is an explicit choice
+        async with HttpServer(
+            self._listen, dashboard.table, "the run's progress", config
+        ) as server:
+            yield f"http://{server.local_addr}/"
+            await dashboard.end()
+
+    def _current(self) -> Overview:
+        overview = self.overview()
+        is_final = overview.headline.ended and not self._is_kept
+        return replace(overview, headline=replace(overview.headline, ended=is_final))
+
+
+def _idle() -> Overview:
+    return Recorder().add(Activity(Headline("Laminar", "no job yet", 0.0), (), ()))
