@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final
@@ -124,9 +125,9 @@ class Manifest:
         """The manifest of a run that has finished ``request.files``."""
         return cls(
             _Stored(
-                options=_public(_values(request.spec, OPTIONS)),
+                options=option_values(request.spec, OPTIONS),
                 whole_csv=request.whole_csv,
-                fingerprints=_fingerprints(plan),
+                fingerprints=fingerprints_of(plan),
                 division=_division(plan),
                 schema=plan.layout.schema,
                 spread=plan.layout.spread,
@@ -183,8 +184,7 @@ class Manifest:
 
     def encode(self) -> bytes:
         """A checksum line, followed by JSON."""
-        body = json.dumps(msgspec.to_builtins(self._stored)).encode()
-        return _digest(body) + b"\n" + body
+        return with_checksum(self._stored)
 
     @classmethod
     def decode(cls, text: bytes, place: object) -> Manifest:
@@ -194,12 +194,8 @@ class Manifest:
         :class:`~laminar.errors.NewerFormatError` if a newer release wrote it.
         """
         path = f"{place}/{MANIFEST}"
-        damaged = ResumeError(f"cannot resume: {path} is damaged: {RESTART_REMEDY}")
-        digest, _, body = text.partition(b"\n")
-        if digest != _digest(body):
-            raise damaged
-        try:
-            content = json.loads(body)
+        with checked_json(text, path) as stored:
+            content = stored
             check_version("resume manifest", path, content["format"], FORMAT)
             version = content["format"]
             if version < 3:
@@ -212,10 +208,6 @@ class Manifest:
                 tokens = {name: without_inode(it) for name, it in content["fingerprints"].items()}
                 content |= {"fingerprints": tokens, "format": FORMAT}
             return cls(msgspec.convert(content, _Stored, str_keys=True))
-        except NewerFormatError:  # a ValueError too
-            raise
-        except (ValueError, KeyError, TypeError) as error:
-            raise damaged from error
 
     def notes(self) -> tuple[str, ...]:
         """The summary's note on the work that resuming saved."""
@@ -226,18 +218,50 @@ class Manifest:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
         defaults = JobSpec(inputs=spec.inputs, by=spec.by, out=spec.out, workers=1)
         before = _values(defaults, OPTIONS) | self._stored.options
-        for option, now in _public(_values(spec, OPTIONS)).items():
-            if before[option] != now:
-                raise ResumeError(
-                    f"cannot resume: {option} was {_format_value(before[option])} and is "
-                    f"{_format_value(now)}: use the same value, or {RESTART_REMEDY}"
-                )
+        check_same(before, option_values(spec, OPTIONS))
 
     def check_plan(self, plan: Plan) -> None:
         """Raise :class:`~laminar.errors.ResumeError` if the inputs have changed."""
         changed = next(_changes(self._stored, plan), None)
         if changed is not None:
             raise ResumeError(f"cannot resume: {changed}: {RESTART_REMEDY}")
+
+
+def with_checksum(stored: object) -> bytes:
+    """A checksum line, followed by JSON."""
+    body = json.dumps(msgspec.to_builtins(stored)).encode()
+    return _digest(body) + b"\n" + body
+
+
+@contextmanager
+def checked_json(text: bytes, path: str) -> Iterator[Any]:
+    """The content of :func:`with_checksum`. If the block cannot convert it, it is damaged too."""
+    damaged = ResumeError(f"cannot resume: {path} is damaged: {RESTART_REMEDY}")
+    digest, _, body = text.partition(b"\n")
+    if digest != _digest(body):
+        raise damaged
+    try:
+        yield json.loads(body)
+    except NewerFormatError:  # a ValueError too
+        raise
+    except (ValueError, KeyError, TypeError) as error:
+        raise damaged from error
+
+
+def option_values(spec: JobSpec, options: Iterable[str]) -> dict[str, Any]:
+    """Some of :data:`OPTIONS`, as they are stored."""
+    values = _public(_values(spec, OPTIONS))
+    return {option: values[option] for option in options}
+
+
+def check_same(before: Mapping[str, Any], now: Mapping[str, Any], owner: str = "") -> None:
+    """Raise :class:`~laminar.errors.ResumeError` if an option has changed."""
+    for option, value in now.items():
+        if before.get(option) != value:
+            raise ResumeError(
+                f"cannot resume: {option}{owner} was {_format_value(before.get(option))} and is "
+                f"{_format_value(value)}: use the same value, or {RESTART_REMEDY}"
+            )
 
 
 def _values(of: object, attributes: Mapping[str, str]) -> dict[str, Any]:
@@ -252,7 +276,8 @@ def _public(options: dict[str, Any]) -> dict[str, Any]:
     return options | places | {"INPUT": list(map(without_secrets, options["INPUT"]))}
 
 
-def _fingerprints(plan: Plan) -> dict[str, str]:
+def fingerprints_of(plan: Plan) -> dict[str, str]:
+    """The fingerprint of each file that has rows to read."""
     return {without_secrets(split.source): split.fingerprint for split in plan.splits}
 
 
@@ -260,15 +285,19 @@ def _division(plan: Plan) -> Division:
     return tuple((without_secrets(it.source), it.pieces, it.size_bytes) for it in plan.splits)
 
 
-def _changes(before: _Stored, now: Plan) -> Iterator[str]:
-    found = _fingerprints(now)
-    for source, fingerprint in found.items():
-        if source not in before.fingerprints:
+def changed_files(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[str]:
+    """The differences between two results of :func:`fingerprints_of`."""
+    for source, fingerprint in now.items():
+        if source not in before:
             yield f"{source} was added to the inputs"
-        elif before.fingerprints[source] != fingerprint:
+        elif before[source] != fingerprint:
             yield f"{source} has changed"
-    for source in before.fingerprints.keys() - found.keys():
+    for source in before.keys() - now.keys():
         yield f"{source} was removed from the inputs"
+
+
+def _changes(before: _Stored, now: Plan) -> Iterator[str]:
+    yield from changed_files(before.fingerprints, fingerprints_of(now))
     if before.schema != now.layout.schema:
         yield "the schema differs from that of the finished files"
     if (before.division, before.spread) != (_division(now), now.layout.spread):

@@ -5,7 +5,7 @@
     coordinator → worker       Identity; PlanRequest, to the first that is Ready;
                                Assignment, to all; Work, repeatedly; Finish
     worker      → coordinator  Ready; Planned; WorkerProgress, periodically; Done and Received,
-                               for each Work; Finished; Failure, after which it exits
+                               for each Work; Notice; Finished; Failure, after which it exits
 
 periodically in a long run::
 
@@ -69,6 +69,7 @@ from laminar.repartition.scheduler import (
     Recall,
     TakeCheckpoint,
 )
+from laminar.task_times import TaskTimes
 
 FailureKind: TypeAlias = Literal[
     "column type",
@@ -144,6 +145,16 @@ class Done:
     """All rows of this read are sent."""
 
     read: int
+    rows: int = 0
+    size_bytes: int = 0
+    times: TaskTimes = TaskTimes()  # noqa: RUF009 - immutable
+
+
+@dataclass(frozen=True, slots=True)
+class Notice:
+    """A warning for the user."""
+
+    text: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,6 +233,7 @@ FromWorker: TypeAlias = (
     | WorkerProgress
     | Failure
     | Done
+    | Notice
     | Received
     | Forgot
     | Readmitted
@@ -248,6 +260,7 @@ _KINDS: Final[dict[str, type[Any]]] = {
     "Progress": WorkerProgress,
     "Failure": Failure,
     "Done": Done,
+    "Notice": Notice,
     "Received": Received,
     "Forgot": Forgot,
     "Readmitted": Readmitted,

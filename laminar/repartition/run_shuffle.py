@@ -14,6 +14,7 @@ from laminar.batch.hosts import open_cluster, serve_if_agent
 from laminar.batch.inputs import STREAM, ArrowStream, Data, input_names, staged
 from laminar.batch.options import (
     Name,
+    ReportOptions,
     WorkerOptions,
     WriteOptions,
     check_all_taken,
@@ -21,6 +22,7 @@ from laminar.batch.options import (
     taken,
     takes,
 )
+from laminar.batch.report.monitor import Monitor
 from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary, log_notes
@@ -84,9 +86,11 @@ def run_shuffle(
     encryption: bool = ...,
     staging: Name | None = ...,
     on_progress: OnProgress | None = ...,
+    report: Name | None = ...,
+    dashboard: bool | str = ...,
     dry_run: Literal[False] = ...,
 ) -> Summary: ...
-@takes(WriteOptions, WorkerOptions)  # type: ignore[misc] # a dry run also requires out
+@takes(WriteOptions, WorkerOptions, ReportOptions)  # type: ignore[misc] # a dry run requires out
 def run_shuffle(
     data: Data,
     *,
@@ -130,13 +134,14 @@ def run_shuffle(
     with a one-line message on failure. Nothing is published after a failure or Ctrl-C.
     """
     writing, placing = taken(WriteOptions, options), taken(WorkerOptions, options)
+    monitor = Monitor("shuffle", taken(ReportOptions, options), on_progress)
     check_all_taken("run_shuffle", options)
     on, scheduler = placing.on, placing.scheduler
     if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
         raise ConfigError("a cluster requires input files on shared storage, but this is a stream")
     if not dry_run:
         serve_if_agent(placing)
-    with ExitStack() as stack:
+    with monitor, ExitStack() as stack:
         if engine_of(data):
             if resume:
                 raise ConfigError("resume requires input files: write the Ray or Dask data first")
@@ -176,8 +181,9 @@ def run_shuffle(
             spec = replace(spec, inputs=(str(folder),))
         if dry_run:
             return _preview(spec)
-        job = partial(run_job, spec, on_progress, host or LocalHost(spec.workers, placing.network))
-        return log_notes(run_in_thread(job))
+        machines = host or LocalHost(spec.workers, placing.network)
+        summary = run_in_thread(partial(run_job, spec, monitor.on_progress, machines, monitor))
+        return log_notes(monitor.finished(summary), monitor.snapshot.losses)
 
 
 def _preview(spec: JobSpec) -> Preview:

@@ -16,9 +16,9 @@ SLOW = """
 import time
 from laminar.io.read.readers import Reader
 batches = Reader.batches
-def slowly(reader, *splits):
+def slowly(reader, *splits, **options):
     for split in splits:
-        yield from batches(reader, split)
+        yield from batches(reader, split, **options)
         time.sleep(0.3)
 Reader.batches = slowly
 """

@@ -174,10 +174,10 @@ CRASHING = """
 import os
 from laminar.io.read.readers import Reader
 batches = Reader.batches
-def crash(reader, *splits):
+def crash(reader, *splits, **options):
     if any(split.source.endswith("poison.parquet") for split in splits):
         os.abort()
-    return batches(reader, *splits)
+    return batches(reader, *splits, **options)
 Reader.batches = crash
 """
 
@@ -204,8 +204,8 @@ HANGING = """
 import sys, threading
 from laminar.io.read.readers import Reader
 batches = Reader.batches
-def hang(reader, *splits):
-    for batch in batches(reader, *splits):
+def hang(reader, *splits, **options):
+    for batch in batches(reader, *splits, **options):
         if sys.argv[1] == "1":
             yield batch.slice(0, 9)
             threading.Event().wait()

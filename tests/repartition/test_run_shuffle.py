@@ -74,7 +74,7 @@ def test_the_command_has_the_same_options():
         "csv_skip": "csv_skip_lines",
         "csv_null": "csv_nulls",
     }
-    cli_only = {"command", "dashboard", "json", "quiet"}
+    cli_only = {"command", "json", "quiet"}
     options = vars(build_parser().parse_args(given)).keys() - cli_only
     csv_options = {f"csv_{field.name}" for field in dataclasses.fields(CsvOptions)}
     known = set(inspect.signature(laminar.run_shuffle).parameters)

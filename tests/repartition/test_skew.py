@@ -3,7 +3,7 @@ import pytest
 
 from laminar.batch.planner.skew import skew_notes
 from laminar.batch.spec import JobSpec
-from laminar.repartition.heavy_hitters import SAMPLED_EVERY, HeavyHitters
+from laminar.batch.worker.heavy_hitters import SAMPLED_EVERY, HeavyHitters
 
 
 def test_the_sample_does_not_depend_on_batch_boundaries():

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import inspect
+import io
+import marshal
 import pickle
 import traceback
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
+from types import CodeType
 from typing import TYPE_CHECKING, Final
 
+from laminar.batch.worker.calls import raised_by_user
 from laminar.errors import ConfigError, FunctionError, LaminarError
+from laminar.repartition.compute.resume.function_digest import digest_of
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -26,12 +32,13 @@ class PackedFunction:
     """A pickled function."""
 
     pickled: bytes
+    name: str
+    digest: str
+    """See :func:`~.resume.function_digest.digest_of`."""
 
     @classmethod
     def of(cls, function: Callable[..., object], inputs: Iterable[str]) -> PackedFunction:
         """Raises :class:`~laminar.errors.ConfigError` if workers could not call ``function``."""
-        import cloudpickle
-
         names = dict.fromkeys(inputs)
         try:
             inspect.signature(function).bind(**names)
@@ -40,19 +47,48 @@ class PackedFunction:
                 f"the function must take one argument per input ({', '.join(names)}): {error}"
             ) from error
         try:
-            pickled = cloudpickle.dumps(function)
+            pickled = _pickled(function)
         except (TypeError, pickle.PicklingError) as error:
             raise ConfigError(
                 f"cannot send the function to the workers: {error}; "
                 "create connections, locks and files inside it"
             ) from error
-        return cls(pickled)
+        return cls(
+            pickled,
+            name_of(function),
+            digest_of(function.sql if isinstance(function, Query) else function),
+        )
 
     def load(self) -> Callable[..., object]:
         """Unpickle it in a worker. Raises :class:`~laminar.errors.FunctionError`."""
         with user_code("cannot load the function on a worker"):
             function: Callable[..., object] = pickle.loads(self.pickled)
         return function
+
+
+def _pickled(function: object) -> bytes:
+    """``cloudpickle`` alone drops the file names of code, which tracebacks and stacks need."""
+    import cloudpickle
+
+    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+        def reducer_override(self, value: object) -> object:
+            if isinstance(value, CodeType):
+                with suppress(ValueError):  # a library has put other objects among its constants
+                    return marshal.loads, (marshal.dumps(value),)
+            return super().reducer_override(value)
+
+    Pickler(pickled := io.BytesIO()).dump(function)
+    return pickled.getvalue()
+
+
+def name_of(function: object) -> str:
+    """A name without the arguments and attributes of ``function``, which may be secret."""
+    while isinstance(function, partial):
+        function = function.func
+    if isinstance(function, Query):
+        return "--sql"
+    name = getattr(function, "__qualname__", type(function).__qualname__)
+    return str(name).rpartition("<locals>.")[2]
 
 
 @contextmanager
@@ -69,9 +105,9 @@ def user_code(failure: str, function: object = None) -> Iterator[None]:
         if trace is None and isinstance(error, LaminarError):
             raise
         if isinstance(function, Query):  # the frames are DuckDB's, not the user's
-            raise FunctionError(f"{failure}: {error}") from error
+            raise raised_by_user(FunctionError(f"{failure}: {error}")) from error
         text = "".join(traceback.format_exception(type(error), error, trace))
-        raise FunctionError(f"{failure}:\n{text.rstrip()}") from error
+        raise raised_by_user(FunctionError(f"{failure}:\n{text.rstrip()}")) from error
 
 
 @dataclass(frozen=True, slots=True)

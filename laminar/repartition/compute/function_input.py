@@ -16,6 +16,7 @@ from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.spec import JobSpec
 from laminar.batch.worker.attempt import Attempt
+from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.batch.worker.partitioned_input import verified_keys
 from laminar.errors import FunctionError, InputError, LaminarError
 from laminar.io.memory_budget import MIB
@@ -25,7 +26,6 @@ from laminar.io.schema import conform, physical_schema, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.repartition.compute.plan import InputPlan, with_select
-from laminar.repartition.heavy_hitters import HeavyHitters
 from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.arrow.concatenation import Concatenator
 from laminar.shuffle.arrow.readers import RepeatableReader
@@ -187,11 +187,12 @@ class FunctionInput:
                 size += sum(column.slice(at, DECODED_ROWS).cast(field.type).nbytes for at in starts)
         return size
 
-    def _from_files(self, splits: Iterable[Split]) -> Iterator[pa.RecordBatch]:
+    def _from_files(self, splits: Sequence[Split]) -> Iterator[pa.RecordBatch]:
         # A reader of its own: an engine may still be reading ahead in the previous partition.
-        with closing(SplitReader(self._spec, self._layout, None, self._pool.spill_dir)) as reader:
+        reader = SplitReader(self._spec, self._layout, None, self._pool.spill_dir)
+        with closing(reader), closing(reader.read_ahead(splits)) as ahead:
             for run in runs_of(splits):
-                yield from reader.batches(*run)
+                yield from reader.batches(*run, ahead=ahead)
 
     def _hot_key(
         self, partition: int, batches: Iterable[pa.RecordBatch], rows: int, size: int

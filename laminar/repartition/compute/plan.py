@@ -35,6 +35,16 @@ class ComputePlan:
     query: QueryPlan | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class EarlierPlan:
+    """The decisions that a resumed run keeps, whatever its workers."""
+
+    hash: HashName
+    partitions: int
+    in_place: frozenset[str]
+    """The inputs that were not shuffled. Only their finished partitions have been verified."""
+
+
 def with_select(spec: JobSpec, columns: tuple[str, ...] | None) -> JobSpec:
     """The spec of an input that reads only ``columns``, if there are any."""
     return replace(spec, reading=replace(spec.reading, select=columns)) if columns else spec

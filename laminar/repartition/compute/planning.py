@@ -30,7 +30,7 @@ from laminar.io.read.plan import Plan, estimated_bytes
 from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
 from laminar.repartition.compute.function import PackedFunction, Query
 from laminar.repartition.compute.key_types import aligned
-from laminar.repartition.compute.plan import ComputePlan, InputPlan, with_select
+from laminar.repartition.compute.plan import ComputePlan, EarlierPlan, InputPlan, with_select
 
 PARTITIONS_IN_MEMORY: Final = 8
 """This many partitions must fit the memory limit: an engine needs a multiple of its input."""
@@ -42,7 +42,12 @@ OVERPARTITIONED_MAX: Final = 4
 
 
 def plan_compute(
-    spec: JobSpec, packed: PackedFunction, cache: InputCache, *, cautious: bool = False
+    spec: JobSpec,
+    packed: PackedFunction,
+    cache: InputCache,
+    *,
+    cautious: bool = False,
+    earlier: EarlierPlan | None = None,
 ) -> ComputePlan:
     """Plan every input; if ``cautious``, conclude nothing from samples.
 
@@ -81,14 +86,16 @@ def plan_compute(
     existing = {
         name: found
         for name in sorted(keys, key=lambda name: -sizes[name])
-        if not cautious and schemas[name] == stored[name]
+        if not (cautious or earlier) and schemas[name] == stored[name]
         if (found := partitioning(specs[name], plans[name], files[name]))
     }
     key_types = {tuple(selected(schemas[name], by).types) for name, by in keys.items()}
     usable = {
         name: it for name, it in existing.items() if it[0] == "laminar" or len(key_types) == 1
     }
-    chosen = _choose(spec, sizes, usable)
+    chosen = (earlier.hash, earlier.partitions) if earlier else _choose(spec, sizes, usable)
+    if earlier is not None:
+        existing = dict.fromkeys(earlier.in_place.intersection(keys), chosen)
 
     inputs, notes = [], []
     for name, plan in plans.items():

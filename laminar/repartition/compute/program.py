@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from laminar.batch import task_sizes
 from laminar.batch.driver.job import Job
@@ -15,8 +16,9 @@ from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Outcome
 from laminar.batch.driver.stage import Stage
 from laminar.batch.exchange.shares import Portion, partition_totals
+from laminar.batch.options import CallOptions
 from laminar.batch.protocol import JobSettings, Output
-from laminar.batch.publisher import Destination
+from laminar.batch.publisher import Destination, TaskOutput
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Snapshot, Summary
@@ -29,8 +31,11 @@ from laminar.repartition.compute.call_runs import call_runs
 from laminar.repartition.compute.function import PackedFunction
 from laminar.repartition.compute.function_input import Share
 from laminar.repartition.compute.plan import ComputePlan, InputPlan
-from laminar.repartition.compute.results import Agreement, combined
+from laminar.repartition.compute.results import combined
+from laminar.repartition.compute.resume.finished import FinishedPartitions
 from laminar.repartition.compute.tasks import Calls, CallWork, PlanWork, ReadWork
+from laminar.storage.cloud.names import is_remote
+from laminar.units import plural
 
 PLANNING: Final = 0
 """The number of the first stage; that of an input is one more than its position."""
@@ -44,10 +49,12 @@ class FunctionProgram:
     function: PackedFunction
     writes_files: bool
     is_remote: bool
-    is_idempotent: bool = False
+    calls: CallOptions = CallOptions()  # noqa: RUF009 - immutable
+    is_resumable: bool = False
+    """Whether its inputs and its output outlast the call."""
 
     @classmethod
-    def of(cls, spec: JobSpec, function: PackedFunction, **options: bool) -> FunctionProgram:
+    def of(cls, spec: JobSpec, function: PackedFunction, **options: Any) -> FunctionProgram:
         """The job for the table that ``spec`` writes to."""
         table = open_table(spec.target)
         return cls(spec.for_table(table.writing if table else None), function, **options)
@@ -61,16 +68,36 @@ class FunctionProgram:
             self.spec.memory_limit_bytes // 2, code, spill_dir, reports_partitions=True
         )
 
-    async def run(self, job: Job, pool: Pool, *, cautious: bool) -> Outcome:
+    async def run(self, job: Job, pool: Pool, output: TaskOutput, *, cautious: bool) -> Outcome:
         """See ``Program``."""
         job.present = lambda snapshot: replace(snapshot, stages=())
         spec = replace(self.spec, workers=pool.workers)
-        plan = await self._plan(job, spec, cautious)
+        finished = FinishedPartitions(job, output, spec, self.function.digest)
+        await finished.load()
+        earlier = finished.earlier
+        cautious = earlier.cautious if earlier else cautious
+        plan = await self._plan(
+            job, PlanWork(spec, self.function, earlier.plan if earlier else None), cautious
+        )
         spec = replace(spec, partitions=plan.partitions)
-        computed: set[int] = set()
-        job.phase, job.present = "shuffling", partial(_with_totals, plan, computed)
+        job.phase, job.present = "shuffling", partial(_with_totals, plan, finished)
         for warning in plan.query.warnings if plan.query else ():
             job.warn(warning)
+        async with finished.saving(plan, cautious=cautious) if self.is_resumable else nullcontext():
+            results = dict(finished.resumed)
+            if due := [number for number in range(plan.partitions) if number not in results]:
+                outputs = await self._compute(job, pool, spec, plan, finished)
+                results.update(
+                    zip(due, (files for task in outputs for files in task.value), strict=True)
+                )
+        result = combined([results[number] for number in range(plan.partitions)])
+        if spec.writing.replace_rows and not result.schema:
+            raise JobError("the function returned only None: return empty data to clear a table")
+        return Outcome(result, plan.partitions, plan.notes)
+
+    async def _compute(
+        self, job: Job, pool: Pool, spec: JobSpec, plan: ComputePlan, finished: FinishedPartitions
+    ) -> Sequence[Output]:
         shuffled = {number: one for number, one in enumerate(plan.inputs, 1) if one.shuffled}
         for number, one in shuffled.items():
             job.add(_reading(number, spec, plan, one, pool.cores))
@@ -79,23 +106,18 @@ class FunctionProgram:
             completed = await job.next_completed()
             outputs[completed.stage] = completed.outputs
             _check_count(shuffled[completed.stage], completed.outputs)
-        job.add(self._calling(spec, plan, outputs, job.request.destination, computed))
+        job.add(self._calling(spec, plan, outputs, job.request.destination, finished))
         for number in shuffled:
             job.release(number)
-        calls = await job.next_completed()
-        result = combined([files for output in calls.outputs for files in output.value])
-        if spec.writing.replace_rows and not result.schema:
-            raise JobError("the function returned only None: return empty data to clear a table")
-        return Outcome(result, plan.partitions, plan.notes)
+        return (await job.next_completed()).outputs
 
     def completed(self, summary: Summary) -> Summary:
         """Its stages are an implementation detail."""
         return replace(summary, stages=())
 
-    async def _plan(self, job: Job, spec: JobSpec, cautious: bool) -> ComputePlan:
+    async def _plan(self, job: Job, work: PlanWork, cautious: bool) -> ComputePlan:
         """On a worker: the driver may lack the credentials for the inputs, or the libraries."""
         tasks = StageSpec([TaskSpec(0)], is_durable=True, is_exclusive=True)
-        work = PlanWork(spec, self.function)
         stage = Stage(
             PLANNING, "planning", tasks, work, [cautious], lambda _: "inspecting the inputs"
         )
@@ -109,48 +131,57 @@ class FunctionProgram:
         plan: ComputePlan,
         outputs: Mapping[int, Sequence[Output]],
         destination: Destination,
-        computed: set[int],
+        finished: FinishedPartitions,
     ) -> Stage:
-        """The last stage, which adds each partition to ``computed`` once its task has finished."""
+        """The last stage, which adds each partition to ``finished`` once its files are durable."""
         keyed = [bool(one.by) for one in spec.named_inputs]
         by_input = [
             _shares(one, stage, outputs.get(stage), plan.partitions) if is_keyed else None
             for (stage, one), is_keyed in zip(enumerate(plan.inputs, 1), keyed, strict=True)
         ]
         sizes = _decoded_sizes(plan, by_input)
-        runs = call_runs(sizes, spec.workers, spec.memory_limit_bytes)
+        due = {
+            run: numbers
+            for run in call_runs(sizes, spec.workers, spec.memory_limit_bytes)
+            if (numbers := [number for number in run if number not in finished.resumed])
+        }
+        runs = list(due)
         sources = tuple(Input(stage, range(len(found))) for stage, found in outputs.items())
         is_plain_query = bool(plan.query and plan.query.schema)  # a single SELECT has no effects
         tasks = StageSpec(
             [TaskSpec(sum(sizes[run.start : run.stop]), sources) for run in runs],
             is_durable=True,
-            is_exclusive=not (self.is_idempotent or is_plain_query),
+            is_exclusive=not (self.calls.idempotent or is_plain_query),
             runs_alone=True,
         )
         inputs = (
             _without_splits(it) if key else it for it, key in zip(plan.inputs, keyed, strict=True)
         )
         work = CallWork(spec, self.function, replace(plan, inputs=tuple(inputs)), destination)
-        agreement = Agreement()
 
         def check(task: int, output: Output) -> None:
-            computed.update(runs[task])
-            for partition, files in zip(runs[task], output.value, strict=True):
-                agreement.add(partition, files)
+            for partition, files in zip(due[runs[task]], output.value, strict=True):
+                finished.add(partition, files)
 
         return Stage(
             len(plan.inputs) + 1,
-            "computing",
+            f"{self.function.name} on {plural(plan.partitions, 'partition')}",
             tasks,
             work,
             [
-                Calls(run, [shares and shares[run.start : run.stop] for shares in by_input])
+                Calls(
+                    run, [shares and shares[run.start : run.stop] for shares in by_input], due[run]
+                )
                 for run in runs
             ],
             lambda task: f"computing {_named(runs[task])}",
             check,
             portions=[[Portion(source, run) for source in sources] for run in runs],
             keeps_thread=True,
+            function=self.function.name,
+            name_of=lambda task: _named(runs[task]).removeprefix("one of the "),
+            on_result=finished.add,
+            follows=(PLANNING,) * (not sources),
         )
 
 
@@ -185,8 +216,12 @@ def _reading(number: int, spec: JobSpec, plan: ComputePlan, one: InputPlan, core
     calls = call_runs([mean_bytes] * plan.partitions, spec.workers, spec.memory_limit_bytes)
     return Stage(
         number,
-        one.name,
-        StageSpec([TaskSpec(int(sum(sizes[n] for n in run))) for run in runs]),
+        f"{one.name} → hash by {', '.join(spec.input_specs[one.name].by)}",
+        StageSpec(
+            [TaskSpec(int(sum(sizes[n] for n in run))) for run in runs],
+            # The memory for downloads is that of the threads that read.
+            prefetches=readers >= spec.threads and any(is_remote(split.source) for split in splits),
+        ),
         ReadWork(
             spec.input_specs[one.name], _without_splits(one), plan.hash, readers, len(calls[0])
         ),
@@ -194,6 +229,7 @@ def _reading(number: int, spec: JobSpec, plan: ComputePlan, one: InputPlan, core
         lambda task: f"reading {_described(parts[task]) or one.name}",
         partitions=plan.partitions,
         readers=plan.partitions,
+        follows=(PLANNING,),
     )
 
 
@@ -232,7 +268,7 @@ def _check_count(one: InputPlan, outputs: Sequence[Output]) -> None:
         )
 
 
-def _with_totals(plan: ComputePlan, computed: set[int], snapshot: Snapshot) -> Snapshot:
+def _with_totals(plan: ComputePlan, finished: FinishedPartitions, snapshot: Snapshot) -> Snapshot:
     moved = [one.plan for one in plan.inputs if one.shuffled]
     rows = [one.rows for one in moved if one.rows is not None]
     return replace(
@@ -240,6 +276,7 @@ def _with_totals(plan: ComputePlan, computed: set[int], snapshot: Snapshot) -> S
         rows_total=sum(rows) if len(rows) == len(moved) else None,
         bytes_total=sum(one.size_bytes for one in moved),
         files=sum(one.plan.files for one in plan.inputs),
-        computed=(len(computed), plan.partitions),
+        computed=(len(finished.numbers), plan.partitions),
+        rows_saved=finished.rows_saved,
         stages=(),
     )

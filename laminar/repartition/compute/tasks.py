@@ -21,14 +21,18 @@ from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.results import durable_output, write_files
 from laminar.errors import SpillError
 from laminar.io.memory_budget import divide
+from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
 from laminar.partition.hash_names import HashName
 from laminar.repartition.compute.function import PackedFunction, Query
 from laminar.repartition.compute.function_input import Argument, FunctionInput, Share
 from laminar.repartition.compute.function_results import result_batches
-from laminar.repartition.compute.plan import ComputePlan, InputPlan
+from laminar.repartition.compute.plan import ComputePlan, EarlierPlan, InputPlan
 from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.retained.options import WriteHints
+from laminar.storage.cloud.names import is_remote
+from laminar.storage.cloud.retries import mark_reached
+from laminar.task_clock import in_phase
 
 Call: TypeAlias = Callable[[dict[str, pa.RecordBatchReader]], object]
 
@@ -42,13 +46,19 @@ class PlanWork:
 
     spec: JobSpec
     function: PackedFunction
+    earlier: EarlierPlan | None = None
 
     def run(self, attempt: Attempt, cautious: bool) -> Output:
         """Its value is a :class:`ComputePlan`."""
         from laminar.repartition.compute.planning import plan_compute  # not on the driver
 
         cache = attempt.worker.kept(InputCache, InputCache)
-        return Output(value=plan_compute(self.spec, self.function, cache, cautious=cautious))
+        mark_reached(str(self.spec.out))
+        with in_phase("reading"):
+            plan = plan_compute(
+                self.spec, self.function, cache, cautious=cautious, earlier=self.earlier
+            )
+        return Output(value=plan)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +72,15 @@ class ReadWork:
     """How many tasks of a worker have the memory to read at a time."""
     neighbours: int
     """About how many partitions a task of the function will take."""
+
+    def prefetch(self, attempt: Attempt, splits: Sequence[Split]) -> ReadAhead:
+        """See :class:`~laminar.batch.worker.attempt.Prefetching`."""
+
+        def start() -> closing[ReadAhead]:
+            source = FunctionInput(self.spec, self.input, self.hash, attempt.job.buffers())
+            return closing(source.split_reader().read_ahead(splits))
+
+        return attempt.started(ReadWork, start)
 
     def run(self, attempt: Attempt, splits: Sequence[Split]) -> Output:
         """A file that has changed is refused, so a second run gives the same rows."""
@@ -81,9 +100,14 @@ class ReadWork:
     def _counted(
         self, attempt: Attempt, source: FunctionInput, splits: Sequence[Split]
     ) -> Iterator[pa.RecordBatch]:
+        ahead = (
+            self.prefetch(attempt, splits)
+            if any(is_remote(split.source) for split in splits)
+            else None
+        )
         with closing(source.split_reader()) as reader:
             for run in runs_of(splits):
-                for batch in source.held(reader.batches(*run)):
+                for batch in source.held(reader.batches(*run, ahead=ahead)):
                     attempt.count(rows_read=len(batch), bytes_held=size_of(batch))
                     yield batch
                     del batch
@@ -96,6 +120,8 @@ class Calls(NamedTuple):
     partitions: range
     shares: Sequence[Sequence[Share] | None]
     """For each input, its share of each partition; None for a broadcast input."""
+    due: Sequence[int]
+    """The partitions that no earlier run has finished."""
 
 
 @dataclass(slots=True)
@@ -109,7 +135,7 @@ class CallWork:
     _prepared: tuple[object, Call, list[FunctionInput]] | None = field(default=None, init=False)
 
     def run(self, attempt: Attempt, calls: Calls) -> Flush:
-        """The value of the output has the files of each partition."""
+        """The value of the output has the files of each partition that is due."""
         if self._prepared is None:
             self._prepared = self._prepare(attempt)
             pa.default_memory_pool().release_unused()  # engines have allocators of their own
@@ -118,11 +144,18 @@ class CallWork:
             source.open(attempt, calls.partitions, shares)
             for source, shares in zip(inputs, calls.shares, strict=True)
         ]
-        flushes = [
-            self._call(attempt, function, call, partition, [next(own) for own in by_input])
-            for partition in calls.partitions
-        ]
-        return lambda: durable_output(attempt, [flush() for flush in flushes])
+        earlier, finished = attempt.earlier_results(), attempt.finished_calls
+        for partition in calls.partitions:
+            opened = [next(own) for own in by_input]
+            if partition in earlier:
+                finished.add(partition, partial(earlier.get, partition))
+            elif partition in calls.due:
+                with attempt.calling(partition):
+                    flush = self._call(attempt, function, call, partition, opened)
+                attempt.check()  # the function may have ignored the error of a read
+                finished.add(partition, flush)
+            del opened
+        return lambda: durable_output(attempt, finished.results(calls.due))
 
     def _call(
         self, attempt: Attempt, function: object, call: Call, partition: int, opened: list[Argument]

@@ -10,12 +10,14 @@ import secrets
 import time
 from contextlib import ExitStack
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
+from pathlib import Path
 
 import anyio.to_thread
 
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.publisher import publish
+from laminar.batch.report.monitor import Monitor
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
 from laminar.error_groups import raise_most_relevant
@@ -32,7 +34,10 @@ from laminar.repartition.manifest import Manifest
 
 
 async def run_job(
-    spec: JobSpec, on_progress: OnProgress | None = None, host: Host | None = None
+    spec: JobSpec,
+    on_progress: OnProgress | None = None,
+    host: Host | None = None,
+    monitor: Monitor | None = None,
 ) -> Summary:
     """Repartition; returns when the output is published. Workers run on this machine, or ``host``.
 
@@ -40,44 +45,57 @@ async def run_job(
     cancellation leaves no output and no running process.
     """
     started = time.perf_counter()
+    if monitor is not None:
+        monitor.begin(spec)
     try:
         async with host or LocalHost(spec.workers) as host:
+            attempt = partial(_attempt, spec, on_progress, monitor, host, started)
             try:
-                return await _attempt(spec, on_progress, host, started, whole_csv=False)
+                return await attempt(whole_csv=False)
             except ColumnTypeError as misled:  # misled by a sample
-                summary = await _attempt(spec, on_progress, host, started, whole_csv=True)
+                summary = await attempt(whole_csv=True)
                 return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
     except BaseExceptionGroup as group:
         raise_most_relevant(group)
 
 
 async def _attempt(
-    spec: JobSpec, on_progress: OnProgress | None, host: Host, started: float, *, whole_csv: bool
+    spec: JobSpec,
+    on_progress: OnProgress | None,
+    monitor: Monitor | None,
+    host: Host,
+    started: float,
+    *,
+    whole_csv: bool,
 ) -> Summary:
     run_id = secrets.token_hex(4)
     table = await anyio.to_thread.run_sync(open_table, spec.target)
     spec = spec.for_table(table.writing if table else None)
     with ExitStack() as stack:
+        output = open_output(spec.target, run_id)
+        opened = cache(partial(stack.enter_context, output))
 
         @cache
-        def opened() -> tuple[Output, PlanRequest, Manifest | None]:
-            output = stack.enter_context(open_output(spec.target, run_id))
-            return output, *_request(spec, output, whole_csv=whole_csv)
+        def requested() -> tuple[PlanRequest, Manifest | None]:
+            if spec.resume or isinstance(spec.out, Path):  # a bucket is opened during planning
+                opened()
+            return _request(spec, output, whole_csv=whole_csv)
 
-        workers, _, limit = (opened()[1].spec if spec.resume else spec).size
+        workers, _, limit = (requested()[0].spec if spec.resume else spec).size
         try:
             async with start_workers(host, workers, limit, run_id) as slots:
                 # Opened while the workers load, and cleaned up after all have stopped writing.
-                output, request, before = opened()
-                run = Run(request, output, run_id, started, slots, on_progress, before)
+                request, before = requested()
+                run = Run(request, output, run_id, started, slots, on_progress, before, monitor)
                 try:
-                    await run.through()
+                    await run.through(opened)
                 finally:
                     run.show()  # report the checkpointed rows even if the run fails
                 await slots.stop()
         except BaseExceptionGroup as group:
             raise_most_relevant(group)
         run.show("publishing")
+        stack.callback(run.record)
         published = await anyio.to_thread.run_sync(
             publish, spec, output, table, run.files.values(), run.schema
         )

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 import time
-from collections import Counter
-from collections.abc import Container, Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 
@@ -13,14 +12,17 @@ import anyio.to_thread
 
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.skew import skew_notes
-from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress
+from laminar.batch.report.monitor import Monitor
+from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress, events_log
 from laminar.errors import JobError
 from laminar.hosting.supervisor import Exited, Unresponsive, WaitExpired
 from laminar.io.commit.output import Output
 from laminar.io.location import display_name
 from laminar.io.read.plan import Plan, Split, pack
+from laminar.io.target import File
 from laminar.repartition.coordinator.checkpoints import ResumeCheckpoints
 from laminar.repartition.coordinator.loss_summary import Losses
+from laminar.repartition.coordinator.stages import ShuffleStages
 from laminar.repartition.coordinator.stragglers import Stragglers
 from laminar.repartition.coordinator.worker_slots import (
     Member,
@@ -38,6 +40,7 @@ from laminar.repartition.protocol import (
     Finished,
     Forgot,
     LinkFailing,
+    Notice,
     Planned,
     Readmitted,
     Ready,
@@ -50,14 +53,13 @@ from laminar.repartition.scheduler import (
     LOSSES_MAX,
     MACHINE_LOSSES_MAX,
     Counts,
+    Finish,
     GiveUp,
     Order,
     Read,
     Replace,
     Scheduler,
 )
-
-_log = logging.getLogger(__name__)
 
 
 class Run:
@@ -72,6 +74,7 @@ class Run:
         slots: WorkerSlots,
         on_progress: OnProgress | None,
         before: Manifest | None,
+        monitor: Monitor | None,
     ) -> None:
         self.files = {file.name: file for file in request.files}
         """The finished files, by name."""
@@ -94,12 +97,18 @@ class Run:
         self._samples: list[tuple[int, Mapping[str, int]]] = []
         """The key sample of each worker; see ``skew``."""
         self._phase = "starting"
+        self._monitor, self._logged = monitor, 0
+        self._stages = ShuffleStages(request.spec)
+        self._written: dict[int, list[File]] = defaultdict(list)
+        """By worker."""
         slots.supervisor.on_warning = self._warn
 
-    async def through(self) -> None:
+    async def through(self, open_output: Callable[[], object]) -> None:
         """Plan the job and run it until every worker has finished its files."""
         self.show("starting")
-        self._plan = plan = (await self._prepare()).plan
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(anyio.to_thread.run_sync, open_output)
+            self._plan = plan = (await self._prepare()).plan
         self._packs = list(pack(plan.splits, self._request.readers))
         self._stragglers = Stragglers([sum(one.size_bytes for one in of) for of in self._packs])
         absent = [member.number for member in self._slots.members if not member.address]
@@ -121,6 +130,7 @@ class Run:
                 rows=None if plan.rows is None else sum(split.rows or 0 for split in due),
                 size_bytes=sum(split.size_bytes for split in due),
             )
+        self._stages.planned(sum(map(scheduler.owes, range(len(self._packs)))), self._seconds)
         self.show("shuffling")
         self._slots.supervisor.watching = True
         begun = self._begun()
@@ -165,6 +175,7 @@ class Run:
     def _take(self, scheduler: Scheduler, member: Member, message: SlotEvent) -> Iterable[Order]:
         """Handle a worker's message and return the resulting orders."""
         by = member.number
+        self._time(by, message)
         match message:
             case WorkerProgress():
                 self._progress[by] = message
@@ -182,6 +193,8 @@ class Run:
                 raise error_of(message, member.name)
             case LinkFailing() | Unreachable():
                 self._slots.link_failed(member, message)
+            case Notice(text):
+                self._warn(text)
             case Unresponsive():
                 self.show()
             case Exited(reason=reason):
@@ -194,6 +207,16 @@ class Run:
                 return _orders(scheduler, by, message)
         return ()
 
+    def _time(self, by: int, message: SlotEvent) -> None:
+        if isinstance(message, CheckpointCompleted | Finished):
+            self._written[by] += message.files
+        if isinstance(message, Done):
+            self._stages.read_done(by, message, self._seconds)
+        elif isinstance(message, Finished):
+            self._stages.finished(by, message, self._written[by], self._seconds)
+        elif isinstance(message, Exited):
+            self._stages.interrupted(by, self._seconds, is_lost=True)
+
     def _recall_if_straggling(
         self, scheduler: Scheduler, member: Member, message: SlotEvent
     ) -> list[Order]:
@@ -205,6 +228,7 @@ class Run:
         orders = scheduler.recall(by) if self._stragglers.is_overdue(by, now) else []
         if orders:
             self._stragglers.recalled(by)
+            self._stages.interrupted(by, self._seconds, is_lost=False)
             self._losses.messages.append(
                 f"{member.name} is slow to read or to send; others take over its splits"
             )
@@ -215,6 +239,7 @@ class Run:
             if isinstance(order, Read):
                 splits = self._packs[order.split]
                 self._losses.reads(order.split, splits)
+                self._stages.read_assigned(number, order, self._seconds)
                 await self._slots.members[number].send(Work(order, splits))
             elif isinstance(order, Replace):
                 self._losses.replaced(sum(len(self._packs[one]) for one in order.again))
@@ -228,6 +253,8 @@ class Run:
                     () if order.split is None else self._packs[order.split]
                 )
             else:
+                if isinstance(order, Finish):
+                    self._stages.finishing(number, self._seconds)
                 await self._slots.members[number].send(order)
 
     async def _delete_begun(self, partitions: Container[int]) -> None:
@@ -243,6 +270,8 @@ class Run:
             match message:
                 case Failure():
                     raise error_of(message, member.name)
+                case Notice(text):
+                    self._warn(text)
                 case Planned():
                     plan = message
                 case Ready():
@@ -275,32 +304,45 @@ class Run:
 
     def _warn(self, text: str) -> None:
         self._losses.warn(text)
-        if self._on_progress is None:  # nothing else would show it while the job waits
-            _log.warning("%s", text)
         self.show()
 
     def show(self, phase: str = "") -> None:
-        """Pass a snapshot to the progress callback."""
+        """Log new events, and pass a snapshot to the progress callback and the monitor."""
         self._phase = phase or self._phase
-        if self._on_progress is None:
-            return
-        plan = self._plan
+        events, self._logged = self._losses.messages[self._logged :], len(self._losses.messages)
+        for text in events:
+            events_log.warning("%s", text)
+        if self._on_progress is not None:
+            self._on_progress(self.record())
+        elif self._monitor is not None and self._monitor.is_watched:
+            self.record()
+
+    @property
+    def _seconds(self) -> float:
+        return time.perf_counter() - self._started
+
+    def record(self) -> Snapshot:
+        """Take a snapshot, and give it to the monitor."""
+        plan, seconds = self._plan, self._seconds
         rows = plan.rows if plan else None
-        self._on_progress(
-            Snapshot(
-                phase=self._phase,
-                seconds=time.perf_counter() - self._started,
-                rows_total=None if rows is None else rows + self._losses.rows_again,
-                bytes_total=plan.size_bytes + self._losses.bytes_again if plan else 0,
-                files=plan.files if plan else 0,
-                workers=tuple(self._progress),
-                pids=tuple(member.process.pid for member in self._slots.members),
-                silent_s=tuple(member.unresponsive_s for member in self._slots.members),
-                lost=tuple(self._losses.progress),
-                losses=tuple(self._losses.messages),
-                rows_saved=self._checkpoints.rows,
-            )
+        snapshot = Snapshot(
+            phase=self._phase,
+            seconds=seconds,
+            rows_total=None if rows is None else rows + self._losses.rows_again,
+            bytes_total=plan.size_bytes + self._losses.bytes_again if plan else 0,
+            files=plan.files if plan else 0,
+            workers=tuple(self._progress),
+            pids=tuple(member.process.pid for member in self._slots.members),
+            silent_s=tuple(member.unresponsive_s for member in self._slots.members),
+            lost=tuple(self._losses.progress),
+            losses=tuple(self._losses.messages),
+            rows_saved=self._checkpoints.rows,
+            all_stages=self._stages.progress.stages(seconds),
+            timeline=self._stages.progress.timeline,
         )
+        if self._monitor is not None:
+            self._monitor.record(snapshot)
+        return snapshot
 
     @property
     def schema(self) -> str:
@@ -310,7 +352,7 @@ class Run:
     def summary(self) -> Summary:
         """The summary of a published job."""
         rows = sum(file.rows for file in self.files.values())
-        seconds = time.perf_counter() - self._started
+        seconds = self._seconds
         progress = [*self._losses.progress, *filter(None, self._progress)]
         return Summary(
             rows=rows,

@@ -45,6 +45,7 @@ from laminar.repartition.protocol import (
     FromWorker,
     Identity,
     LinkFailing,
+    Notice,
     Planned,
     Ready,
     decode,
@@ -55,6 +56,7 @@ from laminar.repartition.worker.fabric import node_name, worker_number
 from laminar.repartition.worker.tasks import ShuffleWorker
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
+from laminar.storage.cloud.retries import forward_warnings, mark_reached
 
 
 def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
@@ -123,6 +125,7 @@ async def serve(number: int, run_id: str, budget: Budget) -> None:
             tasks.start_soon(report_links, sender, partial(report_link, out))
             arguments = (source, portal, send)
             threading.Thread(target=listen, args=arguments, daemon=True).start()
+            forward_warnings(lambda text: write_message(out, Notice(text)))
             write_message(out, Ready(receiver.local_addr))
             try:
                 await work(number, sender, receiver, messages, out)
@@ -142,6 +145,7 @@ async def work(
     """Handle the coordinator's plan request and assignment."""
     async for message in messages:
         if isinstance(message, PlanRequest):
+            mark_reached(str(message.place))  # if it cannot be reached, the driver ends the job
             if message.files:
                 await anyio.to_thread.run_sync(part_files(message.place).check, message.files)
             resumed = message if message.schema else None

@@ -9,9 +9,10 @@ from typing import TypeAlias
 
 import pyarrow as pa
 
+from laminar.batch.worker.heavy_hitters import HeavyHitters
+from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
-from laminar.repartition.heavy_hitters import HeavyHitters
-from laminar.repartition.protocol import Work
+from laminar.repartition.protocol import Done, Work
 from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.deliveries import (
     Delivery,
@@ -21,6 +22,7 @@ from laminar.repartition.worker.deliveries import (
 )
 from laminar.repartition.worker.router import Router, Routes
 from laminar.shuffle.arrow.codec import size_of
+from laminar.task_clock import TaskClock
 
 ReadSplit: TypeAlias = Callable[..., Iterator[pa.RecordBatch]]
 """Reads one split, or a run of small ones."""
@@ -54,6 +56,26 @@ class ReadTotals:
             return self._sample.rows, self._sample.top()
 
 
+class RunningRead:
+    """A read from its assignment on, when its downloads start."""
+
+    def __init__(self, work: Work, ahead: ReadAhead) -> None:
+        self.work, self.ahead = work, ahead
+        self.clock = TaskClock()
+        self.rows = self.size_bytes = 0
+
+    def next_step(self, steps: Iterator[Step]) -> Step | None:
+        """Call it in the reading thread. Until the next call, the read is writing."""
+        with self.clock.running("computing"):
+            step = next(steps, None)
+        self.clock.switch("writing")
+        return step
+
+    def report(self) -> Done:
+        """The message for its end."""
+        return Done(self.work.read.number, self.rows, self.size_bytes, self.clock.times)
+
+
 class ReadThread:
     """Executes one read at a time for worker ``number``; ``read_split`` is for it alone."""
 
@@ -71,12 +93,14 @@ class ReadThread:
         self._new_collector = new_collector
         self._totals = totals
 
-    def steps(self, work: Work, receivers: Collection[int]) -> Iterator[Step]:
+    def steps(self, read: RunningRead, receivers: Collection[int]) -> Iterator[Step]:
         """What to deliver for each batch, and then the ends; ``receivers`` may shrink meanwhile."""
+        work = read.work
         router, number = Router(self._routes, work.read, self._number), work.read.number
-        delivered, rows = Counter[int](), 0
-        for batch in self._batches(work.splits):
-            rows += batch.num_rows
+        delivered = Counter[int]()
+        for batch in self._batches(work.splits, read.ahead):
+            read.rows += batch.num_rows
+            read.size_bytes += size_of(batch)
             step: Step = []
             for part in router.split(batch, receivers):
                 deliver = local_rows if part.owner == self._number else encode_rows
@@ -86,14 +110,14 @@ class ReadThread:
                 del part
             del batch
             yield step
-        yield [(to, ReadEnd(number, rows, delivered[to])) for to in work.read.to]
+        yield [(to, ReadEnd(number, read.rows, delivered[to])) for to in work.read.to]
 
-    def _batches(self, splits: Sequence[Split]) -> Iterator[pa.RecordBatch]:
+    def _batches(self, splits: Sequence[Split], ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         collector = self._new_collector()
         for run in runs_of(splits):
             remaining = size = float(sum(split.size_bytes for split in run))
             rows = sum(split.rows or 0 for split in run) * all(split.rows for split in run)
-            for batch in self._read_split(*run):
+            for batch in self._read_split(*run, ahead=ahead):
                 share = size * batch.num_rows / rows if rows else 0.0
                 remaining -= share
                 self._totals.add(share, batch)

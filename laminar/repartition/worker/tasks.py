@@ -16,6 +16,7 @@ import math
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterator
+from contextlib import closing
 from functools import partial
 from itertools import count
 
@@ -40,7 +41,6 @@ from laminar.repartition.protocol import (
     Assignment,
     CheckpointCompleted,
     CheckpointStarted,
-    Done,
     Finished,
     Forgot,
     FromWorker,
@@ -56,7 +56,7 @@ from laminar.repartition.worker.cpu_load import CpuLoad
 from laminar.repartition.worker.deliveries import Delivery, ReadEnd, encode_ends
 from laminar.repartition.worker.fabric import Fabric, node_name
 from laminar.repartition.worker.file_sink import FileSink
-from laminar.repartition.worker.reading import ReadThread, ReadTotals, Step
+from laminar.repartition.worker.reading import ReadThread, ReadTotals, RunningRead, Step
 from laminar.repartition.worker.router import Routes
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
@@ -90,15 +90,20 @@ class ShuffleWorker:
         self._sink = FileSink(number, job, budget, files, self._shared)
         routes = _routes(job)
         self._totals = ReadTotals(spec.by)
+        readers = [
+            SplitReader(spec, layout, None, files.scratch, PROCESS_LOCK)
+            for _ in range(layout.readers)
+        ]
+        self._read_ahead = readers[0].read_ahead
         self._threads = [
             ReadThread(
                 number,
                 routes,
-                SplitReader(spec, layout, None, files.scratch, PROCESS_LOCK).batches,
+                reader.batches,
                 partial(Collector, spec.partitions, budget.batch_bytes),
                 self._totals,
             )
-            for _ in range(layout.readers)
+            for reader in readers
         ]
         partitions = set(owned(number, spec.partitions, spec.workers)).difference(layout.spread)
         before = {partition: job.begun.get(partition, 0) for partition in partitions}
@@ -126,7 +131,7 @@ class ShuffleWorker:
         """
         peers = list(zip(self._job.addresses, self._job.incarnations, strict=True))
         fabric = Fabric(sender, receiver, peers, self._report_unreachable)
-        assign, works = anyio.create_memory_object_stream[Work](math.inf)
+        assign, works = anyio.create_memory_object_stream[RunningRead](math.inf)
         async with anyio.create_task_group() as self._tasks:
             self._tasks.start_soon(self._report, fabric)
             for rank in range(len(self._threads)):
@@ -136,7 +141,7 @@ class ShuffleWorker:
             async for message in messages:
                 if isinstance(message, Work):
                     self._reads.add(message.read.number)
-                    assign.send_nowait(message)
+                    assign.send_nowait(RunningRead(message, self._read_ahead(message.splits)))
                 elif isinstance(message, Forget):
                     fabric.forget(message.lost, message.reads)
                     self._forget(message.lost, message.reads)
@@ -169,20 +174,20 @@ class ShuffleWorker:
         self._forget(order.reader, order.reads)
 
     async def _read(
-        self, rank: int, works: MemoryObjectReceiveStream[Work], fabric: Fabric
+        self, rank: int, works: MemoryObjectReceiveStream[RunningRead], fabric: Fabric
     ) -> None:
         """Execute reads in one thread; a recalled one ends after its current batch."""
-        async for work in works:
-            number = work.read.number
-            with fabric.receivers(work.read) as receivers:
-                steps = self._threads[rank].steps(work, receivers)
-                while number in self._reads and (step := await self._next(steps)) is not None:
+        async for read in works:
+            number = read.work.read.number
+            with closing(read.ahead), fabric.receivers(read.work.read) as receivers:
+                steps = self._threads[rank].steps(read, receivers)
+                while number in self._reads and (step := await self._next(read, steps)) is not None:
                     await self._deliver(step, receivers, fabric)
                     await self._yield_to_encoders(rank)
                 del steps  # a recalled read still has a batch
             if number in self._reads:
                 self._reads.remove(number)
-                self._send(Done(number))
+                self._send(read.report())
                 await self._send_ends(fabric)
 
     async def _yield_to_encoders(self, rank: int) -> None:
@@ -193,9 +198,9 @@ class ShuffleWorker:
         if self._load.is_saturated():
             await self._sink.wait_for_threads(rank + 1)
 
-    async def _next(self, steps: Iterator[Step]) -> Step | None:
+    async def _next(self, read: RunningRead, steps: Iterator[Step]) -> Step | None:
         return await anyio.to_thread.run_sync(
-            next, steps, None, limiter=self._limiter, abandon_on_cancel=True
+            read.next_step, steps, limiter=self._limiter, abandon_on_cancel=True
         )
 
     async def _deliver(self, step: Step, receivers: Container[int], fabric: Fabric) -> None:

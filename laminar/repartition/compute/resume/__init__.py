@@ -1,0 +1,1 @@
+"""Keeps the finished partitions of ``map_partitions`` for a later run."""

@@ -1,0 +1,144 @@
+"""The map manifest: the finished partitions of a run, and what a later run must agree with.
+
+Its first line is ``laminar map VERSION``. A checksum line and JSON follow, as for a shuffle.
+The names of the fields below are stored, and never change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from laminar.batch.results import TaskFiles
+from laminar.batch.spec import JobSpec
+from laminar.errors import ResumeError
+from laminar.formats import check_header
+from laminar.io.naming import MAP_MANIFEST_START
+from laminar.io.schema import selected, unpack_schema
+from laminar.io.target import RESTART_REMEDY, File
+from laminar.partition.hash_names import HashName
+from laminar.repartition import manifest as shared
+from laminar.repartition.compute.plan import ComputePlan, EarlierPlan
+
+FORMAT: Final = 1
+
+_INPUT_OPTIONS: Final = [
+    *("INPUT", "--by"),
+    *(option for option, name in shared.OPTIONS.items() if name.startswith("reading.")),
+]
+_OUTPUT_OPTIONS: Final = [
+    *("--format", "--compression"),
+    *(option for option, name in shared.OPTIONS.items() if name.startswith("writing.")),
+]
+
+
+class _Input(msgspec.Struct):
+    options: dict[str, Any]
+    fingerprints: dict[str, str]
+    key_types: list[str]
+    shuffled: bool
+
+
+class _Layout(msgspec.Struct, frozen=True):
+    """What the results of most partitions have in common."""
+
+    schema: str
+    columns: tuple[str, ...]
+    notes: tuple[str, ...]
+
+
+class MapManifest(msgspec.Struct):
+    """URIs have no credentials, which may therefore change between runs."""
+
+    options: dict[str, Any]
+    inputs: dict[str, _Input]
+    hash: HashName
+    partitions: int
+    cautious: bool
+    functions: list[str]
+    """The digests of all versions of the function that may have results."""
+    layouts: list[_Layout] = []
+    finished: dict[int, tuple[int, list[tuple[str, int, int, str]]]] = {}
+    """By partition: its position in ``layouts``; each file's name, rows, bytes and receipt."""
+
+    @classmethod
+    def of(cls, spec: JobSpec, plan: ComputePlan, *, cautious: bool) -> MapManifest:
+        """The manifest of a run that has finished nothing."""
+        specs = spec.input_specs
+        inputs = {
+            given.name: _Input(
+                shared.option_values(specs[given.name], _INPUT_OPTIONS),
+                shared.fingerprints_of(given.plan),
+                list(map(str, selected(unpack_schema(given.schema), specs[given.name].by).types)),
+                given.shuffled,
+            )
+            for given in plan.inputs
+        }
+        options = shared.option_values(spec, _OUTPUT_OPTIONS)
+        return cls(options, inputs, plan.hash, plan.partitions, cautious, [])
+
+    @classmethod
+    def decode(cls, text: bytes, path: str) -> MapManifest:
+        """Raises :class:`~laminar.errors.ResumeError` or ``NewerFormatError``."""
+        check_header("map", path, text, FORMAT)
+        with shared.checked_json(text.partition(b"\n")[2], path) as content:
+            return msgspec.convert(content, cls, str_keys=True)
+
+    def encode(self, results: Mapping[int, TaskFiles]) -> bytes:
+        """The stored form, with these finished partitions."""
+        layouts: dict[_Layout, int] = {}
+        finished = {
+            partition: (
+                layouts.setdefault(
+                    _Layout(result.schema, result.columns, result.notes), len(layouts)
+                ),
+                [(file.name, file.rows, file.size_bytes, file.receipt) for file in result.files],
+            )
+            for partition, result in results.items()
+        }
+        whole = msgspec.structs.replace(self, layouts=list(layouts), finished=finished)
+        return b"%b%d\n%b" % (MAP_MANIFEST_START, FORMAT, shared.with_checksum(whole))
+
+    @property
+    def results(self) -> dict[int, TaskFiles]:
+        """Those of the finished partitions."""
+        return {
+            partition: TaskFiles(
+                tuple(
+                    File(name, partition, rows, size, receipt)
+                    for name, rows, size, receipt in files
+                ),
+                *msgspec.structs.astuple(self.layouts[layout]),
+            )
+            for partition, (layout, files) in self.finished.items()
+        }
+
+    @property
+    def plan(self) -> EarlierPlan:
+        """What makes a partition have the same rows again."""
+        in_place = frozenset(name for name, given in self.inputs.items() if not given.shuffled)
+        return EarlierPlan(self.hash, self.partitions, in_place)
+
+    def check_options(self, spec: JobSpec) -> None:
+        """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
+        specs = spec.input_specs
+        shared.check_same({"--input": sorted(self.inputs)}, {"--input": sorted(specs)})
+        for name, given in self.inputs.items():
+            now = shared.option_values(specs[name], _INPUT_OPTIONS)
+            shared.check_same(given.options, now, f" of input {name!r}")
+        shared.check_same(self.options, shared.option_values(spec, _OUTPUT_OPTIONS))
+        if spec.compute and not spec.compute.choose_partitions:
+            shared.check_same({"--partitions": self.partitions}, {"--partitions": spec.partitions})
+
+    def check_inputs(self, now: MapManifest) -> None:
+        """Raise :class:`~laminar.errors.ResumeError` if the files of an input have changed."""
+        for change in self._changes(now):
+            raise ResumeError(f"cannot resume: {change}: {RESTART_REMEDY}")
+
+    def _changes(self, now: MapManifest) -> Iterator[str]:
+        for name, before in self.inputs.items():
+            yield from shared.changed_files(before.fingerprints, now.inputs[name].fingerprints)
+            if before.key_types != now.inputs[name].key_types:
+                yield f"the key of input {name!r} has other types"
