@@ -10,14 +10,14 @@ import platform
 import secrets
 import signal
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from math import inf
 from typing import Any, Final
 
 import anyio
+import anyio.to_thread
 from anyio.abc import Process, TaskGroup
 
 from laminar.bus.bus import Bus, Dial
@@ -64,6 +64,7 @@ from laminar.wire.messages import Purpose
 REACH_S: Final = 10.0
 """Timeout for a new agent to connect to the driver, and again to check that link."""
 
+NOTICE_POLL_S: Final = 1.0
 DISCONNECTED_MAX_S: Final = 4.0
 """An agent that is disconnected from the driver for this long kills its worker and exits."""
 
@@ -89,29 +90,41 @@ def new_agent() -> str:
     return f"agent-{secrets.token_hex(8)}"
 
 
-def run(ticket: Ticket, *, forwards_sigterm: bool = False) -> None:
+def run(
+    ticket: Ticket, *, forwards_sigterm: bool = False, must_leave: Callable[[], bool] | None = None
+) -> None:
     """Run an agent until the driver releases it; see :func:`serve`.
 
     With ``forwards_sigterm``, that signal goes to the worker, and ends this process after it.
+    The worker also gets it once ``must_leave`` returns true, and the agent then returns after it.
     """
     current = _Current()
 
+    async def leave_on_notice() -> None:
+        if must_leave is not None:
+            while not await anyio.to_thread.run_sync(must_leave, abandon_on_cancel=True):  # noqa: ASYNC110
+                await anyio.sleep(NOTICE_POLL_S)
+            await current.terminate()
+        elif forwards_sigterm:
+            with anyio.open_signal_receiver(signal.SIGTERM) as signals:
+                async for _ in signals:
+                    await current.terminate()
+
     async def until_terminated() -> None:
         failure: Exception | None = None
-        with anyio.open_signal_receiver(signal.SIGTERM) as signals:
-            async with anyio.create_task_group() as tasks:
-                current.scope = tasks.cancel_scope
-                tasks.start_soon(current.terminate_at, signals)
-                try:
-                    await serve(ticket, current)
-                except Exception as error:  # noqa: BLE001 - raised below, outside the group
-                    failure = error
-                tasks.cancel_scope.cancel()
+        async with anyio.create_task_group() as tasks:
+            current.scope = tasks.cancel_scope
+            tasks.start_soon(leave_on_notice)
+            try:
+                await serve(ticket, current)
+            except Exception as error:  # noqa: BLE001 - raised below, outside the group
+                failure = error
+            tasks.cancel_scope.cancel()
         if failure is not None and not current.is_terminated:
             raise failure
 
-    anyio.run(until_terminated if forwards_sigterm else partial(serve, ticket, current))
-    if current.is_terminated:  # Kubernetes would not replace a pod that has succeeded
+    anyio.run(until_terminated)
+    if current.is_terminated and forwards_sigterm:  # Kubernetes replaces only a pod that has failed
         raise SystemExit(128 + signal.SIGTERM)
 
 
@@ -124,8 +137,7 @@ class _Current:
         self.scope: anyio.CancelScope
         """Ends the agent. Once connected it is inside the bus, which can then say goodbye."""
 
-    async def terminate_at(self, signals: AsyncIterator[int]) -> None:
-        await anext(signals)
+    async def terminate(self) -> None:
         self.is_terminated = True
         if self.worker is not None:
             await self.worker.terminate()

@@ -109,6 +109,10 @@ class AgentPool(Generic[P]):
         if name in self._agents:
             self._agents[name].disconnected_since = min(now, self._agents[name].disconnected_since)
 
+    def is_connected(self, name: str) -> bool:
+        """Whether an agent has registered, and its connection is up."""
+        return name in self._agents and self._agents[name].disconnected_since == inf
+
     def lost(self, now: float) -> list[str]:
         """The agents that have been disconnected for at least ``LOST_S``."""
         return [

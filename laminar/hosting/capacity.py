@@ -13,6 +13,9 @@ from laminar.errors import WorkerError
 POLL_INTERVAL_S: Final = 0.2
 REMINDER_INTERVAL_S: Final = 60.0
 
+HAND_OVER_MAX_S: Final = 120
+"""How long a machine that leaves in order is asked to wait for its workers."""
+
 MACHINE_LOST: Final = "was lost with"
 """Begins the reason for an agent's end if its machine has gone, which is no failure to start."""
 

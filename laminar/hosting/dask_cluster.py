@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import logging
 import math
+import re
 import secrets
 import time
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from typing import Any, Final
 
 import dask
 from dask.utils import parse_timedelta
-from distributed import Client, Future, secede
+from distributed import Client, Future, Security
 
 from laminar.errors import ConfigError, WorkerError
-from laminar.hosting import agent
+from laminar.hosting import dask_agent
 from laminar.hosting.agent import Ticket
 from laminar.hosting.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
 from laminar.hosting.cores import Sizer
@@ -31,13 +33,11 @@ FROZEN_S: Final = 15.0
 NOWHERE: Final = "laminar-waits-for-capacity"
 """The name of a Dask worker that does not exist."""
 
+_AGENT_KEY: Final = re.compile(r"laminar-agent-\w+-(?P<program>\w+)-(?P<threads>\d+)")
+_PROGRAM: Final = secrets.token_hex(4)
+"""The key of a task tells other jobs its threads, and whether it is from their own program."""
+
 _log = logging.getLogger(__name__)
-
-
-def _run(ticket: Ticket) -> None:
-    """Run an agent outside the Dask worker's thread pool, leaving the slot to other agents."""
-    secede()
-    agent.run(ticket)
 
 
 def _current_client() -> Any:
@@ -49,12 +49,23 @@ def _current_client() -> Any:
 
 def _connect(address: str | None) -> Any:
     address = address or dask.config.get("scheduler-address", None)
-    if address is None and (current := _current_client()):
+    current = _current_client()
+    if address is None and current:
         address = current.scheduler.address
     if address is None:
         raise ConfigError("the Dask scheduler is not set: pass --scheduler tcp://HOST:8786")
+    # A connection of its own ends the job's tasks when it closes, and leaves the program's open.
+    is_plain = address.partition("://")[0] in ("tcp", "ws")
+    security = current.security if current and not is_plain else None
+    is_loaded = security is None and dask.config.get("distributed.client.security-loader", None)
+    has_tls = (security or Security()).get_connection_args("client").get("ssl_context")
+    if address.startswith("tls:") and not (has_tls or is_loaded):
+        raise ConfigError(
+            f"the Dask scheduler at {address} requires TLS: create a Client with its Security "
+            "first, or set distributed.comm.tls in Dask's configuration"
+        )
     try:
-        return Client(address, timeout=CONNECT_S, set_as_default=False)
+        return Client(address, timeout=CONNECT_S, set_as_default=False, security=security)
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot connect to the Dask scheduler at {address}: {error}") from error
 
@@ -67,6 +78,28 @@ def computing_on(address: str | None) -> Iterator[None]:
         client = _current_client() or stack.enter_context(_connect(address))
         with dask.config.set(scheduler=client.get):
             yield
+
+
+@dataclass(slots=True)
+class _Load:
+    """The threads of a Dask worker. The agents of all jobs have ``booked`` some of them."""
+
+    threads: int
+    booked: int = 0
+    other_tasks: int = 0
+    serves_program: bool = False
+
+    @classmethod
+    def of(cls, threads: int, keys: Collection[str]) -> _Load:
+        agents = list(filter(None, map(_AGENT_KEY.fullmatch, keys)))
+        booked = sum(int(key["threads"]) for key in agents)
+        is_own = any(key["program"] == _PROGRAM for key in agents)
+        return cls(threads, booked, len(keys) - len(agents), is_own)
+
+    @property
+    def free(self) -> int:
+        """Negative if tasks are queued."""
+        return self.threads - self.booked - self.other_tasks
 
 
 class DaskCluster:
@@ -105,7 +138,7 @@ class DaskCluster:
     def _choose_size(self) -> str:
         """Size the job for the cluster as it is now; returns what that lacks."""
         usable = self._usable(self._workers())
-        cores = [max(0, free) for free in self._free_threads(usable).values()]
+        cores = [max(0, load.free) for load in self._loads(usable).values()]
         limits = (
             it["memory_limit"] / it["nthreads"] for it in usable.values() if it["memory_limit"]
         )
@@ -166,13 +199,12 @@ class DaskCluster:
             if worker["status"] == "running" and now - self._heartbeats[name][1] < FROZEN_S
         }
 
-    def _free_threads(self, usable: Mapping[str, Any]) -> dict[str, int]:
-        """The number of free threads of each Dask worker; negative if tasks are queued."""
-        tasks = {name: dict.fromkeys(keys, 1) for name, keys in self._ask("processing").items()}
+    def _loads(self, usable: Mapping[str, Any]) -> dict[str, _Load]:
+        tasks = {name: set(map(str, keys)) for name, keys in self._ask("processing").items()}
         for place, task in self._tasks.values():  # the scheduler may not know them yet
-            tasks.setdefault(place, {})[task.key] = self.size.threads
+            tasks.setdefault(place, set()).add(task.key)
         return {
-            name: worker["nthreads"] - sum(tasks.get(name, {}).values())
+            name: _Load.of(worker["nthreads"], tasks.get(name, ()))
             for name, worker in usable.items()
         }
 
@@ -191,26 +223,37 @@ class DaskCluster:
         self._unplaced.append(ticket)
         if len(self._unplaced) == 1:  # otherwise it waits for the next review, as the others do
             with self._connected():
-                self._place(self._free_threads(self._usable(self._workers())))
+                self._place(self._loads(self._usable(self._workers())))
 
-    def _place(self, free: dict[str, int]) -> None:
-        """A job that needs all its workers oversubscribes a machine rather than wait."""
+    def _place(self, loads: Mapping[str, _Load]) -> None:
+        """An agent that fits nowhere waits, unless the job cannot run without it."""
         threads = self.size.threads
-        while self._unplaced and free:
-            room = max(sum(free.values()), *free.values())  # a busy machine's count is negative
-            if self._patience.is_elastic and self._tasks and room < threads:
+        while self._unplaced and loads:
+            fitting = [name for name, load in loads.items() if self._fits(load)]
+            # Another job of this program may be a context, which would never make room.
+            is_blocked = not self._tasks and any(load.serves_program for load in loads.values())
+            may_overbook = not self._patience.is_elastic or (is_blocked and not fitting)
+            if not (fitting or may_overbook):
                 break
-            place, ticket = max(free, key=free.__getitem__), self._unplaced.popleft()
-            free[place] -= threads
+            place = max(fitting or loads, key=lambda name: loads[name].free)
+            loads[place].booked += threads
+            ticket = self._unplaced.popleft()
             task = self._client.submit(
-                _run,
+                dask_agent.run,
                 ticket,
-                key=f"laminar-{ticket.agent}",
+                threads,
+                may_overbook=may_overbook,
+                key=f"laminar-{ticket.agent}-{_PROGRAM}-{threads}",
                 workers=[place],
                 allow_other_workers=False,
                 pure=False,
             )
             self._tasks[ticket.agent] = place, task
+
+    def _fits(self, load: _Load) -> bool:
+        """The first agent of a job does not wait for Dask's own tasks."""
+        room = load.free if self._tasks else load.threads - load.booked
+        return room >= min(self.size.threads, load.threads)
 
     def review(self, starting: Collection[str]) -> Review:
         if not (starting or self._demand or self._patience.grows):
@@ -222,11 +265,11 @@ class DaskCluster:
             withdrawn = [name for name in placed if self._tasks[name][0] not in usable]
             for name in withdrawn:
                 self._tasks.pop(name)[1].cancel()
-            self._place(free := self._free_threads(usable))
+            self._place(loads := self._loads(usable))
             wanted = len(self._tasks) + len(self._unplaced)
             self._request(wanted if self._unplaced else 0, usable)
         self._check_any_usable(usable)
-        cores = [max(0, threads) for threads in free.values()]
+        cores = [max(0, load.free) for load in loads.values()]
         shortage = self._shortage(wanted, sum(cores)) if self._unplaced else ""
         return Review(shortage, withdrawn, sum(it // self.size.threads for it in cores))
 
@@ -252,6 +295,8 @@ class DaskCluster:
             elif task.done():
                 error = task.exception()
                 ended[name] = "exited" if error is None else f"failed: {error}"
+                if isinstance(error, dask_agent.NoRoomError):  # which is no failure to start
+                    ended[name] = f"{MACHINE_LOST} its threads on {place}"
         for name in ended:
             del self._tasks[name]
         return ended

@@ -31,9 +31,6 @@ API_HOST: Final = "KUBERNETES_SERVICE_HOST"
 
 RETRY_S: Final = 1.0
 
-REPLACE_S: Final = 60.0
-"""If a lost pod is not replaced within this time, pod 0 runs its worker as well."""
-
 
 class KubernetesCluster:
     """See :class:`~laminar.hosting.remote.Cluster`."""
@@ -49,20 +46,14 @@ class KubernetesCluster:
             raise ConfigError("specify the number of pods: --workers N")
         self.key = _key()
         self.addresses: tuple[str, ...] = (format_addr(_variable(API_HOST), 443),)
-        self._launched = 0
-        self._own: list[threading.Timer] = []
+        self._has_agent = False
 
     def launch(self, ticket: Ticket) -> None:
-        """Start the first agent, and any replacement, in this pod; other pods start their own."""
-        self._launched += 1
-        if 1 < self._launched <= self.size.workers:
-            return
-        own = threading.Timer(
-            0 if self._launched == 1 else REPLACE_S, serve, [ticket.address, ticket.options]
-        )
-        own.daemon = True
-        own.start()
-        self._own.append(own)
+        """Start the first agent in this pod, which has room for no other. Pods start their own."""
+        if not self._has_agent:
+            self._has_agent = True
+            arguments = ticket.address, ticket.options
+            threading.Thread(target=serve, args=arguments, daemon=True).start()
 
     def review(self, starting: Collection[str]) -> Review:
         return Review()
@@ -71,8 +62,7 @@ class KubernetesCluster:
         return {}
 
     def close(self) -> None:
-        for own in self._own:  # or it would call a driver that has gone
-            own.cancel()
+        """Kubernetes ends the other pods."""
 
 
 def is_first() -> bool:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import json
+import os
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
 
+from laminar.hosting.capacity import HAND_OVER_MAX_S
 from laminar.redaction import without_secrets
 
 PORT: Final = 7946
 KEYS: Final = "/etc/laminar"
+SCRATCH: Final = "/var/tmp"
+SCRATCH_BYTES: Final = 8 << 30
 USER: Final = 65532
 """The default user and group of pods; that of the project's Dockerfile."""
 
@@ -71,6 +75,7 @@ spec:
       subdomain: {name}
       serviceAccountName: {account}
       restartPolicy: Never
+      terminationGracePeriodSeconds: {grace_s}
       securityContext: {pod_security}
       containers:
         - name: laminar
@@ -110,8 +115,7 @@ MOUNT: Final = """\
 """
 VOLUME: Final = """\
         - name: data-{number}
-          persistentVolumeClaim:
-            claimName: {claim}
+          {source}
 """
 
 
@@ -132,6 +136,7 @@ def manifest(
     *,
     cpus: int = 1,
     memory_bytes: int | None = None,
+    scratch_bytes: int = SCRATCH_BYTES,
     volumes: Sequence[Volume] = (),
     secrets: Sequence[str] = (),
     account: str = "default",
@@ -146,7 +151,12 @@ def manifest(
     """
     requests = {"cpu": str(cpus), **({"memory": str(memory_bytes)} if memory_bytes else {})}
     where = ["--on", "kubernetes", "--advertise", f"{name}-0.{name}:{port}"]
-    numbered = list(enumerate(volumes))
+    sources = {
+        volume.path: f"persistentVolumeClaim: {_yaml({'claimName': volume.claim})}"
+        for volume in volumes
+    }
+    if SCRATCH not in map(os.path.normpath, sources):
+        sources[SCRATCH], requests["ephemeral-storage"] = "emptyDir: {}", str(scratch_bytes)
     if isinstance(key, str):
         secret, head = key, ""
     else:
@@ -165,6 +175,7 @@ def manifest(
         pod_security=_yaml(pod_security),
         container_security=_yaml(container_security),
         pods=pods,
+        grace_s=HAND_OVER_MAX_S,
         image=_yaml(image),
         command=_yaml(words),
         variables="".join(VARIABLE.format(variable=it, secret=_yaml(arguments)) for it in private),
@@ -172,8 +183,10 @@ def manifest(
         keys=KEYS,
         account=_yaml(account),
         secrets=_yaml([{"secretRef": {"name": each}} for each in secrets]),
-        mounts="".join(MOUNT.format(number=n, path=_yaml(it.path)) for n, it in numbered),
-        volumes="".join(VOLUME.format(number=n, claim=_yaml(it.claim)) for n, it in numbered),
+        mounts="".join(MOUNT.format(number=n, path=_yaml(path)) for n, path in enumerate(sources)),
+        volumes="".join(
+            VOLUME.format(number=n, source=text) for n, text in enumerate(sources.values())
+        ),
     )
 
 

@@ -7,7 +7,9 @@ import logging
 import math
 import os
 import sys
+import warnings
 from collections.abc import Collection, Mapping
+from functools import partial
 from itertools import starmap
 from typing import Any, Final
 
@@ -35,7 +37,16 @@ class Agent:
 
     def run(self, ticket: Ticket) -> None:
         """Run an agent until the driver releases it."""
-        agent.run(ticket)
+        agent.run(ticket, must_leave=partial(_is_draining, ray.get_runtime_context().get_node_id()))
+
+
+def _is_draining(node: str) -> bool:
+    """Ray has no public call for this. Without an answer, the node will be lost like any other."""
+    try:
+        return node in ray._private.state.state.get_draining_nodes()
+    except (AttributeError, RayError) as error:
+        warnings.warn(f"cannot ask Ray for drain notices: {error}", stacklevel=1)
+        return False
 
 
 class RayCluster:

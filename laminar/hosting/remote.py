@@ -140,6 +140,7 @@ class RemoteHost:
         """Why the latest connection of each agent ended."""
         self._gone: set[str] = set()
         """Agents that were declared lost, and may not reconnect."""
+        self._leaving: dict[str, str] = {}
         self._startup_failures = 0
         self._closed = False
         self._one_at_a_time = anyio.CapacityLimiter(1)
@@ -331,8 +332,7 @@ class RemoteHost:
             review = await self._call_cluster(partial(self._cluster.review, self._pool.starting))
             for agent in review.withdrawn:
                 self._remove(agent, "is unavailable", is_to_blame=False)
-            for agent, why in (await self._call_cluster(self._cluster.ended)).items():
-                self._remove(agent, why, is_to_blame=not why.startswith(MACHINE_LOST))
+            self._remove_ended(await self._call_cluster(self._cluster.ended))
             now = anyio.current_time()
             for agent in self._pool.lost(now):
                 self._remove(agent, f"stopped responding: {self._link_failures[agent]}")
@@ -355,6 +355,15 @@ class RemoteHost:
             if not self._patience.is_elastic and 0 < self._patience.timeout_s < now - complete_at:
                 raise self._patience.expired(review.shortage or self._absent())
             await anyio.sleep(POLL_INTERVAL_S)
+
+    def _remove_ended(self, ended: Mapping[str, str]) -> None:
+        """Dask forgets a retiring machine at once, while its agent still hands over its work."""
+        reported, self._leaving = {**self._leaving, **ended}, {}
+        for agent, why in reported.items():
+            if why.startswith(MACHINE_LOST) and self._pool.is_connected(agent):
+                self._leaving[agent] = why
+            else:
+                self._remove(agent, why, is_to_blame=not why.startswith(MACHINE_LOST))
 
     def _is_warning_due(self, review: Review, waited_s: float, silent_s: float | None) -> bool:
         timeout_s = self.network.options.reconnect_timeout_s

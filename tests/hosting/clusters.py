@@ -1,6 +1,7 @@
 """Real clusters of Ray and Dask on this machine, of two node processes that can be killed."""
 
 import importlib.util
+import os
 import signal
 import subprocess
 import sys
@@ -181,6 +182,11 @@ class DaskServers(_Servers):
         self.nodes = [node if node in alive else self._node() for node in self.nodes]
         wait_for(lambda: self.live_nodes() == 2)
 
+    def give_notice(self, number):
+        """Retire a Dask worker, as an adaptive cluster does."""
+        names = {pid: name for name, pid in self._client.run(os.getpid).items()}
+        self._client.retire_workers([names[self.nodes[number].pid]])
+
     def live_nodes(self):
         return len(self._workers())
 
@@ -289,6 +295,15 @@ class RayServers(_Servers):
         """Replace killed nodes."""
         wait_for(lambda: self.live_nodes() <= sum(map(_is_alive, self.nodes)))
         self.nodes = [it if _is_alive(it) else self._node(n) for n, it in enumerate(self.nodes)]
+
+    def give_notice(self, number):
+        """Drain a node, as for a spot instance that is reclaimed."""
+        from ray._raylet import GcsClient
+        from ray.core.generated.autoscaler_pb2 import DRAIN_NODE_REASON_PREEMPTION
+
+        [node] = (word[10:] for word in self.nodes[number].cmdline() if word[:10] == "--node_id=")
+        deadline_ms = int(time.time() + 600) * 1000
+        GcsClient(self.address).drain_node(node, DRAIN_NODE_REASON_PREEMPTION, "spot", deadline_ms)
 
     def _autoscalers_view(self):
         from ray.autoscaler.v2.sdk import get_cluster_status

@@ -3,8 +3,11 @@
 import os
 import signal
 import socket
+import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
+from types import SimpleNamespace
 
 import psutil
 import pyarrow as pa
@@ -12,8 +15,9 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
+from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.sizing import Sizing
-from laminar.errors import WorkerError
+from laminar.errors import ConfigError, WorkerError
 from laminar.hosting.agent import Ticket
 from laminar.hosting.capacity import MACHINE_LOST
 from laminar.io.memory_budget import FIXED_PART_BYTES
@@ -53,6 +57,69 @@ def test_a_job_outlives_every_machine_that_it_started_on(servers, on, jobs, kind
         assert set(jobs.waiting(2)).isdisjoint(originals)
     assert jobs.result() == TOTALS
     assert any(note.startswith("2 workers were lost") for note in job.result().notes)
+
+
+def test_a_machine_that_gets_notice_hands_over_its_work(servers, on, jobs, monkeypatch):
+    is_draining, drain = threading.Event(), Scheduler.worker_draining
+    monkeypatch.setattr(
+        Scheduler, "worker_draining", lambda *given: drain(*given) or is_draining.set()
+    )
+    with jobs.running("map", workers=2, **on) as job:
+        leaving, _ = jobs.waiting(2)
+        servers.give_notice(node := servers.node_of(leaving))
+        jobs.wait_for(is_draining.is_set)
+        while leaving in jobs.snapshots[-1].pids:  # earlier calls may still read from it
+            for pid in jobs.waiting(1):
+                jobs.let_pass(pid)
+            jobs.wait_for(partial(_has_more, jobs.snapshots, len(jobs.snapshots) + 5))
+    wait_for(lambda: servers.live_nodes() == 1)
+    with suppress(psutil.NoSuchProcess):
+        servers.kill_node(node)
+    assert (jobs.result(), job.result().retries) == (TOTALS, 0)
+    assert any("has handed over its work" in note for note in job.result().notes)
+
+
+def _has_more(snapshots, count):
+    return len(snapshots) > count
+
+
+@missing("dask")
+def test_jobs_use_the_tls_of_the_client_and_share_the_threads_of_a_dask_worker(jobs, monkeypatch):
+    from distributed import Client, LocalCluster
+
+    from laminar.hosting import dask_cluster
+
+    options = {"host": "127.0.0.1", "protocol": "tls", "dashboard_address": "127.0.0.1:0"}
+    options |= {"scheduler_kwargs": {"dashboard": False}, "processes": False, "security": True}
+    on = {"on": "dask", "overwrite": True}
+    jobs.open()
+    with LocalCluster(n_workers=1, threads_per_worker=4, **options) as cluster:
+        with pytest.raises(ConfigError, match="requires TLS"):
+            jobs.sql(scheduler=cluster.scheduler_address, **on)
+        with Client(cluster) as client, laminar.Context(on="dask", workers=1, threads=3) as first:
+            jobs.sql(first)
+            with laminar.Context(on="dask") as second:
+                summary = jobs.sql(second, overwrite=True)
+                assert (summary.workers, summary.threads) == (1, 1)
+                with monkeypatch.context() as patch:
+                    patch.setattr(dask_cluster, "_PROGRAM", "another")
+                    with pytest.raises(WorkerError, match="waited 2 s"):
+                        jobs.sql(capacity_timeout_s=2, **on)
+                assert jobs.sql(**on).threads == 1  # it would wait for its own program
+            assert client.submit(abs, -1).result() == 1
+    assert jobs.result() == TOTALS
+
+
+@missing("dask")
+def test_a_dask_worker_refuses_an_agent_whose_threads_another_job_has_just_taken(monkeypatch):
+    from laminar.hosting import dask_agent
+
+    worker = SimpleNamespace(address="a", state=SimpleNamespace(nthreads=4))
+    monkeypatch.setattr(dask_agent, "get_worker", lambda: worker)
+    monkeypatch.setitem(dask_agent._booked, "a", 3)
+    with pytest.raises(dask_agent.NoRoomError):
+        dask_agent.run(Ticket("agent-a", "", ""), 2, may_overbook=False)
+    assert dask_agent._booked["a"] == 3
 
 
 def test_a_context_keeps_its_workers_and_random_keys_survive_their_loss(on, jobs):
@@ -197,14 +264,14 @@ def test_a_frozen_dask_worker_loses_its_work_to_another(servers, on, jobs, monke
 @on_dask
 def test_an_overloaded_dask_worker_does_not_hide_the_room_on_another(servers, on, monkeypatch):
     from laminar.hosting.capacity import Patience
-    from laminar.hosting.dask_cluster import DaskCluster
+    from laminar.hosting.dask_cluster import DaskCluster, _Load
 
     patience = Patience(60, is_elastic=True)
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
         closing(DaskCluster(servers.address, Sizing(2).on_cluster, patience)) as cluster,
     ):
-        monkeypatch.setattr(cluster, "_free_threads", lambda _: {"busy": -5, "free": 1})
+        monkeypatch.setattr(cluster, "_loads", lambda _: {"busy": _Load(1, 0, 6), "free": _Load(1)})
         for name in ("agent-a", "agent-b"):
             cluster.launch(Ticket(name, f"127.0.0.1:{silent.getsockname()[1]}", "00" * 16))
         assert [place for place, _ in cluster._tasks.values()] == ["free", "free"]

@@ -17,8 +17,11 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.batch.scheduling.scheduler import Scheduler
+from laminar.batch.sizing import Sizing
 from laminar.cli.main import main
-from laminar.hosting.kubernetes import API_HOST, INDEX, KEYS_FILE, serve
+from laminar.hosting import kubernetes
+from laminar.hosting.agent import Ticket
+from laminar.hosting.kubernetes import API_HOST, INDEX, KEYS_FILE
 from laminar.io.naming import MANIFEST
 from tests.flow.killing import JOB, KilledJob
 from tests.hosting.clusters import kill_all, missing, wait_for
@@ -79,6 +82,30 @@ def test_pods_request_the_threads_of_their_worker(manifest, options, cpus):
     *_, job = manifest("shuffle", "s3://b/in", "--by=id", "--out=s3://b/o", "--workers=2", *options)
     (container,) = job["spec"]["template"]["spec"]["containers"]
     assert container["resources"]["requests"]["cpu"] == cpus
+
+
+@missing("kubernetes")
+def test_pods_have_time_and_disk_for_a_hand_over_and_map_resumes(manifest):
+    query = ["map", "--input=t=s3://b/t", "--by=t=id", "--sql=from t", "--out=s3://b/o"]
+    *_, job = manifest("--scratch=50GiB", *query, "--workers=2")
+    pod = job["spec"]["template"]["spec"]
+    [container], scratch = pod["containers"], pod["volumes"][-1]
+    assert (pod["terminationGracePeriodSeconds"], scratch["emptyDir"]) == (120, {})
+    assert {"name": scratch["name"], "mountPath": "/var/tmp"} in container["volumeMounts"]
+    assert container["resources"]["requests"]["ephemeral-storage"] == str(50 << 30)
+    assert "--resume" in container["command"]
+
+
+def test_the_first_pod_runs_one_agent_however_many_others_are_lost(tmp_path, monkeypatch):
+    assert main(["keys", "new", str(tmp_path / "keys")]) == 0
+    monkeypatch.setenv(KEYS_FILE, str(tmp_path / "keys"))
+    monkeypatch.setenv(API_HOST, "127.0.0.1")
+    cluster, started = kubernetes.KubernetesCluster(Sizing(4).on_cluster), []
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", lambda thread: started.append(thread.name))
+        for number in range(9):
+            cluster.launch(Ticket(f"agent-{number}", "", ""))
+    assert len(started) == 1
 
 
 @missing("kubernetes")
@@ -242,8 +269,6 @@ def test_a_late_pod_is_used_and_leaves_in_order_at_sigterm(jobs, tmp_path, monke
         assert pod.wait(TEST_LIMIT_S) == 128 + signal.SIGTERM
     assert jobs.result() == TOTALS
     assert job.result().retries == 0
-    timers = [it for it in threading.enumerate() if isinstance(it, threading.Timer)]
-    wait_for(lambda: not any(it.is_alive() for it in timers if it.function is serve))
     assert any("received SIGTERM, and has handed over" in note for note in job.result().notes)
 
 
