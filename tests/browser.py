@@ -75,15 +75,19 @@ async def browser():
         command = [PROGRAM, "--headless", "--no-sandbox", "--disable-gpu", "about:blank"]
         command += ["--remote-debugging-port=0", f"--user-data-dir={folder}"]
         async with await anyio.open_process(command, stdout=subprocess.DEVNULL) as process:
-            stderr = BufferedByteReceiveStream(process.stderr)
-            addr = (
-                (await stderr.receive_until(b"/devtools/", 1 << 16)).rpartition(b"//")[2].decode()
-            )
-            async with aiohttp.ClientSession(f"http://{addr}") as session:
-                async with session.get("/json") as response:
-                    (page,) = [it for it in await response.json() if it["type"] == "page"]
-                async with session.ws_connect(
-                    page["webSocketDebuggerUrl"], max_msg_size=0
-                ) as socket:
-                    yield Page(socket)
-            process.kill()
+            try:
+                async with _first_page(process) as page:
+                    yield page
+            finally:
+                process.kill()
+
+
+@asynccontextmanager
+async def _first_page(process):
+    stderr = BufferedByteReceiveStream(process.stderr)
+    addr = (await stderr.receive_until(b"/devtools/", 1 << 16)).rpartition(b"//")[2].decode()
+    async with aiohttp.ClientSession(f"http://{addr}") as session:
+        async with session.get("/json") as response:
+            (page,) = [target for target in await response.json() if target["type"] == "page"]
+        async with session.ws_connect(page["webSocketDebuggerUrl"], max_msg_size=0) as socket:
+            yield Page(socket)

@@ -202,9 +202,12 @@ def test_closing_a_node_fails_blocked_and_later_calls():
 
 
 def test_an_exception_in_the_block_propagates_unchanged_and_ends_the_thread():
+    earlier = set(threading.enumerate())  # a shared context of other tests has one
     with pytest.raises(ValueError, match="the user's own"), member("a"):
         raise ValueError("the user's own")
-    assert not [thread for thread in threading.enumerate() if thread.name.startswith("laminar")]
+    assert not [
+        thread for thread in {*threading.enumerate()} - earlier if thread.name.startswith("laminar")
+    ]
 
 
 def test_an_exchange_is_closed_with_its_block_and_reopens_in_the_next_epoch():

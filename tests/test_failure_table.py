@@ -8,6 +8,7 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 TASKS, SHUFFLE, STREAM = "`sql`, `map`", "`shuffle`", "`run` (streams)"
+NOT_AFFECTED = "No function is called."
 TESTS = {
     "A worker is lost": {
         TASKS: """
@@ -49,6 +50,14 @@ TESTS = {
             hosting/test_remote_jobs.py::test_reclaimed_machines_do_not_count_against_a_shuffle""",
         STREAM: "flow/test_faults.py::test_a_terminated_or_frozen_worker_is_replaced",
     },
+    "A Ray node drains, or a Dask worker retires": {
+        TASKS: """
+            hosting/test_changing_clusters.py::test_a_machine_that_gets_notice_hands_over_its_work
+        """,
+        SHUFFLE: """
+            hosting/test_remote_jobs.py::test_reclaimed_machines_do_not_count_against_a_shuffle""",
+        STREAM: "flow/test_faults.py::test_a_terminated_or_frozen_worker_is_replaced",
+    },
     "A machine is added": {
         TASKS: """
             hosting/test_changing_clusters.py::test_a_query_starts_on_one_machine_and_asks_for_the_next
@@ -70,8 +79,33 @@ TESTS = {
         STREAM: """
             flow/test_kills.py::test_a_job_fails_on_a_full_disk_and_resumes_when_space_is_freed""",
     },
+    "A function raises": {
+        TASKS: """
+            batch/test_calls.py::test_the_last_error_has_its_partition_and_traceback
+            batch/test_calls.py::test_a_query_retries_the_errors_of_its_functions_and_no_others""",
+        STREAM: """
+            flow/control/test_job_submission.py::test_an_error_in_a_user_function_fails_the_job_with_its_traceback
+        """,
+    },
+    "A function hangs": {
+        TASKS: """
+            batch/test_calls.py::test_a_call_that_hangs_is_ended_with_its_stack
+            batch/test_calls.py::test_a_call_that_stands_out_is_logged_while_it_runs""",
+        STREAM: """
+            flow/test_faults.py::test_a_slow_worker_holds_back_the_sources_and_is_not_replaced""",
+    },
+    "An object store fails": {
+        TASKS: """
+            inputs/test_store_faults.py::test_each_request_fails_in_turn
+            storage/cloud/test_retries.py::test_every_outage_of_up_to_five_minutes_is_outlasted""",
+        SHUFFLE: "inputs/test_store_faults.py::test_all_requests_fail_with_each_documented_error",
+        STREAM: "inputs/test_store_faults.py::test_a_stream_writes_its_files_and_checkpoints",
+    },
     "The driver dies": {
-        TASKS: "batch/test_driver_loss.py::test_the_workers_exit_and_nothing_is_published",
+        TASKS: """
+            batch/test_driver_loss.py::test_the_workers_exit_and_nothing_is_published
+            repartition/compute/test_map_resume.py::test_a_killed_or_interrupted_driver_is_resumed
+        """,
         SHUFFLE: """
             batch/test_driver_loss.py::test_the_workers_exit_and_nothing_is_published
             repartition/test_resume.py::test_a_run_resumes_from_its_checkpoint""",
@@ -85,7 +119,11 @@ TESTS = {
 def test_the_table_has_these_cells():
     lines = re.findall(r"^\| (.*) \|$", (ROOT / "docs/failures.md").read_text(), re.MULTILINE)
     (_, *jobs), *rows = (line.split(" | ") for line in lines)
-    assert {event: jobs for event, *_ in rows} == {event: list(it) for event, it in TESTS.items()}
+    affected = {
+        event: [job for job, cell in zip(jobs, cells, strict=True) if cell != NOT_AFFECTED]
+        for event, *cells in rows
+    }
+    assert affected == {event: list(tests) for event, tests in TESTS.items()}
 
 
 def is_nightly(test):

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import re
-from base64 import b64encode
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from functools import cache
-from importlib.resources import files
 from typing import Final
 
 import anyio
 from aiohttp import web
 
-from laminar.admin.overview import Activity, Overview, Recorder
+from laminar.admin.overview import Overview
+from laminar.admin.page import live_page
 from laminar.admin.watch_stream import EVENTS, Watchers
 from laminar.errors import ClosedError
 from laminar.watching import Watcher
@@ -26,19 +22,16 @@ INTERVAL_S: Final = 1.0
 CLOSE_TIMEOUT_S: Final = 1.0
 """Maximum wait at shutdown for watchers to receive the final overview."""
 
-PAGE: Final = "dashboard.html"
-
 
 class Dashboard:
-    """Serves the activity that ``sample`` samples.
+    """Serves the overviews that ``sample`` returns.
 
     ``sample`` raises a :class:`~laminar.errors.LaminarError` if there is none. Without watchers,
     only :meth:`record` takes a sample.
     """
 
-    def __init__(self, sample: Callable[[], Activity]) -> None:
+    def __init__(self, sample: Callable[[], Overview]) -> None:
         self._sample = sample
-        self._recorder = Recorder()
         self._latest: Overview | None = None
         """The overview shared by all watchers until the next refresh."""
         self._watchers: set[Watcher[Overview]] = set()
@@ -46,8 +39,8 @@ class Dashboard:
         self._left = anyio.Event()
 
     def record(self) -> Overview:
-        """Take a sample now, and add it to the history."""
-        self._latest = self._recorder.add(self._sample())
+        """Take a sample now."""
+        self._latest = self._sample()
         return self._latest
 
     async def end(self) -> None:
@@ -74,9 +67,9 @@ class Dashboard:
 
     def page(self) -> web.Response:
         """The page. It loads nothing but :meth:`events`, which it expects at ``/events``."""
-        text, policy = _page()
+        text, policy = live_page()
         headers = {
-            "Content-Security-Policy": policy,
+            "Content-Security-Policy": f"{policy}; connect-src 'self'; frame-ancestors 'none'",
             "Cache-Control": "no-cache",
             "Referrer-Policy": "no-referrer",
             "Vary": "Accept",
@@ -120,21 +113,3 @@ class Dashboard:
             self._timer = asyncio.get_running_loop().call_later(INTERVAL_S, self._refresh)
         for watcher in self._watchers:
             watcher.wake()
-
-
-@cache
-def _page() -> tuple[str, str]:
-    """The page, and a Content Security Policy that allows only its inline scripts and styles."""
-    text = (files("laminar.admin") / PAGE).read_text("utf-8")
-    sources = {
-        tag: " ".join(
-            f"'sha256-{b64encode(hashlib.sha256(inner.encode()).digest()).decode()}'"
-            for inner in re.findall(rf"<{tag}>(.*?)</{tag}>", text, re.DOTALL)
-        )
-        for tag in ("script", "style")
-    }
-    return text, (
-        f"default-src 'none'; script-src {sources['script']}; style-src {sources['style']}; "
-        "connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; "
-        "frame-ancestors 'none'"
-    )

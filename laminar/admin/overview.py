@@ -76,6 +76,32 @@ class TaskBar:
     """The current time while it runs."""
     state: str
     is_retry: bool
+    stage: int = 0
+    count: int = 1
+    """The number of similar attempts that it stands for."""
+    is_lost: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class StageView:
+    """A stage of a batch job. The fields are those of ``laminar.StageProgress``."""
+
+    number: int
+    description: str
+    inputs: tuple[int, ...]
+    is_finished: bool
+    seconds: float
+    rows: int
+    size_bytes: int
+    spilled_bytes: int
+    tasks: int
+    tasks_finished: int
+    retries: int
+    median_s: float
+    largest_s: float
+    largest_task: str
+    phases: Mapping[str, float]
+    """The seconds of its tasks in reading, fetching, computing and writing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +127,11 @@ class Headline:
     """Estimated seconds until it is done."""
     ended: bool = False
     """Whether this is the final update."""
+    is_job: bool = False
+    """A batch job, whose page omits the panels without data."""
+    subtitle: str = ""
+    planning_s: float = 0.0
+    """The time before :attr:`seconds` began."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,10 +148,12 @@ class Activity:
     partition_rows: Sequence[int] = ()
     notes: tuple[str, ...] = ()
     """Notable events, one line each."""
-    stages: tuple[WorkerRow, ...] = ()
-    """The stages of a SQL query, whose state is their time."""
     attempts: Mapping[str, Sequence[TaskBar]] = field(default_factory=dict)
     """By worker, in the order of their start."""
+    graph: tuple[StageView, ...] = ()
+    limit: str = ""
+    """One sentence on what has limited a batch job."""
+    error: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,8 +197,13 @@ class Overview:
     """Longest first."""
     partitions: Partitions | None
     stages: tuple[WorkerRow, ...] = ()
+    """Deprecated: :attr:`graph` has these figures and more."""
     tasks: tuple[TaskLane, ...] = ()
     """One for each of ``workers``, in a job that has tasks."""
+    graph: tuple[StageView, ...] = ()
+    limit: str = ""
+    """One sentence on what has limited a batch job."""
+    error: str = ""
 
 
 class Recorder:
@@ -199,7 +237,10 @@ class Recorder:
             workers_hidden=len(activity.workers) - len(workers),
             waits=waits[:WAITS_MAX],
             partitions=partitions,
-            stages=activity.stages,
+            stages=tuple(map(_as_row, activity.graph)),
+            graph=activity.graph,
+            limit=activity.limit,
+            error=activity.error,
             tasks=tuple(
                 _lane(worker.name, activity.attempts.get(worker.name, ()))
                 for worker in (workers if activity.attempts else ())
@@ -236,6 +277,18 @@ class Recorder:
         found = [*activity.waits, *(Wait(*pair, share) for pair, share in shares.items())]
         notable = [wait for wait in found if wait.share >= WAIT_SHARE_MIN]
         return tuple(sorted(notable, key=lambda wait: -wait.share))
+
+
+def _as_row(stage: StageView) -> WorkerRow:
+    return WorkerRow(
+        f"stage {stage.number}: {stage.description}",
+        f"{'finished in' if stage.is_finished else 'running for'} {stage.seconds:.1f} s",
+        (
+            Figure("rows", stage.rows, "rows"),
+            Figure("bytes", stage.size_bytes, "bytes"),
+            Figure("spilled", stage.spilled_bytes, "bytes"),
+        ),
+    )
 
 
 def _rate(growth: float, seconds: float) -> float:

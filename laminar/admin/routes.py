@@ -13,6 +13,7 @@ from laminar.admin.key_routes import key_routes
 from laminar.admin.middleware import error_response, json_response
 from laminar.admin.node_activity import node_activity
 from laminar.admin.node_interface import ServedNode
+from laminar.admin.overview import Recorder
 from laminar.admin.parameters import flag, number, parameters_of
 from laminar.admin.watch_stream import Watchers
 from laminar.cluster.gossip.member import MemberState
@@ -49,7 +50,8 @@ class Routes:
         self._watchers = watchers
         self._exposition = Exposition(node.statistics)
         self._control_plane = ControlPlaneRoutes(node, watchers)
-        self._dashboard = Dashboard(lambda: node_activity(node.statistics()))
+        recorder = Recorder()
+        self._dashboard = Dashboard(lambda: recorder.add(node_activity(node.statistics())))
 
     def table(self) -> list[web.RouteDef]:
         """The route table."""

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final, TextIO
 
-from laminar.batch.summary import Snapshot, WorkerProgress
-from laminar.cli.text import count, duration, plural, rate, size, stage_line
+from laminar.batch.summary import Snapshot, StageProgress, WorkerProgress
+from laminar.cli.text import stage_line
 from laminar.hosting.progress_writer import ProgressWriter
+from laminar.units import count, duration, plural, rate, size
 
 LINE_INTERVAL_S: Final = 2.0
 BAR_WIDTH: Final = 24
@@ -19,9 +20,6 @@ class Display:
 
     def show(self, snapshot: Snapshot) -> None:
         """Display a snapshot, subject to rate limiting."""
-
-    def fail(self, reason: str) -> None:
-        """Record that the job has failed; the caller prints the error on the terminal."""
 
     def close(self) -> None:
         """Leave the terminal as it was."""
@@ -72,7 +70,7 @@ def line(snapshot: Snapshot) -> str:
         if seconds
     )
     if snapshot.stages:
-        stage = stage_line(snapshot.stages[-1])
+        stage = stage_line(_busy_stage(snapshot))
         return f"{snapshot.phase}: {duration(snapshot.seconds)}, {stage}{silent}"
     done = share(snapshot)
     percent = "" if done is None else f"{done:4.0%}, "
@@ -84,6 +82,11 @@ def line(snapshot: Snapshot) -> str:
     )
 
 
+def _busy_stage(snapshot: Snapshot) -> StageProgress:
+    """Tasks start in the order of their stages."""
+    return next((stage for stage in snapshot.stages if not stage.is_finished), snapshot.stages[-1])
+
+
 def _computed(snapshot: Snapshot) -> str:
     return (
         ", {:,} of {:,} partitions computed".format(*snapshot.computed) if snapshot.computed else ""
@@ -93,7 +96,8 @@ def _computed(snapshot: Snapshot) -> str:
 def render(snapshot: Snapshot) -> list[str]:
     """The lines of the bar and of the workers, or of the latest stages of a SQL query."""
     if snapshot.stages:
-        earlier = snapshot.stages[-STAGE_LINES_MAX:-1]
+        others = [stage for stage in snapshot.stages if stage is not _busy_stage(snapshot)]
+        earlier = others[1 - STAGE_LINES_MAX :]
         return [*(f"  {stage_line(stage)}" for stage in earlier), line(snapshot)]
     done = share(snapshot)
     percent = "   –" if done is None else f"{done:4.0%}"

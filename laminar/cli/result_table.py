@@ -13,8 +13,9 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.cli.text import plural, printable
+from laminar.cli.text import printable
 from laminar.errors import ConfigError
+from laminar.units import plural
 
 MEASURED_ROWS: Final = 1000
 """Columns are as wide as the values of the first rows; later ones are not cut."""

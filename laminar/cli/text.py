@@ -3,54 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from laminar.redaction import without_secrets
+from laminar.units import count, duration, plural, rate, size
 
 if TYPE_CHECKING:
     from laminar.batch.summary import StageProgress, Summary
     from laminar.repartition.planner.preview import Preview
-
-_UNITS: Final = ("KiB", "MiB", "GiB", "TiB")
-
-
-def count(number: float) -> str:
-    """``6,001,215``."""
-    return f"{round(number):,}"
-
-
-def size(number: float) -> str:
-    """``512 bytes``, ``31.2 MiB``, ``1.4 GiB``."""
-    if number < 1024:
-        return f"{round(number)} bytes"
-    for unit in _UNITS:
-        number /= 1024
-        if number < 1024 or unit == _UNITS[-1]:
-            break
-    return f"{number:,.1f} {unit}" if number < 100 else f"{number:,.0f} {unit}"
-
-
-def rate(rows_per_second: float) -> str:
-    """``2.1 M rows/s``, ``350 k rows/s``, ``12 rows/s``."""
-    if rows_per_second >= 1e6:
-        return f"{rows_per_second / 1e6:.1f} M rows/s"
-    if rows_per_second >= 1e4:
-        return f"{rows_per_second / 1e3:.0f} k rows/s"
-    return f"{count(rows_per_second)} rows/s"
-
-
-def duration(seconds: float) -> str:
-    """``2.9 s`` below a minute, ``1:04`` and ``2:00:07`` above."""
-    if seconds < 60:
-        return f"{seconds:.1f} s"
-    minutes, rest = divmod(round(seconds), 60)
-    hours, minutes = divmod(minutes, 60)
-    return f"{hours}:{minutes:02}:{rest:02}" if hours else f"{minutes}:{rest:02}"
-
-
-def plural(number: int, noun: str) -> str:
-    """``1 file``, ``16 files``."""
-    return f"{count(number)} {noun}" + ("" if number == 1 else "s")
 
 
 def summary_lines(summary: Summary) -> list[str]:
@@ -76,8 +36,10 @@ def summary_lines(summary: Summary) -> list[str]:
 def stage_line(stage: StageProgress) -> str:
     """A stage of a SQL query with its output so far."""
     spilled = f", {size(stage.spilled_bytes)} spilled" if stage.spilled_bytes else ""
+    tasks = f"{count(stage.tasks_finished)} of {plural(stage.tasks, 'task')}, "
     return (
-        f"stage {stage.number}: {plural(stage.rows, 'row')}, {size(stage.size_bytes)}{spilled}, "
+        f"stage {stage.number}: {'' if stage.is_finished else tasks}{plural(stage.rows, 'row')}, "
+        f"{size(stage.size_bytes)}{spilled}, "
         f"{duration(stage.seconds)} ({printable(stage.description)})"
     )
 

@@ -25,16 +25,20 @@ from laminar.batch.inputs import (
     with_options,
 )
 from laminar.batch.options import (
+    CallOptions,
     Columns,
     Name,
     PerInput,
     ReadOptions,
+    ReportOptions,
     WorkerOptions,
     WriteOptions,
     check_all_taken,
     divided,
+    taken,
     takes,
 )
+from laminar.batch.report.monitor import Monitor
 from laminar.batch.results import no_result, read_result
 from laminar.batch.spec import NamedInput
 from laminar.batch.summary import OnProgress, Summary
@@ -47,11 +51,12 @@ from laminar.errors import ClosedError, ConfigError
 from laminar.io.input_options import InputOptions
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.script import Parameters, Session
-from laminar.query.statements import Statement, all_of, checked_statements
-from laminar.repartition.compute.function import PackedFunction
+from laminar.query.statements import Statement, all_of, analyzed_script, checked_statements
+from laminar.repartition.compute.function import PackedFunction, name_of
 from laminar.repartition.compute.keys import with_keys
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
+    from laminar.batch.report.server import DashboardServer
     from laminar.context.sql_call import SqlCall
 
 
@@ -69,6 +74,8 @@ class Context:
     Calls run one at a time. One that fails or is interrupted changes no table or view, and the
     context stays usable.
 
+    ``dashboard``: True, or ``"HOST:PORT"``, shows the latest job at :attr:`dashboard_url`.
+
     Without ``with``, the workers stop at :meth:`close`, or when the context is dropped.
     """
 
@@ -76,7 +83,11 @@ class Context:
 
     @takes(WorkerOptions, ReadOptions)
     def __init__(
-        self, inputs: Mapping[str, Data] | None = None, **options: Unpack[keywords.ContextKeywords]
+        self,
+        inputs: Mapping[str, Data] | None = None,
+        *,
+        dashboard: bool | str = False,
+        **options: Unpack[keywords.ContextKeywords],
     ) -> None:
         self._options, reading = divided("Context", options, WorkerOptions, ReadOptions)
         self._common = {
@@ -89,6 +100,11 @@ class Context:
         named = with_options(self._named(data), reading.given)
         serve_if_agent(self._options)
         with ExitStack() as kept:
+            self._server: DashboardServer | None = None
+            if ReportOptions(dashboard=dashboard).dashboard:
+                from laminar.batch.report import server  # an HTTP server is slow to import
+
+                self._server = kept.enter_context(server.DashboardServer(dashboard))
             kept.callback(self._storage.keep_only, ())
             kept.callback(self._runner.workers.close)
             self._catalog = Catalog().adding(map(Entry.of_input, self._staged(named, data, None)))
@@ -103,6 +119,11 @@ class Context:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    @property
+    def dashboard_url(self) -> str | None:
+        """The address of its dashboard, if it has one."""
+        return self._server.url if self._server else None
 
     def close(self) -> None:
         """Stop the workers and delete the tables. Returned results stay readable. Idempotent."""
@@ -128,7 +149,9 @@ class Context:
     def schema(self, query: str, *, udfs: Sequence[object] = ()) -> pa.Schema:
         """The columns of the result of ``query``, which is planned but not run."""
         with self._call():
-            return self._own_call(query, tuple(udfs)).schema()
+            return self._own_call(
+                query, tuple(udfs), None, Monitor(query, ReportOptions())
+            ).schema()
 
     @overload
     def sql(
@@ -170,8 +193,10 @@ class Context:
         explain: bool,
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary | pa.RecordBatchReader | str: ...
-    @keywords.explains(keywords.QueryKeywords, keywords.ReadKeywords, keywords.WriteKeywords)
-    @takes(ReadOptions, WriteOptions)
+    @keywords.explains(
+        keywords.QueryKeywords, keywords.JobKeywords, keywords.ReadKeywords, keywords.WriteKeywords
+    )
+    @takes(CallOptions, ReportOptions, ReadOptions, WriteOptions)
     def sql(
         self,
         query: str,
@@ -181,7 +206,6 @@ class Context:
         params: Parameters | None = None,
         time_zone: str | None = None,
         udfs: Sequence[object] = (),
-        idempotent: bool = False,
         explain: bool = False,
         partitions: int | None = None,
         on_progress: OnProgress | None = None,
@@ -195,9 +219,11 @@ class Context:
         from laminar.context.sql_call import SqlCall
         from laminar.query.job import SqlJob
 
-        reading, writing = divided("sql", options, ReadOptions, WriteOptions)
+        left = dict[str, Any](options)
+        calls, monitor = taken(CallOptions, left), self._monitor(str(query), left, on_progress)
+        reading, writing = divided("sql", left, ReadOptions, WriteOptions)
         data, runner = checked_data({} if inputs is None else inputs), self._runner
-        with self._call() as result_files:
+        with self._call() as result_files, monitor:
             own = [given for given in self._catalog.inputs if given.name not in data]
             named = with_options([*own, *self._named(data)], reading.given)
             folder = result_files.enter_context(temporary_folder()) if out is None else out
@@ -207,26 +233,28 @@ class Context:
                 writes_files=out is not None,
                 functions=tuple(udfs),
                 session=Session.of(params, time_zone),
-                is_idempotent=idempotent,
+                calls=calls,
             )
-            query = job.text
+            analyzed = analyzed_script(job.text, has_out=out is not None)
+            query = analyzed or job.text
+            monitor.is_watched |= analyzed is not None
             *changes, last = checked_statements(query) if self._is_kept else [Statement(query)]
             _check_result(changes, last, has_out=out is not None, explains=explain)
             staged = self._staged(self._read_by(query, named), data, reading.staging, out)
             job = replace(job, spec=job.spec.with_inputs(staged))
             if self._is_kept or not explain:
                 job = runner.with_workers(job)
-            call = SqlCall(job, self._catalog, runner, self._storage, reading.staging, on_progress)
+            call = SqlCall(job, self._catalog, runner, self._storage, reading.staging, monitor)
             for statement in changes:
                 call.apply(statement)
             if explain:
                 return call.explain(last)
-            if not last.has_result:
-                call.apply(last)
-                self._catalog = call.catalog
-                return no_result()
             summary = call.run(last)
             self._catalog = call.catalog
+            if analyzed:
+                return pa.table({"plan": [monitor.analysis()]}).to_reader()
+            if summary is None:
+                return no_result()
             return read_result(Path(folder), result_files) if out is None else summary
 
     @overload
@@ -259,8 +287,13 @@ class Context:
         out: None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> pa.RecordBatchReader: ...
-    @keywords.explains(keywords.FunctionKeywords, keywords.ReadKeywords, keywords.WriteKeywords)
-    @takes(ReadOptions, WriteOptions)
+    @keywords.explains(
+        keywords.FunctionKeywords,
+        keywords.JobKeywords,
+        keywords.ReadKeywords,
+        keywords.WriteKeywords,
+    )
+    @takes(CallOptions, ReportOptions, ReadOptions, WriteOptions)
     def map_partitions(
         self,
         function: Callable[..., object],
@@ -271,7 +304,7 @@ class Context:
         into: str | None = None,
         broadcast: Columns | Mapping[str, Data] = (),
         partitions: int | None = None,
-        idempotent: bool = False,
+        resume: bool = False,
         on_progress: OnProgress | None = None,
         **options: Unpack[keywords.DataKeywords],
     ) -> Summary | pa.RecordBatchReader:
@@ -283,7 +316,12 @@ class Context:
 
         ``into`` names a new table of the context for the results; ``overwrite`` replaces one.
         """
-        reading, writing = divided("map_partitions", options, ReadOptions, WriteOptions)
+        left = dict[str, Any](options)
+        calls, monitor = (
+            taken(CallOptions, left),
+            self._monitor(name_of(function), left, on_progress),
+        )
+        reading, writing = divided("map_partitions", left, ReadOptions, WriteOptions)
         if out is None and (writing.table or writing.partition_by or writing.append):
             raise ConfigError("table, partition_by and append require out")
         if into is not None and (out is not None or not self._is_kept):
@@ -291,22 +329,32 @@ class Context:
         if out is None:  # only Arrow's own format keeps every type
             compression = writing.compression or (None if into is None else "lz4")
             writing = replace(writing, output_format="arrow", compression=compression)
-        with self._call() as result_files:
+        with self._call() as result_files, monitor:
             if into is not None:
                 replaceable = ("input", "table") if writing.overwrite else ()
                 self._catalog.check_free(into, replaceable, "drop it, or pass overwrite=True")
             own, data, whole = function_inputs(self._catalog, inputs, by, broadcast)
             named = with_keys(with_options([*own, *self._named(data)], reading.given), by, whole)
+            is_resumable = out is not None and all(STREAM not in given.sources for given in named)
+            if resume and not is_resumable:
+                raise ConfigError(
+                    "resume requires out, and inputs that are files: write them first"
+                )
             packed = PackedFunction.of(function, [given.name for given in named])
 
             def run(folder: Name, *, writes_files: bool = True) -> Summary:
                 runner = self._runner
                 spec = runner.spec(named, partitions, runner.for_functions, folder, writing)
                 staged = self._staged(named, data, reading.staging, out)
-                stored = (self._with_files(given, reading.staging, on_progress) for given in staged)
-                spec = spec.with_inputs(tuple(stored))
+                stored = (self._with_files(given, reading.staging, monitor) for given in staged)
+                spec = replace(spec.with_inputs(tuple(stored)), resume=resume)
                 return runner.run_function(
-                    spec, packed, on_progress, writes_files=writes_files, is_idempotent=idempotent
+                    spec,
+                    packed,
+                    monitor,
+                    writes_files=writes_files,
+                    calls=calls,
+                    is_resumable=is_resumable,
                 )
 
             if out is not None:
@@ -318,6 +366,9 @@ class Context:
             folder = result_files.enter_context(temporary_folder())
             run(folder, writes_files=False)
             return read_result(folder, result_files)
+
+    def _monitor(self, title: str, options: dict[str, Any], show: OnProgress | None) -> Monitor:
+        return Monitor(title, taken(ReportOptions, options), show, self._server)
 
     def _named(self, data: Mapping[str, Data]) -> tuple[NamedInput, ...]:
         sources = {name: input_names(given) for name, given in data.items()}
@@ -343,22 +394,20 @@ class Context:
             self._runner.workers.stop()  # Ray's own tasks need the cores
         return self._storage.staged(named, data, staging, out)
 
-    def _with_files(
-        self, given: NamedInput, staging: Name | None, on_progress: OnProgress | None
-    ) -> NamedInput:
+    def _with_files(self, given: NamedInput, staging: Name | None, monitor: Monitor) -> NamedInput:
         """The rows of a view are stored until the call ends."""
         if given.sources != (STREAM,) or given.name not in self._catalog.views.names:
             return given
         query = all_of(given.name)
-        stored = self._own_call(query, (), staging, on_progress).stored(given.name, query)
+        stored = self._own_call(query, (), staging, monitor).stored(given.name, query)
         return replace(given, sources=stored.sources)
 
     def _own_call(
         self,
         query: str,
         udfs: tuple[object, ...],
-        staging: Name | None = None,
-        on_progress: OnProgress | None = None,
+        staging: Name | None,
+        monitor: Monitor,
     ) -> SqlCall:
         """A call on the context's own tables, with default options and without a result."""
         from laminar.context.sql_call import SqlCall
@@ -369,7 +418,7 @@ class Context:
             self._catalog.inputs, None, runner.for_queries, os.devnull, WriteOptions()
         )
         job = runner.with_workers(SqlJob.of(query, spec, writes_files=False, functions=udfs))
-        return SqlCall(job, self._catalog, runner, self._storage, staging, on_progress)
+        return SqlCall(job, self._catalog, runner, self._storage, staging, monitor)
 
     @contextmanager
     def _call(self) -> Iterator[ExitStack]:

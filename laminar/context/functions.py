@@ -10,10 +10,12 @@ import pyarrow as pa
 
 from laminar.batch.inputs import Data, checked_data
 from laminar.batch.options import (
+    CallOptions,
     Columns,
     Name,
     PerInput,
     ReadOptions,
+    ReportOptions,
     WorkerOptions,
     WriteOptions,
     taken,
@@ -23,6 +25,7 @@ from laminar.batch.summary import OnProgress, Summary
 from laminar.context.context import Context
 from laminar.context.keywords import (
     FunctionKeywords,
+    JobKeywords,
     MapKeywords,
     QueryKeywords,
     ReadKeywords,
@@ -77,8 +80,8 @@ def sql(
     explain: bool,
     **options: Unpack[SqlKeywords],
 ) -> Summary | pa.RecordBatchReader | str: ...
-@explains(QueryKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
-@takes(ReadOptions, WriteOptions, WorkerOptions)
+@explains(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@takes(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def sql(
     query: str,
     inputs: Mapping[str, Data] | None = None,
@@ -87,7 +90,6 @@ def sql(
     params: Parameters | None = None,
     time_zone: str | None = None,
     udfs: Sequence[object] = (),
-    idempotent: bool = False,
     explain: bool = False,
     partitions: int | None = None,
     on_progress: OnProgress | None = None,
@@ -111,7 +113,7 @@ def sql(
     given: dict[str, Any] = {**options}
     with _SingleCall(**asdict(taken(WorkerOptions, given))) as context:
         given |= {"out": out, "params": params, "time_zone": time_zone, "udfs": udfs}
-        given |= {"idempotent": idempotent, "explain": explain, "partitions": partitions}
+        given |= {"explain": explain, "partitions": partitions}
         return context.sql(query, inputs, on_progress=on_progress, **given)  # type: ignore[no-any-return]
 
 
@@ -133,8 +135,8 @@ def map_partitions(
     out: None = None,
     **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
-@explains(FunctionKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
-@takes(ReadOptions, WriteOptions, WorkerOptions)
+@explains(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@takes(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def map_partitions(
     function: Callable[..., object],
     inputs: Mapping[str, Data],
@@ -143,7 +145,7 @@ def map_partitions(
     out: Name | None = None,
     broadcast: Columns | Mapping[str, Data] = (),
     partitions: int | None = None,
-    idempotent: bool = False,
+    resume: bool = False,
     on_progress: OnProgress | None = None,
     **options: Unpack[SingleCallKeywords],
 ) -> Summary | pa.RecordBatchReader:
@@ -170,5 +172,5 @@ def map_partitions(
     given: dict[str, Any] = {**options}
     with _SingleCall(**asdict(taken(WorkerOptions, given))) as context:
         given |= {"by": by, "out": out, "broadcast": broadcast, "partitions": partitions}
-        given |= {"idempotent": idempotent, "on_progress": on_progress}
+        given |= {"resume": resume, "on_progress": on_progress}
         return context.map_partitions(function, checked_data(inputs), **given)  # type: ignore[no-any-return]

@@ -119,16 +119,33 @@ class WriteKeywords(TypedDict, total=False):
     replace_partitions: bool
 
 
+class JobKeywords(TypedDict, total=False):
+    """Options for failures and reports.
+
+    - ``idempotent``: a slow call of a function may get a second attempt while it runs.
+    - ``retries``: how often a call that raises or times out is repeated: 0, or 3 if ``idempotent``.
+    - ``task_timeout_s``: end a call, or a task of a query, that computes for longer than this.
+    - ``report``: an ``.html`` file for a page on the job, which is also written if it fails.
+    - ``dashboard``: True, or ``"HOST:PORT"``, serves that page during the job, and prints its URL.
+    """
+
+    idempotent: bool
+    retries: int | None
+    task_timeout_s: float | None
+    report: Name | None
+    dashboard: bool | str
+
+
 class ContextKeywords(WorkerKeywords, ReadKeywords):
     """All options of ``Context``."""
 
 
-class DataKeywords(ReadKeywords, WriteKeywords):
-    """The options of inputs and output."""
+class DataKeywords(ReadKeywords, WriteKeywords, JobKeywords):
+    """The options of inputs, output, failures and reports."""
 
 
 class SingleCallKeywords(DataKeywords, WorkerKeywords):
-    """The options of inputs, output and workers."""
+    """Those, and the options of the workers."""
 
 
 class QueryKeywords(DataKeywords, total=False):
@@ -139,7 +156,6 @@ class QueryKeywords(DataKeywords, total=False):
     - ``params``: the values of ``$name``, or as a list those of ``$1``, ``$2`` and so on.
     - ``time_zone``: the zone of all timestamps that have one, such as ``"Europe/Berlin"``.
     - ``udfs``: functions made with ``datafusion.udf``, ``udaf`` or ``udwf``.
-    - ``idempotent``: a slow task that calls ``udfs`` may get a second attempt while it runs.
     - ``partitions``: the partitions of each shuffle. By default they fit the memory limit.
     - ``on_progress``: a function that is called with each ``laminar.Snapshot``.
     """
@@ -147,7 +163,6 @@ class QueryKeywords(DataKeywords, total=False):
     params: Parameters | None
     time_zone: str | None
     udfs: Sequence[object]
-    idempotent: bool
     partitions: int | None
     on_progress: OnProgress | None
 
@@ -158,13 +173,13 @@ class FunctionKeywords(DataKeywords, total=False):
     - ``by``: the key columns, or a mapping of them by input name.
     - ``out``: a folder or URI for the results.
     - ``broadcast``: inputs that every call receives whole, or further data by name.
-    - ``idempotent``: a slow call may get a second attempt while it runs.
+    - ``resume``: keep the partitions that an interrupted run into ``out`` has finished.
     - ``partitions``: the number of calls. By default each partition fits the memory limit.
     - ``on_progress``: a function that is called with each ``laminar.Snapshot``.
     """
 
     broadcast: Columns | Mapping[str, Data]
-    idempotent: bool
+    resume: bool
     partitions: int | None
     on_progress: OnProgress | None
 

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Program, run_program
-from laminar.batch.options import Name, WorkerOptions, WriteOptions
+from laminar.batch.options import CallOptions, Name, WorkerOptions, WriteOptions
 from laminar.batch.planner.input_cache import InputCache
+from laminar.batch.report.monitor import Monitor
 from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec, NamedInput
-from laminar.batch.summary import OnProgress, Summary, log_notes
+from laminar.batch.summary import Summary, log_notes
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import Workers
 from laminar.hosting.user_modules import module_versions
@@ -82,21 +83,22 @@ class Runner:
         self._restart_if_changed(runs_user_code=bool(job.functions))
         return replace(job, spec=job.spec.resized(self.workers.size(self.for_queries)))
 
-    def run_query(self, job: SqlJob, plan: QueryPlan, on_progress: OnProgress | None) -> Summary:
+    def run_query(self, job: SqlJob, plan: QueryPlan, monitor: Monitor) -> Summary:
         """``job`` is a result of :meth:`with_workers`."""
         from laminar.query import program as query_program
 
         program = query_program.QueryProgram(job, plan, self.cache, self._is_remote)
-        return self._run(program, self.for_queries, query_program.WORKER_MODULES, on_progress)
+        return self._run(program, self.for_queries, query_program.WORKER_MODULES, monitor)
 
     def run_function(
         self,
         spec: JobSpec,
         function: PackedFunction,
-        on_progress: OnProgress | None,
+        monitor: Monitor,
         *,
         writes_files: bool,
-        is_idempotent: bool,
+        calls: CallOptions,
+        is_resumable: bool,
     ) -> Summary:
         """Reserve the workers of a function, and call it on each partition."""
         self._restart_if_changed(runs_user_code=True)
@@ -105,9 +107,10 @@ class Runner:
             function,
             writes_files=writes_files,
             is_remote=self._is_remote,
-            is_idempotent=is_idempotent,
+            calls=calls,
+            is_resumable=is_resumable,
         )
-        return self._run(program, self.for_functions, WORKER_MODULES, on_progress)
+        return self._run(program, self.for_functions, WORKER_MODULES, monitor)
 
     def _restart_if_changed(self, *, runs_user_code: bool) -> None:
         """A worker cannot forget a module that it has imported, nor its environment variables."""
@@ -126,15 +129,21 @@ class Runner:
         program: Program,
         sizing: Sizing,
         modules: Sequence[str],
-        on_progress: OnProgress | None,
+        monitor: Monitor,
     ) -> Summary:
-        bar, outcome = None if on_progress else ProgressBar.in_kernel(), "stopped"
-        show = bar.record if bar else on_progress
-        run = partial(run_program, program, on_progress=show, wants_totals=program.writes_files)
+        bar, outcome = None if monitor.on_progress else ProgressBar.in_kernel(), "stopped"
+        show = bar.record if bar else monitor.on_progress
+        run = partial(
+            run_program,
+            program,
+            on_progress=show,
+            wants_totals=program.writes_files,
+            monitor=monitor,
+        )
         try:
-            summary = log_notes(self.workers.run(sizing, modules, run, bar.draw if bar else None))
+            summary = self.workers.run(sizing, modules, run, bar.draw if bar else None)
             outcome = "finished"
         finally:
             if bar:
                 bar.draw(outcome)
-        return summary
+        return log_notes(monitor.finished(summary), monitor.snapshot.losses)

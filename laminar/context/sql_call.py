@@ -11,8 +11,9 @@ import pyarrow as pa
 
 from laminar.batch.options import Name
 from laminar.batch.planner.result_layout import result_layout
+from laminar.batch.report.monitor import Monitor
 from laminar.batch.spec import JobSpec, NamedInput
-from laminar.batch.summary import OnProgress, Summary
+from laminar.batch.summary import Summary
 from laminar.context.catalog import Catalog, Entry, is_mentioned
 from laminar.context.runner import Runner
 from laminar.context.storage import Storage
@@ -43,12 +44,12 @@ class SqlCall:
         runner: Runner,
         storage: Storage,
         staging: Name | None,
-        on_progress: OnProgress | None,
+        monitor: Monitor,
     ) -> None:
         self.catalog = catalog
         """With the changes of the statements so far. The context adopts it if the call succeeds."""
         self._job, self._runner, self._storage = job, runner, storage
-        self._staging, self._on_progress = staging, on_progress
+        self._staging, self._monitor = staging, monitor
         self._inputs = {given.name: given for given in job.spec.named_inputs}
 
     def apply(self, statement: Statement) -> None:
@@ -67,10 +68,13 @@ class SqlCall:
         self.catalog = replace(self.catalog, views=self.catalog.views.adding(name, statement))
         self._check_view(name)
 
-    def run(self, statement: Statement) -> Summary:
-        """Run a statement that has a result."""
+    def run(self, statement: Statement) -> Summary | None:
+        """Run the last statement of the call; None if it has no result."""
+        if not statement.has_result:
+            self.apply(statement)
+            return None
         job = self._job_for(self._query_of(statement))
-        return self._runner.run_query(job, self._plan(job), self._on_progress)
+        return self._runner.run_query(job, self._plan(job), self._monitor)
 
     def explain(self, statement: Statement) -> str:
         """The stages of the query of ``statement``."""
@@ -90,7 +94,7 @@ class SqlCall:
             spec = replace(job.spec, out=folder, writing=OutputOptions(), overwrite=False)
             plan = self._plan(replace(job, spec=spec, writes_files=False))
             job = replace(job, spec=_in_exact_format(spec, plan.schema), writes_files=True)
-            return self._runner.run_query(job, plan, self._on_progress)
+            return self._runner.run_query(job, plan, self._monitor)
 
         return self._storage.table(name, self._staging, write)[0]
 

@@ -17,7 +17,7 @@ from laminar.errors import ConfigError, FunctionError, OutputError
 from laminar.io.input_options import InputOptions
 from laminar.io.location import below, display_name, is_uri
 from laminar.io.naming import natural_key
-from laminar.io.read.sources import locate, reason
+from laminar.io.read.sources import on_filesystem, reason
 from laminar.io.write.block_files import REMEDY, block_folder
 from laminar.io.write.temporary_folder import temporary_folder
 
@@ -99,9 +99,9 @@ def _first_sources(inputs: Iterable[NamedInput]) -> set[str]:
 
 def _files_in(folder: str) -> tuple[str, ...]:
     try:
-        filesystem, path = locate(folder)
-        names = [file.base_name for file in filesystem.get_file_info(FileSelector(path))]
+        listed = on_filesystem(folder, lambda files, path: files.get_file_info(FileSelector(path)))
     except OSError as error:
         raise OutputError(f"cannot list {display_name(folder)}: {reason(error)}") from error
+    names = (file.base_name for file in listed)
     parts = sorted((name for name in names if name.startswith("part-")), key=natural_key)
     return tuple(below(folder, name) for name in parts)

@@ -3,7 +3,7 @@
 from contextlib import asynccontextmanager
 
 from laminar.admin.dashboard import Dashboard
-from laminar.admin.overview import Activity, Figure, Headline, TaskBar, WorkerRow
+from laminar.admin.overview import Activity, Figure, Headline, Recorder, TaskBar, WorkerRow
 from laminar.admin.server import HttpServer
 from laminar.config import AdminConfig
 
@@ -47,7 +47,8 @@ class Run:
 
 @asynccontextmanager
 async def served(run):
-    dashboard = Dashboard(run)
+    recorder = Recorder()
+    dashboard = Dashboard(lambda: recorder.add(run()))
     config = AdminConfig()
     async with HttpServer("127.0.0.1:0", dashboard.table, "a run", config) as server:
         yield dashboard, server

@@ -61,7 +61,8 @@ async def test_browsers_get_a_page_that_loads_nothing_from_elsewhere():
         text = await response.text()
         assert (response.status, response.content_type) == (200, "text/html")
         policy = response.headers["Content-Security-Policy"]
-    assert policy.startswith("default-src 'none'; script-src 'sha256-")
+    assert policy.startswith("default-src 'none'; ")
+    assert "; script-src 'sha256-" in policy
     assert "unsafe" not in policy
     assert "http" not in text.replace("http://www.w3.org/2000/svg", "")
 

@@ -3,17 +3,8 @@ import dataclasses
 import pytest
 
 from laminar.batch.summary import Summary
-from laminar.cli.text import (
-    count,
-    duration,
-    one_line,
-    plural,
-    printable,
-    rate,
-    size,
-    summary_lines,
-    table,
-)
+from laminar.cli.text import one_line, printable, summary_lines, table
+from laminar.units import count, duration, plural, rate, size
 
 
 @pytest.mark.parametrize(
@@ -46,7 +37,7 @@ def test_rate(number, text):
 
 
 @pytest.mark.parametrize(
-    ("seconds", "text"), [(0.04, "0.0 s"), (2.94, "2.9 s"), (64, "1:04"), (7207, "2:00:07")]
+    ("seconds", "text"), [(0.04, "40 ms"), (2.94, "2.9 s"), (64, "1:04"), (7207, "2:00:07")]
 )
 def test_duration(seconds, text):
     assert duration(seconds) == text

@@ -41,9 +41,9 @@ except ImportError:  # 964ac68
     from laminar.repartition import readers, saves
 saves.SHARE = 0
 batches = readers.Reader.batches
-def slowly(reader, *splits):
+def slowly(reader, *splits, **options):
     for split in splits:
-        yield from batches(reader, split)
+        yield from batches(reader, split, **options)
         time.sleep(1)
 readers.Reader.batches = slowly
 """

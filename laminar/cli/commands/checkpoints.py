@@ -13,10 +13,11 @@ from laminar.checkpoint.inspection import damages, jobs, records
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.cli.streams import print_error
-from laminar.cli.text import duration, one_line, plural, size
+from laminar.cli.text import one_line
 from laminar.errors import ConfigError, StoreError
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store
+from laminar.units import duration, plural, size
 
 EXIT_DAMAGED: Final = 1
 

@@ -58,7 +58,7 @@ def run(arguments: argparse.Namespace) -> int:
         cpus = spec.threads
         # A fixed part for the worker, and one for the command itself.
         memory_bytes = spec.memory_limit_bytes + 2 * FIXED_PART_BYTES
-        if arguments.job == "shuffle" and not job.resume:
+        if arguments.job != "sql" and not job.resume:
             command.insert(options_end(command), "--resume")  # in case the first pod is replaced
     if any(without_secrets(word) != word for word in command):
         print_error(
@@ -75,6 +75,7 @@ def run(arguments: argparse.Namespace) -> int:
             job.workers,
             cpus=cpus,
             memory_bytes=memory_bytes,
+            scratch_bytes=arguments.scratch,
             volumes=volumes,
             secrets=arguments.env_secret,
             account=arguments.service_account,

@@ -5,18 +5,21 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from laminar.batch.hosts import open_cluster
 from laminar.batch.inputs import check_table_names, reading_inputs
+from laminar.batch.report.monitor import Monitor
 from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.arguments import columns, utf8
+from laminar.cli.batch_run import run_monitored, run_with_display
 from laminar.cli.commands import shuffle
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
-from laminar.errors import ConfigError, WorkerError
+from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.prefork import PreforkHost
 from laminar.io.input_options import InputOptions
@@ -27,11 +30,12 @@ from laminar.repartition.compute.keys import with_keys
 def run(arguments: argparse.Namespace) -> int:
     """Run the job; returns the exit code. Raises :class:`~laminar.errors.ConfigError`."""
     shuffle.prepare_process()
+    return run_monitored(arguments, arguments.sql, partial(_run, arguments))
+
+
+def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
     sizing, options = sizing_of(arguments), shuffle.worker_options(arguments)
-    try:
-        cluster = open_cluster(options, sizing, is_elastic=True)
-    except WorkerError as error:
-        return shuffle.failed(error)
+    cluster = open_cluster(options, sizing, is_elastic=True)
     spec = job_spec(arguments, cluster.size if cluster else sizing.on_this_machine())
     query = Query(utf8(arguments.sql, "--sql"), arguments.per_partition)
     function = PackedFunction.of(query, [one.name for one in spec.named_inputs])
@@ -44,10 +48,13 @@ def run(arguments: argparse.Namespace) -> int:
         from laminar.repartition.compute.program import FunctionProgram
 
         async with open_pool(host, spec.size, WORKER_MODULES, options.capacity_timeout_s) as pool:
-            program = FunctionProgram.of(spec, function, writes_files=True, is_remote=bool(cluster))
-            return await run_program(program, pool, show)
+            program = FunctionProgram.of(
+                spec, function, writes_files=True, is_remote=bool(cluster), is_resumable=True
+            )
+            return await run_program(program, pool, show, monitor=monitor)
 
-    return shuffle.run_with_display(arguments, spec, job)
+    summary = run_with_display(arguments, monitor, job)
+    return shuffle.print_summary(summary, arguments.json, arguments.quiet)
 
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
@@ -73,6 +80,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
         output_format=arguments.format,
         compression=arguments.compression,
         overwrite=arguments.overwrite,
+        resume=arguments.resume,
     )
 
 

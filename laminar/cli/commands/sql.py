@@ -17,17 +17,20 @@ from laminar.batch.driver.running import run_program
 from laminar.batch.hosts import open_cluster, serve_if_agent
 from laminar.batch.inputs import reading_inputs
 from laminar.batch.planner.input_cache import InputCache
+from laminar.batch.report.monitor import Monitor
 from laminar.batch.results import read_result
 from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.arguments import utf8
+from laminar.cli.batch_run import EXIT_FAILURE, EXIT_OK, run_monitored, run_with_display
 from laminar.cli.commands import shuffle
 from laminar.cli.commands.map import input_arguments
 from laminar.cli.options.outputs import output_options
 from laminar.cli.result_table import json_lines, table_lines
 from laminar.cli.streams import print_error
-from laminar.errors import ConfigError, LaminarError
+from laminar.cli.text import printable
+from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.local import LocalHost
 from laminar.io.write.temporary_folder import temporary_folder
@@ -36,38 +39,51 @@ from laminar.query.job import SqlJob
 from laminar.query.planning import explain, plan_query
 from laminar.query.program import WORKER_MODULES, QueryProgram
 from laminar.query.script import Session
+from laminar.query.statements import analyzed_script
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the query; returns the exit code. Raises :class:`~laminar.errors.ConfigError`."""
     check_version()
+    return run_monitored(arguments, arguments.query, partial(_run, arguments))
+
+
+def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
     sizing, options, cache = sizing_of(arguments), shuffle.worker_options(arguments), InputCache()
     with ExitStack() as kept:
-        try:
-            if not arguments.explain:
-                serve_if_agent(options)
-            size = sizing.on_cluster([1]) if arguments.on else sizing.on_this_machine()
-            job = _job(arguments, size, kept)
-            if arguments.explain:
-                return _print(iter([explain(job, cache)]))
-            if cluster := open_cluster(options, sizing, is_elastic=True):
-                kept.callback(cluster.close)
-                job = replace(job, spec=job.spec.resized(cluster.size))
-            program = QueryProgram(job, plan_query(job, cache), cache, bool(cluster))
-        except ConfigError:
-            raise
-        except LaminarError as error:
-            return shuffle.failed(error)
+        if not arguments.explain:
+            serve_if_agent(options)
+        job = _job(
+            arguments, sizing.on_cluster([1]) if arguments.on else sizing.on_this_machine(), kept
+        )
+        if analyzed := analyzed_script(job.text, has_out=job.writes_files):
+            job, monitor.is_watched = replace(job, text=analyzed), True
+        if arguments.explain:
+            return _print(iter([explain(job, cache)]))
+        if cluster := open_cluster(options, sizing, is_elastic=True):
+            kept.callback(cluster.close)
+            job = replace(job, spec=job.spec.resized(cluster.size))
+        program = QueryProgram(job, plan_query(job, cache), cache, bool(cluster))
         host = cluster or LocalHost(job.spec.workers, options.network)
 
         async def query(show: OnProgress) -> Summary:
             async with open_pool(
                 host, job.spec.size, WORKER_MODULES, options.capacity_timeout_s
             ) as pool:
-                return await run_program(program, pool, show, wants_totals=job.writes_files)
+                return await run_program(
+                    program, pool, show, wants_totals=job.writes_files, monitor=monitor
+                )
 
-        report = None if job.writes_files else partial(_print_result, job, arguments.json)
-        return shuffle.run_with_display(arguments, job.spec, query, report)
+        summary = run_with_display(arguments, monitor, query)
+        if job.writes_files:
+            return shuffle.print_summary(summary, arguments.json, arguments.quiet)
+        if not analyzed:
+            return _print_result(job, arguments.json, summary)
+    if arguments.json:
+        return _print(
+            iter([json.dumps(shuffle.json_object(summary) | {"plan": monitor.analysis()})])
+        )
+    return _print(map(printable, monitor.analysis().split("\n")))
 
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
@@ -134,5 +150,5 @@ def _print(lines: Iterator[str]) -> int:
         pass
     except OSError as error:
         print_error(f"laminar: cannot write to standard output: {error.strerror or error}")
-        return shuffle.EXIT_FAILURE
-    return shuffle.EXIT_OK
+        return EXIT_FAILURE
+    return EXIT_OK

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import shutil
 import sys
+import textwrap
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from typing import Any, Final
@@ -15,9 +16,10 @@ from laminar.admin.client import AdminClient
 from laminar.admin.overview import Figure, Headline, Overview, Partitions, Series, Wait
 from laminar.cli.admin_request import admin_request
 from laminar.cli.display import bar
-from laminar.cli.text import count, duration, plural, printable, rate, size, table
+from laminar.cli.text import printable, table
 from laminar.errors import ProtocolError
 from laminar.hosting.progress_writer import Redrawn, fitted
+from laminar.units import count, duration, plural, rate, size
 
 STEPS: Final = "▁▂▃▄▅▆▇█"
 STEPS_MAX: Final = 32
@@ -25,6 +27,7 @@ WAITS_MAX: Final = 8
 
 WIDTH: Final = 120
 """The line width when the output is not a terminal."""
+TITLE_MAX: Final = 40
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -69,8 +72,10 @@ async def _overviews(events: AsyncIterator[Any]) -> AsyncIterator[Overview]:
 def render(overview: Overview, width: int) -> list[str]:
     """Render the overview as lines of at most ``width`` columns."""
     head = overview.headline
-    lines = [f"{head.title}  {head.state}  {duration(head.seconds)}", *_progress(head), ""]
-    lines += [f"! {finding}" for finding in overview.findings]
+    title = textwrap.shorten(head.title, TITLE_MAX, placeholder=" …") if head.is_job else head.title
+    state = f"{title}  {head.state}  {duration(head.seconds)}  {head.subtitle}"
+    lines = [state.rstrip(), *_progress(head), ""]
+    lines += [f"! {finding}" for finding in (overview.limit, *overview.findings) if finding]
     lines += table([_series(series) for series in overview.series])
     if overview.partitions is not None:
         lines += ["", _partitions(overview.partitions)]

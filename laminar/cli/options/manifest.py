@@ -9,8 +9,9 @@ import laminar
 from laminar.cli.options.common import (
     Adder,
     add_command,
+    size,
 )
-from laminar.hosting.manifest import USER
+from laminar.hosting.manifest import SCRATCH_BYTES, USER
 
 EXAMPLES: Final = """\
 examples:
@@ -43,6 +44,13 @@ def register(add: Adder) -> None:
         default=[],
         metavar="CLAIM:PATH",
         help="mount a PersistentVolumeClaim that all pods can write to; may be repeated",
+    )
+    option(
+        "--scratch",
+        type=size,
+        default=SCRATCH_BYTES,
+        metavar="SIZE",
+        help=f"disk space that each pod requests for spills (default {SCRATCH_BYTES >> 30}GiB)",
     )
     option(
         "--env-secret",

@@ -50,6 +50,11 @@ def register(add_parser: Adder) -> None:
         action="store_true",
         help="do not warn about clauses that apply to each partition separately",
     )
+    add(
+        "--resume",
+        action="store_true",
+        help="keep the partitions that an interrupted run into --out has finished",
+    )
     add_output_options(parser, size)
     add_execution_options(parser)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from laminar.batch.options import CAPACITY_TIMEOUT_S
+from laminar.batch.options import CAPACITY_TIMEOUT_S, DASHBOARD_ADDR
 from laminar.cli.options.common import (
     Adder,
     add_hosting,
@@ -16,7 +16,6 @@ from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
 from laminar.partition.hash_names import HASH_NAMES
 
-DASHBOARD_ADDR: Final = "127.0.0.1:0"
 JSON_HELP: Final = "print one JSON object instead of a summary"
 
 
@@ -177,6 +176,11 @@ def add_execution_options(parser: argparse.ArgumentParser, *, json_help: str = J
         dest="dashboard",
         metavar="HOST:PORT",
         help="serve the dashboard at this address, without authentication",
+    )
+    add(
+        "--report",
+        metavar="FILE.html",
+        help="write the dashboard's page to this file when the job ends, also if it fails",
     )
     add("--json", action="store_true", help=json_help)
     add("--quiet", action="store_true", help="suppress progress and the summary")

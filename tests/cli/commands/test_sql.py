@@ -9,12 +9,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.batch.activity import run_activity
+from laminar.admin.overview import Recorder
+from laminar.batch.report.activity import run_activity
 from laminar.batch.summary import StageProgress
 from laminar.cli.display import line, render
 from laminar.cli.main import main
 from laminar.cli.result_table import json_lines, table_lines
-from tests.batch.test_activity import NOW, SPEC
+from tests.batch.report.test_activity import CALL, NOW, SPEC
 from tests.hosting.test_clusters import laminar
 
 QUERY = "select city, sum(amount) total from sales group by 1 order by 2 desc"
@@ -90,14 +91,14 @@ def test_values_are_printed_exactly_and_cannot_control_the_terminal():
 def test_progress_and_the_dashboard_show_each_stage():
     stages = (
         StageProgress(1, "t → hash by k", 1200, 2048, 1024, 1.5, is_finished=True),
-        StageProgress(2, "stage 1 → result", 7, 56, 0, 0.5),
+        StageProgress(2, "stage 1 → result", 7, 56, 0, 0.5, tasks=40, tasks_finished=3),
     )
-    snapshot = replace(NOW, phase="running", stages=stages)
+    snapshot = replace(NOW, phase="running", stages=stages, all_stages=stages)
     first, second = render(snapshot)
     assert first == "  stage 1: 1,200 rows, 2.0 KiB, 1.0 KiB spilled, 1.5 s (t → hash by k)"
     assert second == line(snapshot)
-    assert "stage 2: 7 rows" in second
-    shown = run_activity(SPEC, snapshot).stages[0]
+    assert "stage 2: 3 of 40 tasks, 7 rows" in second
+    shown = Recorder().add(run_activity(SPEC, snapshot, CALL)).stages[0]
     assert (shown.name, shown.state) == ("stage 1: t → hash by k", "finished in 1.5 s")
     assert [figure.value for figure in shown.figures] == [1200, 2048, 1024]
 

@@ -18,10 +18,10 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.admin.overview import Recorder
-from laminar.batch.activity import run_activity
+from laminar.batch.report.activity import run_activity
 from laminar.cli.commands.top import STEPS_MAX, render, steps
 from tests.admin.fake_run import Run, served
-from tests.batch.test_activity import NOW, SPEC
+from tests.batch.report.test_activity import CALL, NOW, SPEC
 from tests.wiring import limited
 
 ROWS = 2_000_000
@@ -141,14 +141,14 @@ def test_a_run_without_a_dashboard_loads_no_server_and_no_engine(source, tmp_pat
 
 def overview():
     recorder = Recorder()
-    recorder.add(run_activity(SPEC, replace(NOW, seconds=8.0, workers=(None, None, None))))
-    return recorder.add(run_activity(SPEC, NOW))
+    recorder.add(run_activity(SPEC, replace(NOW, seconds=8.0, workers=(None, None, None)), CALL))
+    return recorder.add(run_activity(SPEC, NOW, CALL))
 
 
 def test_the_terminal_view_has_the_content_of_the_dashboard():
     text = " ".join(" ".join(render(overview(), 120)).split())
     for part in (
-        "a … → out shuffling 10.0 s",
+        "shuffle by id shuffling 10.0 s a, b → out",
         "60% ██████████████░░░░░░░░░░ read about 15.0 s left",
         "20% █████░░░░░░░░░░░░░░░░░░░ written",
         "! x !",
