@@ -19,7 +19,14 @@ from benchmarks.report import to_text
 from benchmarks.settings import Settings
 from tests import no_metadata
 
-ISOLATED = ("repartition", "objects", "fabric.join", "inputs.pruning", "inputs.tables")
+ISOLATED = (
+    "repartition",
+    "objects",
+    "fabric.join",
+    "inputs.latency",
+    "inputs.pruning",
+    "inputs.tables",
+)
 """These start Ray or cloud SDKs, which probe instance metadata addresses."""
 
 

@@ -39,6 +39,7 @@ TOPICS = {
     },
     Topic("inputs", "Reading inputs"): {
         "inputs.pruning": "Partition pruning",
+        "inputs.latency": "A store with latency",
         "inputs.tables": "Delta and Iceberg tables",
         "inputs.files": "Small and large files",
     },

@@ -11,7 +11,7 @@ from functools import partial
 from importlib import metadata
 from pathlib import Path
 
-from pyarrow.fs import copy_files
+from pyarrow.fs import S3FileSystem, copy_files
 
 from benchmarks import data
 from benchmarks.batch.verify import scan, verify
@@ -63,7 +63,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
 def _contest(settings: Settings, scale: float, others: Mapping[str, str]) -> Contest:
     source = data.lineitem_plain_strings(settings.cache, scale)
-    runs: dict[str, Trial] = {OURS: partial(_run, _laminar), DUCKDB: partial(_run, _duckdb)}
+    runs: dict[str, Trial] = {OURS: run_laminar, DUCKDB: partial(_run, _duckdb)}
     for name, entry in others.items():
         runs[name] = partial(run_peer, entry, SOURCE, KEY, OUTPUT, settings)
     ours, *peers = (
@@ -83,14 +83,28 @@ def _contest(settings: Settings, scale: float, others: Mapping[str, str]) -> Con
     )
 
 
+def run_laminar(size: str = "--workers") -> Sample:
+    """Shuffle :data:`SOURCE` into :data:`OUTPUT`, with two workers or two ``--threads``."""
+    return _run(partial(_laminar, size))
+
+
+def check_output(name: str, lake: S3FileSystem, source: Path, scratch: Path) -> None:
+    """Compare :data:`OUTPUT` with the local files ``source``, and delete it."""
+    scratch.mkdir()
+    copy_files("lake/out", str(scratch), source_filesystem=lake)
+    verify(f"{name} on S3", scratch, f"from {scan(source)}")
+    lake.delete_dir("lake/out")
+    shutil.rmtree(scratch)
+
+
 def _run(command: Callable[[], list[str]]) -> Sample:
     finished = run_command(command(), timeout_seconds=TIMEOUT_SECONDS)
     return Sample(finished.seconds, {WITHOUT_START: json.loads(finished.stdout)["seconds"]})
 
 
-def _laminar() -> list[str]:
+def _laminar(size: str) -> list[str]:
     command = [*laminar_command(), "shuffle", SOURCE, "--by", KEY, "--out", OUTPUT, "--json"]
-    return [*command, "--partitions", str(PARTITIONS), "--workers", str(WORKERS)]
+    return [*command, "--partitions", str(PARTITIONS), size, str(WORKERS)]
 
 
 def _duckdb() -> list[str]:
@@ -111,11 +125,7 @@ def _start(name: str, run: Trial, source: Path, settings: Settings) -> Iterator[
         os.sync()
         os.environ["AWS_ENDPOINT_URL"] = f"http://{address}"
         sample = run()
-        (root / "out").mkdir()
-        copy_files("lake/out", str(root / "out"), source_filesystem=lake)
-        verify(f"{name} on S3", root / "out", f"from {scan(source)}")
-        lake.delete_dir("lake/out")
-        shutil.rmtree(root / "out")
+        check_output(name, lake, source, root / "out")
         return sample
 
     with minio(root) as (address, lake):
