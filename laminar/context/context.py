@@ -149,9 +149,8 @@ class Context:
     def schema(self, query: str, *, udfs: Sequence[object] = ()) -> pa.Schema:
         """The columns of the result of ``query``, which is planned but not run."""
         with self._call():
-            return self._own_call(
-                query, tuple(udfs), None, Monitor(query, ReportOptions())
-            ).schema()
+            monitor = Monitor(query, ReportOptions())
+            return self._own_call(query, tuple(udfs), None, monitor).schema()
 
     @overload
     def sql(
@@ -317,10 +316,8 @@ class Context:
         ``into`` names a new table of the context for the results; ``overwrite`` replaces one.
         """
         left = dict[str, Any](options)
-        calls, monitor = (
-            taken(CallOptions, left),
-            self._monitor(name_of(function), left, on_progress),
-        )
+        calls = taken(CallOptions, left)
+        monitor = self._monitor(name_of(function), left, on_progress)
         reading, writing = divided("map_partitions", left, ReadOptions, WriteOptions)
         if out is None and (writing.table or writing.partition_by or writing.append):
             raise ConfigError("table, partition_by and append require out")

@@ -50,7 +50,7 @@ function showGraph(stages) {
     graph.append(make(`svg.${colourOf(stage.number)}`, { x, y, width: BOX.width, height: BOX.height }, make("title", {}, stage.description),
       make("rect.box", { width: BOX.width, height: BOX.height, rx: 4 }), make("rect", { width: 5, height: BOX.height }),
       make("text.name", { x: 13, y: 19 }, `stage ${stage.number} · ${tasksOf(stage)}`),
-      make("text", { x: 13, y: 37 }, clipped(stage.description, 34)),
+      make("text", { x: 13, y: 37 }, clipped(stage.description, 32)),
       make("text.soft", { x: 13, y: 55 }, [...outputOf(stage), duration(stage.seconds)].join(" · "))));
   }
   return [make("h2", {}, "Stages"), make("div.wide", {}, graph)];
@@ -70,7 +70,7 @@ function showStageTimes(stages) {
       [duration(stage.median_s)], [duration(stage.largest_s), make("small", { title: stage.largest_task }, clipped(stage.largest_task, 26))],
       ...Object.values(stage.phases).map(seconds => {
         const share = make("b.share");
-        share.style.width = `${seconds / longest * 100}%`;
+        share.style.width = `${seconds / longest * 3}rem`;
         return seconds ? [duration(seconds), share] : ["–"];
       })];
     return make(`tr.${colourOf(stage.number)}`, {}, make("td", {}, swatch("swatch", String(stage.number))), make("td", {}, stage.description),

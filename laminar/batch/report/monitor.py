@@ -73,9 +73,8 @@ class Monitor:
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         self._end(self._raised or error)
         with self._kept:
-            if not (
-                isinstance(error, SystemExit) and self.spec is None
-            ):  # a pod without the driver
+            is_agent_pod = isinstance(error, SystemExit) and self.spec is None
+            if not is_agent_pod:
                 self._write_report()
         if self._raised is not None:
             context = self._raised.__context__

@@ -138,7 +138,8 @@ class _Copy:
             groups = map(footer.metadata.row_group, split.pieces)
             self._chunks = [chunk for group in groups for chunk in chunk_ranges(group, columns)]
             end = footer.with_only(split.pieces)
-        parts, missing = [(0, MAGIC), (source.size - len(end), end)], requests(self._chunks)
+        parts: Held = [(0, MAGIC), (source.size - len(end), end)]
+        missing = requests(self._chunks)
         if source.remote and all(map(source.remote.holds, missing)):
             parts += (
                 (part.start, source.remote.read_at(len(part), part.start)) for part in missing
