@@ -154,11 +154,13 @@ async def follow(process: Process, on_stdout: Piecewise, on_stderr: Piecewise) -
 
 
 def kill(process: Process) -> None:
-    """Kill a child if it still runs."""
+    """Kill a child if it still runs, and the processes that the user's code has started in it."""
     if process.returncode is None:
         with suppress(ProcessLookupError):  # it has just exited
             # Not process.kill(): it may collect the exit code that asyncio waits for.
             os.kill(process.pid, signal.SIGKILL)
+        with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
+            os.killpg(process.pid, signal.SIGKILL)
 
 
 def environment() -> dict[str, str]:

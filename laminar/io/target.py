@@ -10,7 +10,7 @@ from typing import Final
 from laminar.io.output_options import OutputOptions
 from laminar.storage.cloud.bucket import Upload
 
-RESTART_REMEDY: Final = "start over with --overwrite instead of --resume"
+RESTART_REMEDY: Final = "start over without --resume"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

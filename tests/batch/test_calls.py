@@ -1,9 +1,11 @@
 """Calls of users' functions that raise, hang or stand out, on worker processes."""
 
+import fcntl
 import os
 import random
 import re
 import signal
+import subprocess
 import time
 from collections import Counter
 
@@ -154,6 +156,18 @@ def test_a_call_that_hangs_is_ended_with_its_stack(context, kind):
     message = r"(?s)(partition 0|calls enrich,) timed out after 0.3 s.*line \d+, in \S*hanging"
     with pytest.raises(FunctionError, match=message):
         run[kind]()
+
+
+def test_a_timeout_ends_the_child_processes_of_the_call(context, marks, tmp_path):
+    def locking(t):
+        with (tmp_path / "lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # held for as long as the child lives
+            if marks.take("stuck"):
+                subprocess.run(["sleep", "60"], stdout=lock, check=True)
+        return t
+
+    options = {"by": "id", "partitions": 1, "retries": 3, "task_timeout_s": 1}
+    assert ids(context.map_partitions(locking, **options)) == IDS
 
 
 def test_a_call_that_holds_the_interpreter_lock_is_ended_and_retried(context, marks, monkeypatch):

@@ -107,7 +107,7 @@ async def test_an_incompatible_resume_is_refused_and_keeps_the_checkpoint(stoppe
     os.utime(stopped / "in" / "b.parquet")
     with (
         anyio.fail_after(TEST_LIMIT_S),
-        pytest.raises(ResumeError, match=r"b\.parquet has changed: start over with --overwrite"),
+        pytest.raises(ResumeError, match=r"b\.parquet has changed: start over without --resume"),
     ):
         await run_job(spec(stopped, resume=True))
     os.truncate(checkpointed_file(stopped), 1_000)

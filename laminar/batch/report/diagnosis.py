@@ -34,6 +34,8 @@ def limit_of(stages: Sequence[StageProgress], seconds: float, planning_s: float,
     sources = [other for other in stages if other.number in (stage.number, *stage.inputs)]
     hottest = max(sources, key=lambda other: other.hot_key_share * other.rows)
     took = f"Stage {stage.number} took {duration(stage.seconds - stage.waiting_s)} of {whole}"
+    if stage.waiting_s > MAJOR_SHARE * stage.seconds:
+        took += f" after waiting {duration(stage.waiting_s)} for a worker"
     return f"{took}, {_cause(stage, hottest, store)}."
 
 

@@ -85,6 +85,9 @@ class Monitor:
 
     def begin(self, spec: JobSpec) -> None:
         """A job of the call is planned, and starts now."""
+        if (report := self._report) and report.resolve().is_relative_to(Path(spec.out).resolve()):
+            self._report = None
+            raise ConfigError(f"readers would take the report {report} for data: put it beside out")
         if self.is_watched and self.snapshot is not NO_JOB:
             self.notes.append(f"An earlier job of this call: {self.overview().limit}")
             self._started += self.planning_s + self.snapshot.seconds

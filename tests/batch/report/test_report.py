@@ -158,6 +158,12 @@ def test_the_command_analyzes_and_reports_a_query_that_cannot_be_planned(numbers
     assert error["message"].split() == overview_in(report)["error"].split()
 
 
+def test_a_report_inside_the_output_is_refused(context, report):
+    with pytest.raises(ConfigError, match="put it beside out"):
+        context.sql("select 1", out=report.parent, report=report)
+    assert not list(report.parent.iterdir())
+
+
 def test_an_interrupted_job_has_a_report(context, report):
     def interrupt(snapshot):
         if any(attempt.stage == 2 for attempt in snapshot.attempts):

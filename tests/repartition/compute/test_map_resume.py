@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 from functools import partial
+from types import ModuleType
 
 import pyarrow as pa
 import pyarrow.dataset as ds
@@ -293,3 +294,43 @@ def test_the_digest_follows_the_code_and_the_values_that_a_function_uses():
     assert digest(source) == digest(f"# a comment\n\n{source}")
     edits = ("2", "3"), ("*", "+"), ("'b'", "'c'"), ("in t", "in t[1:]")
     assert len({digest(source), *(digest(source.replace(*edit)) for edit in edits)}) == 5
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "return rates.plain()",
+        "from rates import cached; return cached()",
+        "return rates.Table().rate",
+        "return rates.fixed.get()",
+    ],
+)
+def test_the_digest_follows_the_users_modules_and_classes(body, monkeypatch):
+    def digest(rate, unused):
+        module = ModuleType("rates")
+        module.__file__ = "/job/rates.py"
+        monkeypatch.setitem(sys.modules, "rates", module)
+        source = f"""if True:
+            import functools
+            UNUSED = {unused}
+            def plain(): return {rate}
+            cached = functools.cache(plain)
+            class Base: rate = property(lambda self: {rate})
+            class Table(Base): pass
+            class Fixed: get = staticmethod(plain)
+            fixed = Fixed()
+        """
+        exec(source, vars(module))
+        exec(f"import rates\ndef f(t): {body}", names := {})
+        return digest_of(names["f"])
+
+    assert digest(1, unused=1) == digest(1, unused=2) != digest(100, unused=1)
+
+
+def test_the_remedy_for_a_refused_append_keeps_the_earlier_rows(job):
+    job.run()
+    job.stop(11, append=True)
+    with pytest.raises(ResumeError, match=r"start over without --resume$"):
+        job.run(append=True, partitions=4)
+    job.run(append=True, partitions=4, resume=False)
+    assert job.ids == sorted(2 * IDS)

@@ -1,22 +1,29 @@
 """A digest that changes when a user edits a function.
 
 A pickle cannot serve: it has only the name of an importable function, and differs from run to run
-for others. The digest covers the code, and the plain values and the user's functions that it names.
+for others. The digest covers the code, and the plain values and the user's code that it names.
 """
 
 from __future__ import annotations
 
 import hashlib
+import sys
+import sysconfig
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
-from types import CodeType, FunctionType, MethodType
+from datetime import date, timedelta
+from decimal import Decimal
+from functools import cache, partial
+from pathlib import PurePath
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 VALUES_MAX: Final = 20_000
 """A larger lookup table is covered only in part."""
 
-_PLAIN: Final = (str, bytes, int, float, complex, type(None))
+_PLAIN: Final = (str, bytes, int, float, complex, type(None), Decimal, date, timedelta, PurePath)
+_WRAPPERS: Final = (staticmethod, classmethod, type(cache(id)))
+_STANDARD_LIBRARY: Final = ("<frozen ", sysconfig.get_path("stdlib"))
 
 
 def digest_of(function: object) -> str:
@@ -38,26 +45,60 @@ def _parts(value: Any, *, is_root: bool) -> Iterator[object]:
     if isinstance(value, CodeType):
         yield from (value.co_code, *value.co_names, *value.co_consts)
     elif isinstance(value, FunctionType):
-        if is_root or "-packages" not in value.__code__.co_filename:
+        if is_root or _is_users(value.__code__.co_filename):
             yield from _parts_of_function(value)
     elif isinstance(value, partial):
         yield from (value.func, value.args, value.keywords)
     elif isinstance(value, MethodType):
-        yield value.__func__
+        yield from (value.__func__, value.__self__)
     elif isinstance(value, set | frozenset):
         yield from sorted((item for item in value if isinstance(item, _PLAIN)), key=repr)
     elif isinstance(value, tuple | list | dict):
         yield from value.items() if isinstance(value, dict) else value
-    elif is_root:
-        yield from (type(value).__call__, getattr(value, "__dict__", None))
+    elif isinstance(value, property):
+        yield value.fget
+    else:
+        yield from _parts_of_object(value, is_root=is_root)
+
+
+def _parts_of_object(value: object, *, is_root: bool) -> Iterator[object]:
+    kind = value if isinstance(value, type) else type(value)
+    if not (is_root or _is_users_module(sys.modules.get(kind.__module__))):
+        if isinstance(value, _WRAPPERS):
+            yield value.__wrapped__
+    elif value is kind:
+        yield from kind.__bases__
+        for name, member in vars(kind).items():
+            if isinstance(member, FunctionType) or not name.startswith("__"):
+                yield member
+    else:
+        yield from (kind, getattr(value, "__dict__", None))
+
+
+def _is_users(path: str) -> bool:
+    return "-packages" not in path and not path.startswith(_STANDARD_LIBRARY)
+
+
+def _is_users_module(value: object) -> bool:
+    if not isinstance(value, ModuleType):
+        return False
+    path = vars(value).get("__file__") or next(iter(vars(value).get("__path__", ())), "")
+    return _is_users(path) if path else value.__name__ == "__main__"
 
 
 def _parts_of_function(function: FunctionType) -> Iterator[object]:
     yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):  # not assigned yet
-            yield cell.cell_contents
     codes = [function.__code__]
     for code in codes:  # grows
         codes += (inner for inner in code.co_consts if isinstance(inner, CodeType))
-        yield from map(function.__globals__.get, code.co_names)
+    names = [name for code in codes for name in code.co_names]
+    values = [function.__globals__.get(name, sys.modules.get(name)) for name in names]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # not assigned yet
+            values.append(cell.cell_contents)
+    modules = set[object]()
+    for value in values:  # grows
+        if _is_users_module(value) and value not in modules:
+            modules.add(value)
+            values += map(vars(value).get, names)
+        yield None if isinstance(value, ModuleType) else value
