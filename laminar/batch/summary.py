@@ -13,8 +13,6 @@ from laminar.io.commit.replacement import Removal
 from laminar.redaction import without_secrets
 
 _log = logging.getLogger(__name__)
-events_log = logging.getLogger("laminar.batch.events")
-"""Gets each loss, retry and warning of a job when it happens."""
 
 PEERS_PER_S_MAX = 32
 

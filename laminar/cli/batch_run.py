@@ -14,9 +14,10 @@ from typing import Final
 
 import anyio
 
+from laminar.batch.events import events_log
 from laminar.batch.options import ReportOptions
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.summary import OnProgress, Summary, events_log
+from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.display import Display, StreamDisplay
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
 from laminar.cli.streams import print_error, settle

@@ -15,6 +15,7 @@ import anyio
 from laminar.batch.driver.call_policy import CallPolicy
 from laminar.batch.driver.members import Members
 from laminar.batch.driver.stage import Stage, with_merges
+from laminar.batch.events import events_log
 from laminar.batch.hosts import TIMEOUTS
 from laminar.batch.protocol import CallResult, FilePiece, Finished, JobSettings, Output, RunningCall
 from laminar.batch.publisher import Destination
@@ -24,7 +25,7 @@ from laminar.batch.report.stage_record import TaskResult
 from laminar.batch.scheduling.orders import Complete, GiveUp
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import TaskId
-from laminar.batch.summary import OnProgress, Snapshot, StageProgress, Summary, events_log
+from laminar.batch.summary import OnProgress, Snapshot, StageProgress, Summary
 from laminar.batch.worker.results import cannot_keep
 from laminar.errors import LaminarError, WorkerError
 from laminar.io.location import display_name

@@ -11,9 +11,10 @@ from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Self
 
+from laminar.batch.events import events_log
 from laminar.batch.options import ReportOptions
 from laminar.batch.spec import JobSpec
-from laminar.batch.summary import OnProgress, Snapshot, Summary, events_log
+from laminar.batch.summary import OnProgress, Snapshot, Summary
 from laminar.errors import ConfigError, LaminarError
 from laminar.redaction import secret_values
 

@@ -10,10 +10,11 @@ from functools import partial
 
 import anyio.to_thread
 
+from laminar.batch.events import events_log
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.skew import skew_notes
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress, events_log
+from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress
 from laminar.errors import JobError
 from laminar.hosting.supervisor import Exited, Unresponsive, WaitExpired
 from laminar.io.commit.output import Output
