@@ -70,7 +70,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
                 groups=[contestants],
                 targets={(OURS, POLARS): target} if factor == 1 else {},
                 ceilings={REQUESTS: 400} if factor == 1 and "small" in title else {},
-                repeats=None if factor == 1 else 3,
+                repeats=None if factor == 1 else 2 if "shuffle" in title else 5,
                 warm_ups=int(factor == 1),
             )
 
