@@ -15,7 +15,7 @@ from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.skew import skew_notes
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress
-from laminar.errors import JobError
+from laminar.errors import JobError, LaminarError
 from laminar.hosting.supervisor import Exited, Unresponsive, WaitExpired
 from laminar.io.commit.output import Output
 from laminar.io.location import display_name
@@ -107,9 +107,7 @@ class Run:
     async def through(self, open_output: Callable[[], object]) -> None:
         """Plan the job and run it until every worker has finished its files."""
         self.show("starting")
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(anyio.to_thread.run_sync, open_output)
-            self._plan = plan = (await self._prepare()).plan
+        self._plan = plan = (await self._prepare_beside(open_output)).plan
         self._packs = list(pack(plan.splits, self._request.readers))
         self._stragglers = Stragglers([sum(one.size_bytes for one in of) for of in self._packs])
         absent = [member.number for member in self._slots.members if not member.address]
@@ -260,6 +258,16 @@ class Run:
 
     async def _delete_begun(self, partitions: Container[int]) -> None:
         await anyio.to_thread.run_sync(self._output.delete_begun, partitions, frozenset(self.files))
+
+    async def _prepare_beside(self, open_output: Callable[[], object]) -> Planned:
+        """If both fail, the output's error is reported, whichever comes first."""
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(anyio.to_thread.run_sync, open_output)
+            try:
+                return await self._prepare()
+            except LaminarError as error:
+                failure = error
+        raise failure
 
     async def _prepare(self) -> Planned:
         """Have one worker plan the job while the others start; some may join late."""
