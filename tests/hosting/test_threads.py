@@ -49,4 +49,4 @@ def test_dask_counts_the_threads_of_each_worker(servers):
     with connect(servers, 2, 3) as cluster:
         for name in "ab":
             cluster.launch(Ticket(f"agent-{name}", "127.0.0.1:1", "00" * 16))
-        assert list(cluster._free_threads(cluster._workers()).values()) == [4 - 3, 4 - 3]
+        assert [load.free for load in cluster._loads(cluster._workers()).values()] == [4 - 3, 4 - 3]
