@@ -17,7 +17,7 @@ class TaskTimes(NamedTuple):
 
     @property
     def total(self) -> float:
-        """Those of all phases."""
+        """The seconds of all phases."""
         return self.reading + self.fetching + self.computing + self.writing
 
     def plus(self, other: TaskTimes) -> TaskTimes:

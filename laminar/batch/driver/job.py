@@ -15,7 +15,7 @@ import anyio
 from laminar.batch.driver.call_policy import CallPolicy
 from laminar.batch.driver.members import Members
 from laminar.batch.driver.stage import Stage, with_merges
-from laminar.batch.events import events_log
+from laminar.batch.events import log_new_events
 from laminar.batch.hosts import TIMEOUTS
 from laminar.batch.protocol import CallResult, FilePiece, Finished, JobSettings, Output, RunningCall
 from laminar.batch.publisher import Destination
@@ -66,7 +66,7 @@ class Job:
         timeout_s = request.settings.call_timeout_s
         self.calls = CallPolicy(request.retries, timeout_s, limit_bytes, random.Random())
         self.results: dict[TaskId, dict[int, CallResult]] = {}
-        """Those of the finished calls of unfinished tasks, by partition."""
+        """The results of the finished calls of unfinished tasks, by partition."""
         self.flushing: set[int] = set()
         """The attempts that have computed their result, and wait for storage."""
         self.failure: BaseException | None = None
@@ -263,7 +263,7 @@ class Job:
     def show(self) -> None:
         """Log new events, and pass a snapshot to the callback, whose error ends the job."""
         on_progress, monitor = self.request.on_progress, self.request.monitor
-        self._log_events()
+        self._logged = log_new_events(self.progress.events, self._logged)
         if on_progress is None and not (monitor and monitor.is_watched):
             return
         snapshot = self.record()
@@ -272,11 +272,6 @@ class Job:
                 on_progress(snapshot)
         except BaseException as error:  # noqa: BLE001 - raised in the job's own task
             self.fail(error)
-
-    def _log_events(self) -> None:
-        events, self._logged = self.progress.events[self._logged :], len(self.progress.events)
-        for text in events:
-            events_log.warning("%s", text)
 
     def record(self) -> Snapshot:
         """Take a snapshot, and give it to the monitor."""

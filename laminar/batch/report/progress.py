@@ -53,7 +53,7 @@ class Progress:
         return TaskId(task.stage, self._first_merges.get(task.stage, 0) + task.task)
 
     def stage_completed(self, number: int, now: float) -> None:
-        """Its time stops, although tasks may run again."""
+        """The stage's time stops, although tasks may run again."""
         self._stages[number].ended_s = now
 
     def attempt_started(self, number: int, worker: int, task: TaskId, now: float) -> None:
@@ -71,7 +71,7 @@ class Progress:
     def attempt_finished(
         self, number: int, result: TaskResult, times: TaskTimes, now: float
     ) -> None:
-        """Its result replaces an earlier one of the task."""
+        """``result`` replaces an earlier one of the task."""
         if (task := self.task_of(number)) is None:
             return
         attempt = self._attempts[number]
@@ -112,12 +112,11 @@ class Progress:
         """Add keys of the rows that a stage has shuffled."""
         self._stages[abs(stage)].sampled(sample)
 
-    def warn(self, text: str) -> bool:
-        """Record a warning; returns whether it is new."""
-        if is_new := text not in self._warnings:
+    def warn(self, text: str) -> None:
+        """Record a warning, unless it is a repetition."""
+        if text not in self._warnings:
             self._warnings[text] = None
             self.events.append(text)
-        return is_new
 
     def worker_lost(self, text: str, last: WorkerProgress | None) -> None:
         """The first losses are named in the summary."""

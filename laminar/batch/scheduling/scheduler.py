@@ -155,7 +155,7 @@ class Scheduler(Generic[H]):
         return self._fail(number, reason)
 
     def attempt_raised(self, number: int, retry_at: float) -> None:
-        """Its own code has failed. The caller limits how often that may happen."""
+        """The user's code has failed. The caller limits how often that may happen."""
         if (attempt := self._attempts.end(number)) and not attempt.is_cancelled:
             self._retry_at[attempt.task] = retry_at
 

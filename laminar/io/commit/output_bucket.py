@@ -165,9 +165,8 @@ class BucketOutput:
         self._saved = False
 
     def _abort(self, unwanted: Callable[[str], bool]) -> None:
-        all_results(
-            self._bucket.abort, [one for one in self._bucket.uploads() if unwanted(one.name)]
-        )
+        uploads = [upload for upload in self._bucket.uploads() if unwanted(upload.name)]
+        all_results(self._bucket.abort, uploads)
 
     @contextmanager
     def _failing(self, action: str) -> Iterator[None]:

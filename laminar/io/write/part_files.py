@@ -73,7 +73,7 @@ class PartFiles(Protocol):
         """Raise :class:`~laminar.errors.ResumeError` unless an earlier run's files are intact."""
 
     def lost(self, files: Sequence[File]) -> list[File]:
-        """Those of an earlier run's files that can no longer be published."""
+        """The files of an earlier run that can no longer be published."""
 
 
 def part_files(place: Path | str, spill_dirs: Sequence[Path] = ()) -> PartFiles:

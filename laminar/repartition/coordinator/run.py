@@ -10,7 +10,7 @@ from functools import partial
 
 import anyio.to_thread
 
-from laminar.batch.events import events_log
+from laminar.batch.events import log_new_events
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.skew import skew_notes
 from laminar.batch.report.monitor import Monitor
@@ -318,9 +318,7 @@ class Run:
     def show(self, phase: str = "") -> None:
         """Log new events, and pass a snapshot to the progress callback and the monitor."""
         self._phase = phase or self._phase
-        events, self._logged = self._losses.messages[self._logged :], len(self._losses.messages)
-        for text in events:
-            events_log.warning("%s", text)
+        self._logged = log_new_events(self._losses.messages, self._logged)
         if self._on_progress is not None:
             self._on_progress(self.record())
         elif self._monitor is not None and self._monitor.is_watched:

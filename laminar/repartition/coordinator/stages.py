@@ -41,7 +41,7 @@ class ShuffleStages:
         self.progress.stage_added(StageProgress(READING, description, tasks=reads, started_s=now))
 
     def read_assigned(self, worker: int, read: Read, now: float) -> None:
-        """It may wait on its worker."""
+        """The read may wait on its worker."""
         self._running[worker].add(read.number)
         self.progress.attempt_started(read.number, worker, TaskId(READING, read.split), now)
 

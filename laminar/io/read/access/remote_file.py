@@ -33,7 +33,7 @@ def changed(name: str) -> InputError:
 
 
 class RemoteFile:
-    """Its methods raise ``OSError``, or the error of :func:`changed`.
+    """One version of an object. Methods raise ``OSError``, or the error of :func:`changed`.
 
     Without a ``version``, a request finds the current one, and may bring ``tail_bytes`` with it.
     """

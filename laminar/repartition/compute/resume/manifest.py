@@ -103,7 +103,7 @@ class MapManifest(msgspec.Struct):
 
     @property
     def results(self) -> dict[int, TaskFiles]:
-        """Those of the finished partitions."""
+        """The results of the finished partitions."""
         return {
             partition: TaskFiles(
                 tuple(
