@@ -96,6 +96,11 @@ def leaves(fields: Iterable[Field]) -> Iterator[Field]:
             yield field
 
 
+def leaf_count(schema: pa.Schema) -> int:
+    """The number of :func:`leaves`."""
+    return sum(1 for _ in leaves(schema))
+
+
 def map_leaves(schema: pa.Schema, change: Callable[[int, Field], Field]) -> pa.Schema:
     """``schema`` with ``change(Parquet column number, field)`` for every leaf.
 

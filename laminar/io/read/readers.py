@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import partial
@@ -16,7 +17,7 @@ from laminar.io import hive
 from laminar.io.dialects.pandas import range_index
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import Budget
-from laminar.io.nested import is_text
+from laminar.io.nested import is_text, leaf_count
 from laminar.io.read.access.input_file import InputFile, check_unchanged, confirm_reads, whole_file
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
@@ -40,6 +41,9 @@ from laminar.shuffle.buffer.mapped import MappedFile
 
 TEXT_BLOCK_BYTES_MAX: Final = 4 << 20
 COMBINED_BYTES_MAX: Final = 8 << 20
+LEAF_BYTES_MIN: Final = 2 << 10
+"""A batch is not sliced below this size for each leaf column, because Arrow's bookkeeping for a
+shorter array takes about as much memory as its values, and far more time."""
 
 
 class Reader:
@@ -205,7 +209,9 @@ class Reader:
         if size <= 2 * self._budget.batch_bytes:
             yield batch
             return
-        rows = self._budget.batch_rows(size / batch.num_rows)
+        slices_max = max(1, size // (LEAF_BYTES_MIN * leaf_count(batch.schema)))
+        rows_min = math.ceil(batch.num_rows / slices_max)
+        rows = max(rows_min, self._budget.batch_rows(size / batch.num_rows))
         for start in range(0, batch.num_rows, rows):
             yield batch.slice(start, rows)
 

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.io.memory_budget import MIB, PAGE_BYTES
-from laminar.io.nested import leaf_arrays, storage
+from laminar.io.nested import leaf_arrays, leaves, storage
 
 WRITE_BATCH_ROWS: Final = 1024
 """Arrow's default for the rows after which the size of a page is checked."""
@@ -73,5 +73,8 @@ def _last_column_bytes(rows: pa.Table) -> int:
 
 def _longest(column: Any) -> int:
     """The length of the longest string or binary value, also within lists and structs."""
+    kinds = (storage(leaf.type) for leaf in leaves([pa.field("", column.type)]))
+    if not any(kind.id in _BINARY_IDS for kind in kinds):
+        return 0
     arrays = [array for array in leaf_arrays(column.chunks) if array.type.id in _BINARY_IDS]
     return max((pc.max(pc.binary_length(array)).as_py() or 0 for array in arrays), default=0)

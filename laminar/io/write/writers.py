@@ -21,7 +21,7 @@ from laminar.io.allocators import release_freed_memory
 from laminar.io.dialects.logical_types import is_ordered, name_of
 from laminar.io.dialects.metadata import for_file
 from laminar.io.memory_budget import OUT_OF_MEMORY
-from laminar.io.nested import FieldPath, children, leaves, map_child_arrays, walk
+from laminar.io.nested import FieldPath, children, leaf_count, leaves, map_child_arrays, walk
 from laminar.io.output_options import OutputFormat
 from laminar.io.read.sources import reason
 from laminar.io.schema import changed_fields, conform, physical_schema
@@ -65,18 +65,19 @@ class WriterBudget:
     long_value_lock: Lock = dataclasses.field(default_factory=Lock)
     """Held while a value is encoded that is too long for one thread's memory."""
 
-    def admits(self, rows: pa.Table, pages_bytes: int = 0) -> bool:
+    def admits(self, rows: pa.Table, column_chunks: int, pages_bytes: int = 0) -> bool:
         """Whether to write ``rows`` as a row group now; charges its metadata to the budget.
 
-        ``pages_bytes`` is by how much the memory that its file retains would grow.
+        A struct has one of the ``column_chunks`` for each field. ``pages_bytes`` is by how much the
+        memory that the file retains would grow.
         """
         least = COLUMN_CHUNK_BYTES_MIN  # counting rows is cheaper than adding up many slices
-        if len(rows) < least and rows.get_total_buffer_size() < least * rows.num_columns:
+        if len(rows) < least and rows.get_total_buffer_size() < least * column_chunks:
             return False
         if pages_bytes > max(0, self.pages_bytes):
             return False
         self.pages_bytes -= pages_bytes
-        self.footers_bytes -= FOOTER_BYTES_PER_COLUMN * rows.num_columns
+        self.footers_bytes -= FOOTER_BYTES_PER_COLUMN * column_chunks
         return self.footers_bytes >= 0
 
 
@@ -94,6 +95,11 @@ class Encoding:
     """The sort order of the written rows."""
     for_table: bool = False
     """Write statistics and NaN counts for all columns; a table copies them into its log."""
+
+    @cached_property
+    def column_chunks(self) -> int:
+        """The number of column chunks in a row group."""
+        return leaf_count(self.physical)
 
     @cached_property
     def parquet_setup(self) -> WriterSetup:
@@ -180,7 +186,8 @@ class ParquetFile:
     def _is_admitted(self, rows: pa.Table) -> bool:
         batch_rows = self._batch_rows if self._writer else long_values.write_batch_rows(rows)
         retained = long_values.retained_bytes(rows, batch_rows)
-        if admitted := self._budget.admits(rows, retained - self._retained_bytes):
+        growth = retained - self._retained_bytes
+        if admitted := self._budget.admits(rows, self._encoding.column_chunks, growth):
             self._retained_bytes = retained
         return admitted
 

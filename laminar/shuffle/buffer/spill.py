@@ -13,7 +13,7 @@ from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryFile
 from threading import Lock
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -32,6 +32,7 @@ COMPRESSED_BYTES_MAX: Final = 64 << 20
 """A larger block is not compressed, because that copies it."""
 
 PREFETCH_BYTES: Final = 32 << 20
+WRITE_BYTES: Final = 64 << 10
 
 
 class Spill:
@@ -54,10 +55,14 @@ class Spill:
     def append(self, batches: Iterator[pa.RecordBatch]) -> int:
         """Write one table, of at least one batch, and return its index."""
         first = next(batches)
-        with pa.ipc.new_stream(self._file, first.schema) as writer:
+        # Without Arrow's own buffer, each array of a wide table would need the GIL.
+        arrow: Any = pa
+        sink = arrow.BufferedOutputStream(arrow.PythonFile(self._file, "w"), WRITE_BYTES)
+        with pa.ipc.new_stream(sink, first.schema) as writer:
             writer.write_batch(first)
             for batch in batches:
                 writer.write_batch(batch)
+        sink.detach()
         self._file.flush()
         self._ends.append(self._file.tell())
         return len(self._ends) - 2

@@ -167,6 +167,9 @@ class JsonReader:
             json_types.converted(json_parser.parse(text, self._exact_schema, "ignore"), self._exact)
         for part, table in self._discover(text, None):
             rows += table.num_rows
+            if table.num_rows * self._fields > CELLS_MAX // 8 > len(part):
+                # Sparse rows free many buffers of odd sizes, which the allocator does not reuse.
+                pa.default_memory_pool().release_unused()
             wanted = table.select(list(filter(self._is_wanted, table.column_names)))
             if self._file.rules.since_0_3:
                 self.precision.observe(part, wanted, measure=measure)
