@@ -23,6 +23,7 @@ from anyio.abc import Process, TaskGroup
 from laminar.bus.bus import Bus, Dial
 from laminar.bus.subscription import Subscription
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
+from laminar.hosting.activity import ActivityProbe
 from laminar.hosting.addresses import own_host
 from laminar.hosting.conversation import (
     JOB,
@@ -41,6 +42,7 @@ from laminar.hosting.messages import (
     Input,
     LinkCheck,
     Order,
+    Running,
     Start,
     Started,
     StderrData,
@@ -65,6 +67,7 @@ REACH_S: Final = 10.0
 """Timeout for a new agent to connect to the driver, and again to check that link."""
 
 NOTICE_POLL_S: Final = 1.0
+ACTIVITY_INTERVAL_S: Final = 1.0
 DISCONNECTED_MAX_S: Final = 4.0
 """An agent that is disconnected from the driver for this long kills its worker and exits."""
 
@@ -276,7 +279,7 @@ class _RelayedProcess:
     def __init__(self, conversation: Conversation) -> None:
         self._send_event = conversation.send
         self._process: Process | None = None
-        self._killed = self._is_terminated = False
+        self._killed = self._is_terminated = self._has_reported = False
         self._send, self._input = anyio.create_memory_object_stream[bytes](inf)
 
     def apply(self, order: Order) -> None:
@@ -314,6 +317,7 @@ class _RelayedProcess:
             await self._send_event(Started(process.pid))
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._feed, process)
+                tasks.start_soon(self._report_activity, ActivityProbe(process.pid))
                 code = await follow(process, self._pass_on(StdoutData), self._pass_on(StderrData))
                 tasks.cancel_scope.cancel()
         finally:
@@ -336,8 +340,16 @@ class _RelayedProcess:
                     await process.stdin.send(data)
                 await process.stdin.aclose()
 
+    async def _report_activity(self, probe: ActivityProbe) -> None:
+        while True:
+            await anyio.sleep(ACTIVITY_INTERVAL_S)
+            if not self._has_reported and probe.has_run():
+                await self._send_event(Running())
+            self._has_reported = False
+
     def _pass_on(self, kind: type[StdoutData] | type[StderrData]) -> Piecewise:
         async def forward(piece: bytes) -> None:
+            self._has_reported |= kind is StdoutData
             for begin in range(0, len(piece), PIECE_BYTES):
                 await self._send_event(kind(piece[begin : begin + PIECE_BYTES]))
 

@@ -88,6 +88,10 @@ class WorkerProcess(ABC):
     async def aclose(self) -> None:
         """Kill it if it still runs, and release its resources."""
 
+    def has_run(self) -> bool:
+        """Whether a silent process is known to have been scheduled since the last call."""
+        return False
+
     @property
     def has_crashed(self) -> bool:
         """After an exit: whether it was neither killed for a reason nor lost with its machine."""

@@ -25,6 +25,7 @@ from anyio.abc import ByteReceiveStream, Process
 
 import laminar
 from laminar.errors import WorkerError
+from laminar.hosting.activity import ActivityProbe
 from laminar.hosting.host import LineSplitter, WorkerProcess
 from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
 from laminar.net.address import reaches_beyond_loopback
@@ -83,6 +84,10 @@ class ChildProcess(WorkerProcess):
         super().__init__(f"{name} (pid {process.pid})")
         self.pid = process.pid
         self.process = process
+        self._probe = ActivityProbe(process.pid)
+
+    def has_run(self) -> bool:
+        return self._probe.has_run()
 
     async def write(self, data: bytes) -> None:
         if self.process.stdin is None:

@@ -2,7 +2,7 @@
 
 ::
 
-    agent → job     LinkCheck; Greeting; StdoutData and StderrData, as they occur; Exit
+    agent → job     LinkCheck; Greeting; StdoutData, StderrData and Running, as they occur; Exit
     job   → agent   LinkCheck; Start; Input; EndOfInput; Kill
 """
 
@@ -69,6 +69,10 @@ class Started(msgspec.Struct, frozen=True, tag="Started"):
     pid: int
 
 
+class Running(msgspec.Struct, frozen=True, tag="Running"):
+    """The process has written nothing for a while, but it is not stopped."""
+
+
 class StdoutData(msgspec.Struct, frozen=True, tag="Output"):
     """Data from the process's standard output."""
 
@@ -90,7 +94,7 @@ class Exit(msgspec.Struct, frozen=True, tag="Exit"):
 
 
 Order: TypeAlias = LinkCheck | Start | Input | EndOfInput | Kill
-Event: TypeAlias = LinkCheck | Greeting | Started | StdoutData | StderrData | Exit
+Event: TypeAlias = LinkCheck | Greeting | Started | Running | StdoutData | StderrData | Exit
 
 _ORDERS: Final = msgspec.msgpack.Decoder(Order)
 _EVENTS: Final = msgspec.msgpack.Decoder(Event)

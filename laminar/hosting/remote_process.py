@@ -18,6 +18,7 @@ from laminar.hosting.messages import (
     Input,
     Kill,
     Order,
+    Running,
     Start,
     Started,
     StderrData,
@@ -32,6 +33,7 @@ class RemoteProcess(WorkerProcess):
         super().__init__(name)
         self._given = name
         self._on_kill = on_kill
+        self._has_run = False
         self._ended = anyio.Event()
         self._order, self.orders = anyio.create_memory_object_stream[Order](inf)
         self._event_sender, self._events = anyio.create_memory_object_stream[Event](inf)
@@ -61,6 +63,10 @@ class RemoteProcess(WorkerProcess):
 
     async def wait(self) -> None:
         await self._ended.wait()
+
+    def has_run(self) -> bool:
+        has_run, self._has_run = self._has_run, False
+        return has_run
 
     def kill(self, why: str = "") -> None:
         if not self._ended.is_set():
@@ -92,6 +98,8 @@ class RemoteProcess(WorkerProcess):
             return
         if isinstance(event, Started):
             self.pid, self.name = event.pid, f"{self._given} (pid {event.pid} on {host})"
+        elif isinstance(event, Running):
+            self._has_run = True
         elif isinstance(event, Exit):
             # A machine that shuts down may signal the worker before its agent.
             self.is_machine_lost |= event.code == -signal.SIGTERM

@@ -57,6 +57,8 @@ class Timeouts:
     kill_s: float
     startup_s: float = math.inf
     """Replaces ``kill_s`` until the worker's first message."""
+    spares_running: bool = False
+    """Whether only the time in which the process is not scheduled counts towards a kill."""
 
 
 class SupervisedWorker:
@@ -74,6 +76,8 @@ class SupervisedWorker:
         self.exited = False
         self.silent_s = 0.0
         """Time since its last message, counted in checks."""
+        self.excused_s = 0.0
+        """The part of ``silent_s`` up to the last sign that the process is running."""
 
     @property
     def ready(self) -> bool:
@@ -236,7 +240,8 @@ class WorkerSupervisor:
                 if not any(other.ready for other in self._running):
                     self._tasks.start_soon(self._wait_for_others, worker)
                 worker.ready_at, self._failed_attempts = anyio.current_time(), 0
-            worker.last_message_at, worker.silent_s = anyio.current_time(), 0.0
+            worker.last_message_at = anyio.current_time()
+            worker.silent_s = worker.excused_s = 0.0
             self._emit.send_nowait(Message(worker, line))
 
         output = self._running[worker]
@@ -264,8 +269,11 @@ class WorkerSupervisor:
             for worker in self._running if self.watching else ():
                 if worker.exited or not worker.process.pid:  # without a pid, it awaits a machine
                     continue
+                if timeouts.spares_running and worker.silent_s and worker.process.has_run():
+                    worker.excused_s = worker.silent_s
                 worker.silent_s += timeouts.check_interval_s
-                if worker.silent_s >= (timeouts.kill_s if worker.ready else timeouts.startup_s):
+                limit_s = timeouts.kill_s if worker.ready else timeouts.startup_s
+                if worker.silent_s - worker.excused_s >= limit_s:
                     worker.process.kill(
                         f"has been unresponsive for {worker.silent_s:.0f} s: it is suspended or "
                         "hung, or its machine is overloaded"

@@ -1,8 +1,10 @@
 """Streams on worker processes that crash, stall, freeze, or receive SIGTERM."""
 
+import ctypes
 import os
 import signal
 import time
+from dataclasses import replace
 from functools import partial
 
 import pyarrow as pa
@@ -14,9 +16,9 @@ from laminar import flow
 from laminar.config import JobConfig
 from laminar.errors import JobError
 from laminar.flow.control import job_submission, worker_pool
-from laminar.hosting.supervisor import Timeouts
 
 KEYS = 50
+SHORT_TIMEOUTS = replace(worker_pool.TIMEOUTS, check_interval_s=0.25, warning_s=1.0, kill_s=3.0)
 
 
 def keys(folder, rows):
@@ -36,7 +38,7 @@ def run_and_check_counts(stream, folder, rows, **options):
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGSTOP], ids=["SIGTERM", "SIGSTOP"])
 @pytest.mark.slow
 def test_a_terminated_or_frozen_worker_is_replaced(number, tmp_path, monkeypatch):
-    monkeypatch.setattr(worker_pool, "TIMEOUTS", Timeouts(0.5, warning_s=1.0, kill_s=4.0))
+    monkeypatch.setattr(worker_pool, "TIMEOUTS", SHORT_TIMEOUTS)
     signalled, events = tmp_path / "signalled", []
 
     def slowly(batch):
@@ -51,8 +53,24 @@ def test_a_terminated_or_frozen_worker_is_replaced(number, tmp_path, monkeypatch
     stream = keys(tmp_path, 100_000).map(slowly)
     done = run_and_check_counts(stream, tmp_path, 100_000, on_progress=send, on_event=events.append)
     assert done.restarts == 1
-    reason = "was killed by SIGTERM" if number == signal.SIGTERM else "unresponsive for 4 s"
+    reason = "was killed by SIGTERM" if number == signal.SIGTERM else "it is suspended"
     assert any(reason in event for event in events)
+
+
+@pytest.mark.slow
+def test_a_worker_whose_function_holds_the_gil_is_not_replaced(tmp_path, monkeypatch):
+    monkeypatch.setattr(worker_pool, "TIMEOUTS", SHORT_TIMEOUTS)
+    held, events = tmp_path / "held", []
+
+    def hold_once(batch):
+        if not held.exists():
+            held.touch()
+            ctypes.PyDLL(None).sleep(5)  # keeps the GIL, and uses no CPU
+        return batch
+
+    stream = keys(tmp_path, 5000).map(hold_once)
+    assert run_and_check_counts(stream, tmp_path, 5000, on_event=events.append).restarts == 0
+    assert any("has been unresponsive" in event for event in events)
 
 
 def test_a_slow_worker_holds_back_the_sources_and_is_not_replaced(tmp_path):

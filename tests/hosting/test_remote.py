@@ -328,3 +328,11 @@ async def test_agents_that_are_lost_with_their_machines_are_launched_again(monke
 async def test_agents_of_another_protocol_version_are_refused():
     program = f"from laminar.hosting import network\nnetwork.WORKER_PROTOCOL = 99\n{PROGRAM}"
     assert "(worker protocol 99), but the driver" in await _failure_of(ProcessCluster(1, program))
+
+
+@limited
+async def test_an_agent_reports_that_a_silent_process_runs(module):
+    name = module("import time\nwhile True: time.sleep(0.005)")
+    async with RemoteHost(ProcessCluster(1)) as host, started(host, name) as process:
+        assert not process.has_run()
+        await eventually(process.has_run)

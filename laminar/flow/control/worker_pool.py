@@ -38,8 +38,11 @@ from laminar.hosting.worker_output import log_levels
 FAILURE_NOTICE_S: Final = 3.0
 """A failed worker is replaced unless the whole job fails within this time."""
 
-TIMEOUTS: Final = Timeouts(check_interval_s=10.0, warning_s=20.0, kill_s=300.0)
-"""A busy worker keeps reporting, unless a single call holds the GIL throughout."""
+TIMEOUTS: Final = Timeouts(
+    check_interval_s=2.0, warning_s=12.0, kill_s=30.0, startup_s=120.0, spares_running=True
+)
+"""A busy worker keeps reporting, unless a single call holds the GIL throughout. A kill would
+only repeat that call."""
 
 
 @dataclass(slots=True)
@@ -151,10 +154,11 @@ class JobWorkers:
                     self._warn_of_absent()
                     self.membership.stop_waiting(anyio.current_time())
                     self._notify()
-                case Unresponsive(worker, TIMEOUTS.warning_s):  # two checks span one interval
+                case Unresponsive(worker, TIMEOUTS.warning_s):
+                    silent_s = TIMEOUTS.warning_s - TIMEOUTS.check_interval_s  # at least
                     self._on_event(
                         f"{worker.process.name} has been unresponsive for "
-                        f"{TIMEOUTS.check_interval_s:.0f} s; kill it to have it replaced now"
+                        f"{silent_s:.0f} s; kill it to have it replaced now"
                     )
 
     async def _replace(self, exited: Exited) -> None:

@@ -33,6 +33,9 @@ class Process:
         self.why = why
         self.end.set()
 
+    def has_run(self):
+        return False
+
     def exit_reason(self, code):
         return self.why
 
@@ -88,5 +91,5 @@ async def test_an_unresponsive_worker_is_reported_and_then_replaced(anyio_backen
         tasks.cancel_scope.cancel()
     assert events == [
         "it has been unresponsive for 10 s; kill it to have it replaced now",
-        "has been unresponsive for 300 s: it is suspended or hung, or its machine is overloaded",
+        "has been unresponsive for 30 s: it is suspended or hung, or its machine is overloaded",
     ]
