@@ -2,7 +2,10 @@
 
 Each commit adds a snapshot and writes a metadata file that lists all of them, so the metadata would
 grow with the square of the commits. Only snapshots of streams are expired, and no data file is
-deleted. The table's own properties take precedence.
+deleted.
+
+Invariant: no snapshot expires that Iceberg's retention policy keeps, by the settings of the table
+and of each branch.
 """
 
 from __future__ import annotations
@@ -18,6 +21,11 @@ SNAPSHOTS_KEPT: Final = 100
 EXPIRED_AT_ONCE: Final = 50
 """An expiry is a commit of its own, and reads the manifest lists of the other snapshots."""
 
+DEFAULT_AGE_MS: Final = 5 * 86_400_000
+"""Iceberg's default for :data:`_AGE`."""
+
+_AGE: Final = "history.expire.max-snapshot-age-ms"
+_COUNT: Final = "history.expire.min-snapshots-to-keep"
 _DELETES_METADATA: Final = "write.metadata.delete-after-commit.enabled"
 _METADATA_KEPT: Final = "write.metadata.previous-versions-max"
 
@@ -29,9 +37,21 @@ def missing_properties(properties: Mapping[str, str]) -> dict[str, str]:
     return {_DELETES_METADATA: "true", _METADATA_KEPT: properties.get(_METADATA_KEPT, "10")}
 
 
+def growth_warning(table: Any) -> str | None:
+    """A warning if many snapshots of streams stay only because of Iceberg's default age."""
+    count = sum(map(_is_of_stream, table.snapshots()))
+    if count < SNAPSHOTS_KEPT + EXPIRED_AT_ONCE or _AGE in table.properties:
+        return None
+    return (
+        f"its metadata lists {count:,} snapshots of streams, and each commit rewrites that list. "
+        f"Iceberg keeps snapshots for five days: set the table property {_AGE} to a shorter "
+        "time, or raise file_age_s to commit less often"
+    )
+
+
 def expire(table: Any) -> None:
     """Expire old snapshots, and delete the manifests that only they have."""
-    expired = _expirable(table)
+    expired = expirable(table.metadata, time.time() * 1000)
     if len(expired) < EXPIRED_AT_ONCE:
         return
     manifests = {
@@ -39,31 +59,55 @@ def expire(table: Any) -> None:
     }
     table.maintenance.expire_snapshots().by_ids([it.snapshot_id for it in expired]).commit()
     oldest = min(it.sequence_number or 0 for it in manifests.values())
-    for snapshot in (it for it in table.snapshots() if (it.sequence_number or 0) >= oldest):
+    remaining = {snapshot.snapshot_id for snapshot in table.snapshots()}
+    for snapshot in table.snapshots():
+        # A stream's snapshot has no older manifest that its parent lacks.
+        is_covered = _is_of_stream(snapshot) and snapshot.parent_snapshot_id in remaining
+        if is_covered or (snapshot.sequence_number or 0) < oldest:
+            continue
         for manifest in snapshot.manifests(table.io):
             manifests.pop(manifest.manifest_path, None)
     for path in (*manifests, *(it.manifest_list for it in expired)):
         table.io.delete(path)
 
 
-def _expirable(table: Any) -> list[Any]:
-    properties = table.properties
-    snapshots = sorted(table.snapshots(), key=lambda it: it.timestamp_ms)
-    count = int(properties.get("history.expire.min-snapshots-to-keep", SNAPSHOTS_KEPT))
-    until_ms = time.time() * 1000 - int(properties.get("history.expire.max-snapshot-age-ms", 0))
+def expirable(metadata: Any, now_ms: float) -> list[Any]:
+    """The snapshots of streams that the table's policy does not keep."""
+    if not _may_delete(metadata.properties):
+        return []
+    kept = _retained(metadata, now_ms)
     # Maintenance finds the files that a rewrite removed by its parent, the last to list them.
-    kept = {
-        it.parent_snapshot_id
-        for it in snapshots
-        if not it.summary or it.summary.operation.value != "append"
-    }
-    kept.update(ref.snapshot_id for ref in table.refs().values())
+    kept.update(
+        snapshot.parent_snapshot_id
+        for snapshot in metadata.snapshots
+        if not snapshot.summary or snapshot.summary.operation.value != "append"
+    )
     return [
         snapshot
-        for snapshot in (snapshots[: -max(1, count)] if _may_delete(properties) else ())
-        if snapshot.summary and all(snapshot.summary[key] for key in MARK)
-        if snapshot.timestamp_ms <= until_ms and snapshot.snapshot_id not in kept
+        for snapshot in metadata.snapshots
+        if _is_of_stream(snapshot) and snapshot.snapshot_id not in kept
     ]
+
+
+def _retained(metadata: Any, now_ms: float) -> set[int]:
+    """The ids of all references, of the recent ancestors of branches, and of young snapshots."""
+    age_ms = int(metadata.properties.get(_AGE, DEFAULT_AGE_MS))
+    count = int(metadata.properties.get(_COUNT, SNAPSHOTS_KEPT))
+    by_id = {snapshot.snapshot_id: snapshot for snapshot in metadata.snapshots}
+    kept = {number for number in by_id if by_id[number].timestamp_ms >= now_ms - age_ms}
+    for ref in metadata.refs.values():
+        kept.add(ref.snapshot_id)
+        since_ms = now_ms - (ref.max_snapshot_age_ms or age_ms)
+        missing = ref.min_snapshots_to_keep or count
+        ancestor = by_id.get(ref.snapshot_id) if ref.snapshot_ref_type == "branch" else None
+        while ancestor is not None and (missing > 0 or ancestor.timestamp_ms >= since_ms):
+            kept.add(ancestor.snapshot_id)
+            ancestor, missing = by_id.get(ancestor.parent_snapshot_id), missing - 1
+    return kept
+
+
+def _is_of_stream(snapshot: Any) -> bool:
+    return snapshot.summary is not None and all(snapshot.summary[key] for key in MARK)
 
 
 def _may_delete(properties: Mapping[str, str]) -> bool:

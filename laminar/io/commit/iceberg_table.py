@@ -50,7 +50,7 @@ class IcebergTable:
         catalog, _, self._identifier = name.partition(".")
         self._catalog = with_profile_endpoint(load_catalog(catalog))
         self.removal: Removal | None = None
-        self.may_have_committed = False
+        self.may_have_committed = self._has_warned_of_growth = False
         self._undecided: set[int] = set()
         """The snapshots of commits that have failed, but that a catalog may still apply."""
         self._load()
@@ -151,6 +151,11 @@ class IcebergTable:
             _log.warning(
                 "cannot expire snapshots of %s: %s", self._identifier, library_reason(error)
             )
+        if not self._has_warned_of_growth and (
+            text := iceberg_retention.growth_warning(self._table)
+        ):
+            self._has_warned_of_growth = True
+            _log.warning("the Iceberg table %s grows: %s", self._identifier, text)
         return True
 
     def _load(self) -> None:

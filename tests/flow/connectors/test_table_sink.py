@@ -192,10 +192,48 @@ def test_pending_rows_are_rewritten_once_for_a_changed_table(rows, by, tmp_path,
     assert job.numbers() == [2, 3, 4]
 
 
+AGE = "history.expire.max-snapshot-age-ms"
+
+
+def test_young_iceberg_snapshots_stay_and_one_warning_names_the_property(
+    tmp_path, request, monkeypatch, caplog
+):
+    monkeypatch.setattr(iceberg_retention, "SNAPSHOTS_KEPT", 2)
+    monkeypatch.setattr(iceberg_retention, "EXPIRED_AT_ONCE", 2)
+    job = Job("iceberg", tmp_path, request)
+    worker = job.worker()
+    for number in range(1, 7):
+        worker.commit(prepare(worker, f"a-{number}", [number]))
+        assert caplog.text.count(AGE) == (number >= 4)
+    assert len(job.table.refresh().snapshots()) == 6
+    assert AGE not in job.table.properties
+
+
+def test_the_snapshots_that_an_iceberg_branch_keeps_stay_readable(tmp_path, request, monkeypatch):
+    monkeypatch.setattr(iceberg_retention, "SNAPSHOTS_KEPT", 1)
+    monkeypatch.setattr(iceberg_retention, "EXPIRED_AT_ONCE", 4)
+    job = Job("iceberg", tmp_path, request)
+    properties = {AGE: "0", "commit.manifest.min-count-to-merge": "3"}
+    job.table.transaction().set_properties(properties).commit_transaction()
+    worker = job.worker()
+    for number in range(1, 9):
+        worker.commit(prepare(worker, f"a-{number}", [number]))
+        if number == 4:
+            head = job.table.refresh().current_snapshot().snapshot_id
+            job.table.manage_snapshots().create_branch(
+                head, "audit", min_snapshots_to_keep=3
+            ).commit()
+    scans = (
+        job.table.scan(snapshot_id=kept.snapshot_id) for kept in job.table.refresh().snapshots()
+    )
+    assert [len(scan.to_arrow()) for scan in scans] == [2, 3, 4, 8]
+
+
 def test_iceberg_metadata_stays_bounded(tmp_path, request, monkeypatch):
     monkeypatch.setattr(iceberg_retention, "SNAPSHOTS_KEPT", 3)
     monkeypatch.setattr(iceberg_retention, "EXPIRED_AT_ONCE", 2)
     job = Job("iceberg", tmp_path, request)
+    job.table.transaction().set_properties({AGE: "0"}).commit_transaction()
     job.table.append(pa.table({"n": [0], "p": [0]}))
     other, worker = job.table.current_snapshot().snapshot_id, job.worker()
     for number in range(1, 16):
