@@ -99,6 +99,7 @@ def _planned(job: SqlJob, cache: InputCache, cautious: bool) -> Iterator[tuple[Q
             except (ConfigError, InputError, QueryError) as again:
                 raise again if isinstance(again, ColumnTypeError) else error from None
         files = {name: found.files for name, found in listed.items()}
+        files |= {used.name: list(used.files) for used in inputs}
         if job.writes_files and job.spec.writing.replaces:
             names = (file.name for found in files.values() for file in found)
             plan = replace(plan, notes=(*plan.notes, *replacement_notes(job.spec, names)))

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from laminar.batch.planner.appending import existing_schema
 from laminar.batch.planner.input_schema import Stored
 from laminar.batch.planner.overlap import check_apart
-from laminar.batch.planner.planning import Found, find_files
+from laminar.batch.planner.planning import Found, find_files, may_group
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.spec import JobSpec
@@ -21,6 +21,7 @@ from laminar.io.naming import hash_of, partition_of
 from laminar.io.nested import is_text
 from laminar.io.read.inspection import check_report_path
 from laminar.io.read.plan import Plan
+from laminar.io.read.selection import groups_in
 from laminar.io.read.sources import SourceFile
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
@@ -33,10 +34,20 @@ Partitioning: TypeAlias = tuple[HashName, int]
 SAMPLED_SPLITS: Final = 8
 
 
-def input_files(spec: JobSpec, specs: Mapping[str, JobSpec]) -> dict[str, Found]:
-    """List the files of each input, and refuse a job that would overwrite any of them."""
+def input_files(
+    spec: JobSpec, specs: Mapping[str, JobSpec], *, has_conditions: bool = False
+) -> dict[str, Found]:
+    """List the files of each input, and refuse a job that would overwrite any of them.
+
+    A job that ``has_conditions`` besides ``where`` may get groups of files for every input.
+    """
+
+    def files_of(input_spec: JobSpec) -> Found:
+        may_skip = has_conditions or input_spec.reading.where is not None
+        return find_files(PlanRequest(input_spec), grouped=may_skip and may_group(spec))
+
     # Not from the splits: files that are empty or filtered out have none.
-    listed = side_by_side(find_files, map(PlanRequest, specs.values()))
+    listed = side_by_side(files_of, specs.values())
     with waiting_for_store() if any(map(is_remote, spec.inputs)) else nullcontext():
         found = dict(zip(specs, listed, strict=True))
     every_file = [file.name for it in found.values() for file in it.files]
@@ -68,6 +79,8 @@ def partitioning(spec: JobSpec, plan: Plan, files: Sequence[SourceFile]) -> Part
     Workers verify every row before they rely on it.
     """
     if not plan.splits or any(partition_of(split.source) is None for split in plan.splits):
+        return None
+    if groups_in(files):  # the number of partitions is not known
         return None
     count = 1 + max(partition_of(file.name) or 0 for file in files)
     name = hash_of(plan.splits[0].source)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -40,8 +40,10 @@ from laminar.io.read.plan import SPLITS_PER_READER, Division, Layout, Plan, Rule
 from laminar.io.read.selection import (
     Selection,
     can_prune,
+    groups_in,
     guessed_schema,
     known_of,
+    matching,
     must_open_all,
     without_files,
 )
@@ -52,6 +54,7 @@ from laminar.io.read.where.row_filter import RowFilter, columns_in, likely_match
 from laminar.io.schema import (
     check_columns,
     selected,
+    unpack_schema,
 )
 from laminar.io.write.column_names import name_notes
 from laminar.io.write.external_sort import check_sortable
@@ -103,7 +106,7 @@ def make_plan(
 
 def _plan(request: PlanRequest, dry_run: bool) -> Plan:
     spec = request.spec
-    found = find_files(request)
+    found = find_files(request, grouped=spec.reading.where is not None and may_group(spec))
     names = [source.name for source in found.files]
     check_report_path(spec.reading.bad_rows, (*spec.inputs, *names))
     check_apart(spec, names)
@@ -127,11 +130,17 @@ class Found(NamedTuple):
     notes: tuple[str, ...]
 
 
-def find_files(request: PlanRequest) -> Found:
-    """List the inputs of a job."""
-    kinds, earlier = Kinds(request.spec.reading.format), {name for name, _, _ in request.division}
-    files = find_sources(request.spec.inputs, kinds, rules=request.rules, earlier=earlier)
+def find_files(request: PlanRequest, *, grouped: bool = False) -> Found:
+    """List the inputs of a job; for ``grouped``, see ``find_sources`` and :func:`may_group`."""
+    spec, earlier = request.spec, {name for name, _, _ in request.division}
+    kinds = Kinds(spec.reading.format)
+    files = find_sources(spec.inputs, kinds, rules=request.rules, earlier=earlier, grouped=grouped)
     return Found(files, kinds.notes)
+
+
+def may_group(spec: JobSpec) -> bool:
+    """Whether a job need not know all input files. One that deletes files must check each."""
+    return not (spec.writing.replaces or spec.overwrite)
 
 
 class InputPlanner:
@@ -141,7 +150,7 @@ class InputPlanner:
         self, request: PlanRequest, found: Found, stored: Stored, *, keep_footers: bool = False
     ) -> None:
         spec, reading = request.spec, request.spec.reading
-        self._request, self._found, self._stored = request, found, stored
+        self._request, self._notes, self._stored = request, found.notes, stored
         inspect_one = partial(
             inspect,
             whole_csv=request.whole_csv,
@@ -156,22 +165,25 @@ class InputPlanner:
             siblings=Siblings(),
             keep_footer=keep_footers,
         )
-        self.selection = Selection(found.files, inspect_one, reading.bad_rows)
+        self.selection = Selection(found.files, inspect_one, reading)
         self.opens_all = must_open_all(found.files, union_by_name=reading.union_by_name)
 
     def plan(
         self, among: Sequence[SourceFile] | None = None, *, write: bool = True, likely: str = ""
     ) -> tuple[Plan, list[FileFacts]]:
         """The rows of the files ``among`` that ``--where`` may select; see ``Selection.facts``."""
-        among = self._found.files if among is None else among
+        among = self.selection.sources if among is None else among
         where, planned = self._request.spec.reading.where, partial(self._planned, write, likely)
         if where is None or self.opens_all or not among or not can_prune(among):
             return planned(among, ())
-        schema = guessed_schema(self._found.files)
-        guess = likely_matches(
-            where, schema, [known_of(it, columns_in(where), schema.names) for it in among]
-        )
-        chosen = [among[number] for number in sorted(guess)]
+        schema = guessed_schema(self.selection.sources)
+
+        def matches(files: Sequence[SourceFile]) -> Collection[int]:
+            known = [known_of(file, columns_in(where), schema.names) for file in files]
+            return likely_matches(where, schema, known)
+
+        among = self.selection.ungrouped(among, matching(groups_in(among), matches))
+        chosen = matching([file for file in among if not file.group], matches)
         try:
             return planned(chosen, without_files(among, chosen))
         except ColumnTypeError:
@@ -187,9 +199,11 @@ class InputPlanner:
     ) -> tuple[Plan, list[FileFacts]]:
         """Those files of ``doubtful`` are added that the real types do not rule out."""
         request, spec = self._request, self._request.spec
+        chosen = self.selection.ungrouped(chosen, chosen)
+        sources = self.selection.sources
         facts = self.selection.facts(chosen, write=write, likely=likely)
         try:
-            settled = settle(request, facts, self._stored, without_files(self._found.files, chosen))
+            settled = self._settled(facts, chosen)
             if not (more := _possible_files(settled, doubtful)):
                 plan = divided(request, settled, self._stored)
                 if spec.writing.append:
@@ -199,22 +213,45 @@ class InputPlanner:
                 raise
             raise ColumnTypeError(str(error)) from error
         if more:
-            closed = without_files(without_files(self._found.files, chosen), more)
-            wider = without_files(self._found.files, closed)
+            closed = without_files(without_files(sources, chosen), more)
+            wider = without_files(sources, closed)
             return self._planned(write, likely, wider, without_files(doubtful, more))
-        files = sum(not it.is_empty_table for it in self._found.files)
-        if len(chosen) == len(self._found.files):
+        files = sum(file.group.count if file.group else not file.is_empty_table for file in sources)
+        if len(chosen) == len(sources):
             files = min(files, plan.files)  # without empty text files
-        notes = (*self._found.notes, *plan.notes)
+        notes = (*self._notes, *plan.notes)
         return dataclasses.replace(plan, files=files, notes=notes), settled.facts
+
+    def _settled(self, facts: Sequence[FileFacts], chosen: Sequence[SourceFile]) -> Settled:
+        """The schema that the input has without skipping, or else one with a note."""
+        request, closed = self._request, without_files(self.selection.sources, chosen)
+        if all(file.schema is not None for file in closed):
+            return settle(request, facts, self._stored, closed)
+        try:
+            wider, notes = self.selection.with_skipped(facts, chosen)
+            settled = settle(dataclasses.replace(request, schema=""), wider, self._stored, closed)
+        except InputError as error:  # a file whose rows are not needed must not fail the job
+            notes = (f"the types are those of the files that are read, because {error}",)
+        else:
+            if not request.schema or unpack_schema(request.schema) == settled.schema:
+                return settled._replace(
+                    packed=request.schema or settled.packed, notes=(*settled.notes, *notes)
+                )
+            notes = ("the types are those of the resumed run, although skipped files have others",)
+        settled = settle(request, facts, self._stored, closed)
+        return settled._replace(notes=(*settled.notes, *notes))
 
 
 def _possible_files(settled: Settled, files: Sequence[SourceFile]) -> list[SourceFile]:
-    if settled.rows is None:
+    if (rows := settled.rows) is None:
         return list(files)
-    columns, folders = settled.rows.columns, settled.facts[0].from_folders
-    possible = settled.rows.possible([known_of(it, columns, folders) for it in files])
-    return [files[number] for number in sorted(possible)]
+    folders = settled.facts[0].from_folders
+
+    def matches(some: Sequence[SourceFile]) -> Collection[int]:
+        return rows.possible([known_of(file, rows.columns, folders) for file in some])
+
+    single = [file for file in files if not file.group]
+    return matching(single, matches) + matching(groups_in(files), matches)
 
 
 def _sample_may_be_wrong(fact: FileFacts, error: LaminarError) -> bool:

@@ -30,7 +30,15 @@ from laminar.io.read.listing import (
     remote_names,
 )
 from laminar.io.read.plan import Rules
-from laminar.io.read.sources import EXTENSIONS, Kinds, SourceFile, local_path, reason
+from laminar.io.read.sources import (
+    EXTENSIONS,
+    Kinds,
+    SourceFile,
+    canonical_name,
+    local_path,
+    locate,
+    reason,
+)
 from laminar.io.read.tables import iceberg_versions
 from laminar.io.read.tables.opening import guarded, open_version
 from laminar.io.read.tables.versions import TableKind, TableVersion
@@ -53,19 +61,25 @@ def find_sources(
     *,
     rules: Rules = Rules.CURRENT,
     earlier: Iterable[str] = (),
+    grouped: bool = False,
 ) -> list[SourceFile]:
     """The files of all inputs, each once: input by input, and in natural order within one.
 
     The ``rules`` of release 0.1 keep its order, which stored positions refer to. That release hid
     other names, so the ``earlier`` files of the resumed run decide where the rules differ. Raises
     :class:`~laminar.errors.InputError` if an input does not exist or has no readable file.
+
+    If ``grouped``, a table that is the only input may give groups; see :func:`ungrouped`.
     """
     kinds = kinds or Kinds()
     search = _Search(kinds, rules, earlier if rules.legacy else ())
+    inputs = list(inputs)
+    if grouped and len(inputs) == 1 and not WILDCARD.search(inputs[0].partition("?")[0]):
+        search.groups_root = rules is Rules.CURRENT
     found: dict[object, SourceFile] = {}
     repeated = []
     real = cache(os.path.realpath)
-    for file in search.expand_all(list(inputs)):
+    for file in search.expand_all(inputs):
         first = found.setdefault(_identity(file, real), file)
         if first is not file and not (file.schema and search.has_several_versions):
             repeated.append((file.name, first.name))
@@ -77,6 +91,19 @@ def find_sources(
             + ("" if again == first_name else f", which is {first_name}")
         )
     return list(found.values())
+
+
+def ungrouped(groups: Sequence[SourceFile]) -> list[SourceFile]:
+    """The files that some groups of one table stand for, each once."""
+    if (group := groups[0].group) is None:
+        raise ValueError(f"{groups[0].name} is not a group")
+    members = guarded("Iceberg", group.version, partial(group.load, [file.name for file in groups]))
+    return list({file.name: file for file in members}.values())
+
+
+def in_order(files: Iterable[SourceFile]) -> list[SourceFile]:
+    """The files of one input, in the order of :func:`find_sources`."""
+    return sorted(files, key=lambda file: _file_order(file.name))
 
 
 def _identity(file: SourceFile, realpath: Callable[[str], str]) -> object:
@@ -102,9 +129,17 @@ def plain_file(path: str, kinds: Kinds) -> SourceFile:
 
 
 def table_at(folder: str, kinds: Kinds) -> tuple[TableKind, str] | None:
-    """The kind and name of the table whose root is a local folder, or is above it."""
+    """The kind and name of the table whose root is a folder or a URI, or is above it."""
     search = _Search(kinds)
-    return search.table_above(_LOCAL, folder) or search.table_in(_LOCAL, folder)
+    if not is_uri(folder):
+        return search.table_above(_LOCAL, folder) or search.table_in(_LOCAL, folder)
+    try:
+        path = locate(folder)[1].rstrip("/")
+        # Only the folders of a table's log are listed, which happens above the root of a place.
+        place = _Place(FixedListing(()), partial(_uri_of, folder, path), f"{path}/_")
+        return search.table_in(place, path) or search.table_above(place, path)
+    except OSError as error:
+        raise InputError(f"{folder}: {reason(error)}") from error
 
 
 def is_in_table(folder: str) -> bool:
@@ -157,7 +192,7 @@ class _Search:
         """By table. Files of an earlier version may hold rows that were deleted since."""
         self._files: dict[TableVersion, list[SourceFile]] = {}
         self._table_index = cache(self._index)
-        self.has_several_versions = False
+        self.has_several_versions = self.groups_root = False
 
     def expand_all(self, inputs: Sequence[str]) -> list[SourceFile]:
         for given in filter(_names_iceberg, inputs):
@@ -190,9 +225,12 @@ class _Search:
             self._kinds.versions[opened.identity] = known.label
         return known
 
-    def _table_files(self, kind: TableKind, table: str) -> list[SourceFile]:
+    def _table_files(
+        self, kind: TableKind, table: str, *, is_root: bool = False
+    ) -> list[SourceFile]:
         if (version := self._version(kind, table)) not in self._files:
-            self._files[version] = guarded(kind, table, version.files)
+            files = version.grouped_files if is_root and self.groups_root else version.files
+            self._files[version] = guarded(kind, table, files)
         return self._files[version]
 
     def _expand(self, given: str) -> list[SourceFile]:
@@ -202,7 +240,9 @@ class _Search:
             if _names_iceberg(given):
                 tables = {self._version("Iceberg", it): it for it in self._iceberg_tables(given)}
                 files = [
-                    it for table in tables.values() for it in self._table_files("Iceberg", table)
+                    it
+                    for table in tables.values()
+                    for it in self._table_files("Iceberg", table, is_root=True)
                 ]
             else:
                 place, path, pattern = _uri_start(given) if is_uri(given) else _local_start(given)
@@ -212,7 +252,7 @@ class _Search:
             raise InputError(f"{error.filename or given}: {reason(error)}") from error
         if not self._rules.legacy:
             outer = outer_keys(base, is_file=any(file.name == base for file in files))
-            files = sorted(files, key=lambda file: _file_order(file.name))
+            files = in_order(files)
             if not outer and self._rules is Rules.CURRENT:
                 return files
             return [replace(file, outer_keys=outer, rules=self._rules) for file in files]
@@ -245,7 +285,7 @@ class _Search:
             if self._kinds.accepts(path):
                 yield self.file(place, path)
         elif table := self.table_in(place, path, entries := place.listing.entries(path)):
-            yield from self._table_files(*table)
+            yield from self._table_files(*table, is_root=inside)
         else:
             self._kinds.commit_logs.update(UNREAD_LOGS.intersection(entries))
             for name in sorted(entries, key=lambda name: (entries[name].is_folder, name)):
@@ -334,7 +374,7 @@ class _Search:
     ) -> Iterator[SourceFile]:
         self.notes = [f"only current files of the {kind} table {table} are read"]
         name = place.name_of(path)
-        start = _canonical(name)
+        start = canonical_name(name)
         for where, file in self._table_index(kind, table).get(start, ()):
             rest = where.removeprefix(start).lstrip("/")
             yield replace(file, name=below(name, rest) if rest else name)
@@ -347,7 +387,7 @@ class _Search:
         index: dict[str, list[tuple[str, SourceFile]]] = {}
         files = (it for it in self._table_files(kind, table) if not it.is_empty_table)
         for file in sorted(files, key=lambda file: file.name):
-            path = PurePosixPath(_canonical(file.name))
+            path = PurePosixPath(canonical_name(file.name))
             for start in (path, *path.parents):
                 index.setdefault(str(start), []).append((str(path), file))
         return index
@@ -375,13 +415,6 @@ def _as_path(name: str) -> PurePosixPath:
     return PurePosixPath(unquote(name.partition("?")[0]) if is_uri(name) else name)
 
 
-def _canonical(name: str) -> str:
-    if (local := local_path(name)) is not None:
-        return os.path.realpath(local)
-    host, _, path = name.partition("?")[0].partition("://")[2].partition("/")
-    return f"{host.rpartition('@')[2]}/{unquote(path)}".rstrip("/")
-
-
 def _local_start(given: str) -> tuple[_Place, str, Sequence[str]]:
     """Where an input is, its path up to the first wildcard, and the rest."""
     if os.path.lexists(given) or not WILDCARD.search(given):
@@ -400,22 +433,22 @@ def _uri_start(given: str) -> tuple[_Place, str, Sequence[str]]:
     listing: Listing = LocalListing()
     above: dict[str, Future[list[str]]] = {}
     if (root := local_path(uri)) is None:
-        root, listing, above = list_with_parents(uri, given, _canonical(uri))
+        root, listing, above = list_with_parents(uri, given, canonical_name(uri))
     elif not os.path.lexists(root):
         raise InputError(f"{given}: not found")
-
-    def name_of(path: str) -> str:
-        if len(path) >= len(root):
-            return uri if path == root else below(uri, path.removeprefix(root).lstrip("/"))
-        parent = base.rstrip("/").rsplit("/", root.count("/") - path.count("/"))[0]
-        return f"{scheme}://{parent}{question}{query}"
-
     pattern = [unquote(part) for part in rest[len(base) :].split("/") if part]
-    return (
-        _Place(listing, name_of, root if isinstance(listing, FixedListing) else None, above),
-        root,
-        pattern,
-    )
+    listed = root if isinstance(listing, FixedListing) else None
+    return _Place(listing, partial(_uri_of, uri, root), listed, above), root, pattern
+
+
+def _uri_of(uri: str, root: str, path: str) -> str:
+    """The URI of ``path``, which is above or below ``root``, the path of ``uri``."""
+    if len(path) >= len(root):
+        return uri if path == root else below(uri, path.removeprefix(root).lstrip("/"))
+    scheme, _, rest = uri.partition("://")
+    base, question, query = rest.partition("?") if scheme != "file" else (rest, "", "")
+    parent = base.rstrip("/").rsplit("/", root.count("/") - path.count("/"))[0]
+    return f"{scheme}://{parent}{question}{query}"
 
 
 def _matches(

@@ -7,9 +7,9 @@ import posixpath
 import re
 import stat
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future, wait
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
@@ -92,7 +92,7 @@ class FixedListing:
 
 def list_uri(uri: str, given: str) -> tuple[str, FixedListing]:
     """The path of a URI, and all files at or below it. Errors name ``given``."""
-    try:
+    with _listing_errors(given):
         if tagged := _tagged_listing(uri):
             return locate(uri)[1], tagged
         info = with_retries(uri, partial(_first_request, uri))
@@ -100,14 +100,57 @@ def list_uri(uri: str, given: str) -> tuple[str, FixedListing]:
             raise InputError(f"{given}: not found")
         selector = pafs.FileSelector(info.path, recursive=True)
         found = [info] if info.is_file else with_retries(uri, partial(file_infos, uri, selector))
+    files = FixedListing((file.path, file.size) for file in found if file.is_file)
+    return info.path.rstrip("/") or "/", files
+
+
+def has_prefix(uri: str) -> bool:
+    """Whether any object is below ``uri``. A missing bucket, or an object there, is an error."""
+    with _listing_errors(uri):
+        info = with_retries(uri, partial(_first_request, uri))
+        if info.is_file:
+            raise InputError(f"{uri}: not a folder")
+        if info.type != pafs.FileType.NotFound:
+            return True
+        if with_retries(uri, partial(_lacks_bucket, uri)):
+            raise InputError(f"{uri}: the bucket does not exist")
+        return False
+
+
+def objects_below(uri: str) -> dict[str, tuple[int, int]]:
+    """The size and modification time of all objects below ``uri``, by their relative names."""
+    with _listing_errors(uri):
+        root = locate(uri)[1].rstrip("/")
+        selector = pafs.FileSelector(root, allow_not_found=True, recursive=True)
+        found = with_retries(uri, partial(file_infos, uri, selector))
+    return {
+        file.path[len(root) + 1 :]: (file.size, file.mtime_ns or 0)
+        for file in found
+        if file.is_file
+    }
+
+
+def _lacks_bucket(uri: str) -> bool:
+    """False also if the credentials only cover a prefix."""
+    filesystem, path = locate(uri)
+    try:
+        return filesystem.get_file_info(path.partition("/")[0]).type == pafs.FileType.NotFound
+    except OSError as error:
+        if not _NOT_LISTABLE.search(str(error)):
+            raise
+        return False
+
+
+@contextmanager
+def _listing_errors(given: str) -> Iterator[None]:
+    try:
+        yield
     except TimeoutError as error:
         raise InputError(
             f"{given}: no response within {FIRST_ANSWER_S:g} s: check the network and the address"
         ) from error
     except (pa.ArrowException, OSError) as error:
         raise InputError(f"{given}: {reason(error)}") from error
-    files = FixedListing((file.path, file.size) for file in found if file.is_file)
-    return info.path.rstrip("/") or "/", files
 
 
 def file_infos(uri: str, selector: pafs.FileSelector) -> list[pafs.FileInfo]:

@@ -1,12 +1,14 @@
 """Opens only those files of an input that may have wanted rows.
 
-Invariant: a file stays closed only if its folders or its table's log rule out all of its rows. The
-types of partition columns come from all folders, and those of other columns from the open files.
+Invariant: a file is skipped only if its folders or its table's log rule out all of its rows.
+Skipped files still count for the types of columns, as far as a bounded sample reaches; a note says
+when it may not reach far enough.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -14,25 +16,53 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io import hive
+from laminar.io.input_options import InputOptions
 from laminar.io.nested import leaves
-from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.discovery import in_order, ungrouped
+from laminar.io.read.file_facts import FileFacts, Unit
+from laminar.io.read.footers import SAMPLE_BYTES
 from laminar.io.read.inspection import inspect_all
-from laminar.io.read.sources import SourceFile
+from laminar.io.read.sources import SourceFile, local_path
+from laminar.io.read.text.records import EmptyFileError
 from laminar.io.read.where.bounds import Known
 
 SAMPLES_MAX: Final = 8
 """So many other files are opened to find the type of a column that has only nulls."""
 
+TEXT_FILES_MAX: Final = 1024
+SCANNED_BYTES_MAX: Final = 32 << 20
+SAMPLED_BYTES_MAX: Final = 128 << 20
+"""Skipped text files are scanned whole if together they are small, and otherwise sampled."""
+
+LOCAL_FOOTERS_MAX: Final = 256
+"""The skipped Parquet and Arrow files that are inspected. Remote ones would cost requests."""
+
+
+_TEXT_FORMATS: Final = ("csv", "json")
+
 
 class Selection:
-    """Inspects ``sources`` on demand, each once. Bad rows are listed in ``report``."""
+    """Inspects ``sources`` on demand, each once."""
 
     def __init__(
-        self, sources: Sequence[SourceFile], inspect: Callable[..., FileFacts], report: str | None
+        self,
+        sources: Sequence[SourceFile],
+        inspect: Callable[..., FileFacts],
+        options: InputOptions,
     ) -> None:
         self.sources = sources
-        self._inspect, self._report = inspect, report
-        self._known: dict[str, FileFacts] = {}
+        self._inspect, self._options, self._report = inspect, options, options.bad_rows
+        self._known: dict[object, FileFacts] = {}
+
+    def ungrouped(
+        self, files: Sequence[SourceFile], wanted: Sequence[SourceFile]
+    ) -> Sequence[SourceFile]:
+        """Replace the groups among ``wanted`` by their files, in ``files`` and in ``sources``."""
+        if not (groups := groups_in(wanted)):
+            return files
+        members = ungrouped(groups)
+        self.sources = in_order([*without_files(self.sources, [*groups, *members]), *members])
+        return in_order([*without_files(files, [*groups, *members]), *members])
 
     def facts(
         self, chosen: Sequence[SourceFile], *, write: bool, likely: str = ""
@@ -53,6 +83,51 @@ class Selection:
             return [sample]
         return inspect_all(others[:1], self._inspected, self._report, write=False)
 
+    def with_skipped(
+        self, facts: Sequence[FileFacts], chosen: Sequence[SourceFile]
+    ) -> tuple[list[FileFacts], tuple[str, ...]]:
+        """``facts`` with those of skipped files, which have no pieces; and a note on the rest."""
+        skipped = [file for file in without_files(self.sources, chosen) if file.schema is None]
+        if all(file.format == "csv" for file in skipped) and all(map(self._is_declared, facts)):
+            return list(facts), ()
+        samples, scans_whole = _samples_of(skipped)
+        own = {fact.source.name: fact for fact in facts}
+        sampled, read = {file.name for file in samples}, {file.name for file in chosen}
+
+        def inspected(source: SourceFile, **options: Any) -> FileFacts:
+            if source.name in read:
+                return self._inspected(source, **options)
+            if not scans_whole:
+                options |= {"bad_rows": None, "measure": False}  # either would scan all rows
+            try:
+                return self._inspected(source, whole_csv=scans_whole, **options)
+            except InputError as error:  # no job that needs this file succeeds, so it has no say
+                raise EmptyFileError(str(error)) from error
+
+        # The digits and kinds of JSON values are decided for all files together.
+        together = [
+            file
+            for file in self.sources
+            if file.name in sampled or (file.name in read and file.format == "json")
+        ]
+        found = own.copy()
+        with suppress(EmptyFileError):
+            for fact in inspect_all(together, inspected, self._report, write=False):
+                name = fact.source.name
+                found[name] = (
+                    _with_rows_of(own.get(name), fact) if name in read else _without_rows(fact)
+                )
+        wider = [found[file.name] for file in self.sources if file.name in found]
+        if scans_whole and all(file.name in sampled or file.name in found for file in skipped):
+            return wider, ()
+        return wider, (_partial_note(skipped),)
+
+    def _is_declared(self, fact: FileFacts) -> bool:
+        """Whether no value of any CSV file can change the types of this one's columns."""
+        csv = self._options.csv
+        declared = {*csv.types, *fact.exact}
+        return fact.source.format == "csv" and (csv.all_text or declared >= {*fact.schema.names})
+
     def first(self, files: Sequence[SourceFile], rows: int) -> Sequence[SourceFile]:
         """The first of ``files`` that have so many rows for certain, or all."""
         count = 1
@@ -72,16 +147,71 @@ class Selection:
             [fact] = inspect_all([source], self._inspected, self._report, write=False)
         except InputError:
             return None
-        return replace(fact, pieces=(), notes=())
+        return _without_rows(fact)
 
     def _inspected(self, source: SourceFile, **options: Any) -> FileFacts:
-        # Text files are scanned again to list their bad rows, or to count digits.
-        is_final = self._report is None and source.format != "json"
-        if source.is_empty_table or not (is_final or source.format in ("parquet", "arrow")):
+        is_text = source.format in _TEXT_FORMATS
+        # Text files are scanned again to list their bad rows.
+        if source.is_empty_table or (is_text and self._report is not None):
             return self._inspect(source, **options)
-        if source.name not in self._known:
-            self._known[source.name] = self._inspect(source, **options)
-        return self._known[source.name]
+        key = source.name, is_text and (options.get("whole_csv"), bool(options.get("measure")))
+        if key not in self._known:
+            self._known[key] = self._inspect(source, **options)
+        return self._known[key]
+
+
+def _samples_of(skipped: Sequence[SourceFile]) -> tuple[list[SourceFile], bool]:
+    """The skipped files to inspect, and whether to scan the text files among them whole."""
+    texts = [file for file in skipped if file.format in _TEXT_FORMATS]
+    local = [file for file in without_files(skipped, texts) if local_path(file.name)]
+    texts = _spread(texts, TEXT_FILES_MAX)
+    if sum(min(file.size_bytes, SAMPLE_BYTES) for file in texts) > SAMPLED_BYTES_MAX:
+        texts = _spread(texts, SAMPLED_BYTES_MAX // SAMPLE_BYTES)
+    scans_whole = sum(file.size_bytes for file in texts) <= SCANNED_BYTES_MAX
+    return texts + _spread(local, LOCAL_FOOTERS_MAX), scans_whole
+
+
+def _spread(files: Sequence[SourceFile], count: int) -> list[SourceFile]:
+    """At most ``count`` of ``files`` at even distances, with the first and the last."""
+    if len(files) <= count:
+        return list(files)
+    return [files[number * (len(files) - 1) // (count - 1)] for number in range(count)]
+
+
+def _without_rows(fact: FileFacts) -> FileFacts:
+    return replace(fact, pieces=(), notes=(), unit=Unit(), footer=b"", inspected_rows=0)
+
+
+def _with_rows_of(alone: FileFacts | None, together: FileFacts) -> FileFacts:
+    """A file as it was inspected ``together`` with skipped ones, if the same rows are bad."""
+    if alone is None or (alone.pieces, alone.votes) != (together.pieces, together.votes):
+        raise InputError(f"{together.source.name} has other kinds of values than the skipped files")
+    return replace(together, notes=alone.notes)
+
+
+def _partial_note(skipped: Sequence[SourceFile]) -> str:
+    formats = sorted({file.format for file in skipped}.intersection(_TEXT_FORMATS))
+    remedy = f"--{formats[0]}-types declares them" if formats else "--union-by-name opens all files"
+    return (
+        f"the {len(skipped):,} skipped files are not fully examined, so columns may have other "
+        f"types when all files are read: {remedy}"
+    )
+
+
+def groups_in(files: Iterable[SourceFile]) -> list[SourceFile]:
+    """The entries that stand for several files. A condition is tested on them separately.
+
+    A group may have many values of a partition column, and only a column that has one value in
+    every entry can be used in any condition.
+    """
+    return [file for file in files if file.group]
+
+
+def matching(
+    files: Sequence[SourceFile], matches: Callable[[Sequence[SourceFile]], Collection[int]]
+) -> list[SourceFile]:
+    """The ``files`` whose indices ``matches`` gives, in order."""
+    return [files[number] for number in sorted(matches(files))] if files else []
 
 
 def can_prune(sources: Sequence[SourceFile]) -> bool:
@@ -92,7 +222,8 @@ def can_prune(sources: Sequence[SourceFile]) -> bool:
 def must_open_all(sources: Sequence[SourceFile], *, union_by_name: bool) -> bool:
     """Any file may add a column, unless a table has the schema. Resumed jobs keep their files."""
     differ = union_by_name and any(it.schema is None for it in sources)
-    return differ or len(sources) < 2 or not sources[0].rules.since_0_4
+    is_one_file = len(sources) < 2 and not groups_in(sources)
+    return differ or is_one_file or not sources[0].rules.since_0_4
 
 
 def known_of(source: SourceFile, columns: Collection[str], from_folders: Collection[str]) -> Known:

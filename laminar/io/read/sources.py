@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 from typing import Any, Final, TypeAlias, TypeVar
-from urllib.parse import SplitResult, quote, urlsplit
+from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 import pyarrow as pa
 import pyarrow.fs as pafs
@@ -79,6 +79,16 @@ class Deletes:
 
 
 @dataclass(frozen=True, slots=True)
+class FileGroup:
+    """The files of an Iceberg manifest, which is only read if any of them may be needed."""
+
+    version: str
+    count: int
+    load: Callable[[Collection[str]], list[SourceFile]] = field(compare=False)
+    """Gives the files of the groups with these names, of the same table."""
+
+
+@dataclass(frozen=True, slots=True)
 class SourceFile:
     """One input file: a local path or a URI, as a user would recognise it."""
 
@@ -105,6 +115,8 @@ class SourceFile:
     """Whether it stands for a table without files, which only has a schema."""
     tag: str = field(default="", compare=False)
     """The entity tag of an object, if the listing has given one."""
+    group: FileGroup | None = None
+    """Set if this stands for several files, to all of which ``statistics`` apply."""
 
     @property
     def partition_values(self) -> Keys:
@@ -181,6 +193,15 @@ def local_path(name: str) -> str | None:
     if not name.lower().startswith("file:"):
         return None
     return locate(name)[1]
+
+
+def canonical_name(name: str) -> str:
+    """The real path of a local name, or the host and decoded path of a URI."""
+    if (local := local_path(name)) is not None:
+        return os.path.realpath(local)
+    address = with_escaped_password(name).partition("?")[0].partition("://")[2]
+    host, _, path = address.partition("/")
+    return f"{host.rpartition('@')[2]}/{unquote(path)}".rstrip("/")
 
 
 class Kinds:

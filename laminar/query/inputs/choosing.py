@@ -18,7 +18,8 @@ from laminar.batch.planner.inputs import input_files, naming_input, output_texts
 from laminar.batch.planner.planning import Found, InputPlanner
 from laminar.batch.planner.request import PlanRequest
 from laminar.io.read.file_facts import FileFacts
-from laminar.io.read.selection import can_prune, known_of
+from laminar.io.read.selection import can_prune, groups_in, known_of
+from laminar.io.read.sources import SourceFile
 from laminar.query.engine import Engine
 from laminar.query.inputs.pruning import possible
 from laminar.query.inputs.tables import Table
@@ -54,7 +55,8 @@ class QueryInput:
         *,
         cautious: bool,
     ) -> None:
-        self.name, self.files = name, found.files
+        self.name = name
+        self.files: Sequence[SourceFile] = found.files
         self._job, self._cache, self._cautious, self._texts = job, cache, cautious, stored.texts
         self._spec, self._text = job.spec.input_specs[name], text_of(job)
         request = PlanRequest(self._spec, cautious)
@@ -96,9 +98,15 @@ class QueryInput:
         if self.is_whole:
             return False
         columns, folders = demand.columns, table.from_folders
-        known = [known_of(file, columns, folders) for file in self.files]
+        if groups := groups_in(self.files):
+            known = [known_of(group, columns, folders) for group in groups]
+            wanted = list(compress(groups, possible(engine, table, demand, known).parts))
+            with naming_input(self.name):
+                self.files = self._planner.selection.ungrouped(self.files, wanted)
+        single = [file for file in self.files if not file.group]
+        known = [known_of(file, columns, folders) for file in single]
         kept, is_exact = possible(engine, table, demand, known)
-        files: Sequence[Any] = list(compress(self.files, kept))
+        files: Sequence[Any] = list(compress(single, kept))
         if demand.rows is not None and is_exact and self._spec.reading.where is None:
             with naming_input(self.name):
                 files = self._planner.selection.first(files, demand.rows)
@@ -118,7 +126,7 @@ def listed_inputs(job: SqlJob) -> dict[str, Found]:
         for name, it in job.spec.input_specs.items()
         if job.writes_files or name.lower() in text_of(job)
     }
-    return input_files(job.spec, specs)
+    return input_files(job.spec, specs, has_conditions=_FILTERS.search(text_of(job)) is not None)
 
 
 def used_inputs(

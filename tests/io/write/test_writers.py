@@ -227,3 +227,17 @@ def test_spilling_keeps_row_order_and_bounds_the_row_group_count(
     spilled_groups = 1 + start * 20 // group_bytes
     assert groups <= footers // (2 * FOOTER_BYTES_PER_COLUMN) + spilled_groups + last
     assert sorted(path.name for path in tmp_path.iterdir()) == ["part"]
+
+
+def test_the_fields_of_a_struct_count_as_columns_for_the_size_of_row_groups(tmp_path):
+    fields = {f"f{number}": pa.array(range(100)) for number in range(200)}
+    flat = pa.table(fields)
+    for name, rows in {"flat": flat, "nested": pa.table({"s": flat.to_struct_array()})}.items():
+        encoding = Encoding(rows.schema, rows.schema, "parquet", "none")
+        budget = WriterBudget(footers_bytes=8 << 20, row_group_bytes=32 << 20)
+        file = open_partition(FolderFile(tmp_path / name, lambda: None), encoding, budget, tmp_path)
+        for _ in range(5):
+            file.write(rows)
+        file.close()
+        written = pq.read_metadata(tmp_path / name)
+        assert (written.num_rows, written.num_row_groups) == (500, 1), name

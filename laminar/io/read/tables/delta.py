@@ -57,6 +57,10 @@ class DeltaVersion:
         keys = tuple((name, None) for name in self._table.metadata().partition_columns)
         return [SourceFile(self._name, "parquet", 0, keys, self._latest[0], is_empty_table=True)]
 
+    def grouped_files(self) -> list[SourceFile]:
+        """See ``TableVersion``. The log was read whole."""
+        return self.files()
+
     def timed_files(self, names: Collection[str] | None = None) -> Iterator[tuple[int, SourceFile]]:
         """All files, or those of these names, each with the time at which it was written."""
         opened, table = self._table, self._name

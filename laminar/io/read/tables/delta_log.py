@@ -1,32 +1,42 @@
-"""The commits of a local Delta table. A version is the table's id and the version number."""
+"""The commits of a Delta table. A version is the table's id and the version number."""
 
 from __future__ import annotations
 
 import json
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from functools import partial
 from typing import Any
 
+from laminar.io.location import below, is_uri
 from laminar.io.naming import DELTA_LOG, natural_key
-from laminar.io.read.sources import SourceFile
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.listing import remote_names
+from laminar.io.read.sources import SourceFile, canonical_name, locate
 from laminar.io.read.tables.delta import DeltaVersion, file_name
 from laminar.io.read.tables.versions import Commit, HistoryError, Version
+from laminar.storage.cloud.request_threads import side_by_side
 
 
 class DeltaLog:
     """See :class:`~.versions.TableLog`."""
 
-    def __init__(self, table: str, part: str) -> None:
+    def __init__(self, table: str, part: str, until: Version | None) -> None:
         self._table, self._part = table, part and os.path.join(part, "")
-        self._stamp = self._stamp_of_log()
+        local_stamp = None if is_uri(table) else self._stamp_of_log()
         self._opened = DeltaVersion(table)
         self.latest: Version = [self._opened.id, self._opened.number]
+        if until is not None and until[0] == self._opened.id:
+            self.latest = min(self.latest, until)
+        self._stamp = local_stamp or self._stamp_of_log()
+        self._latest_files: dict[str, tuple[int, SourceFile]] | None = None
+        self._same_columns_since = 0
+        """No commit that was read after this version has changed the table's metadata."""
 
     def is_current(self) -> bool:
-        """See ``TableLog``. A table that replaces this one has another folder for its log."""
+        """See ``TableLog``."""
         is_same = self._stamp == self._stamp_of_log()
-        return is_same and not os.path.exists(self._path(self.latest[1] + 1))
+        return is_same and self._commit_file(self.latest[1] + 1) is None
 
     def snapshot(self, version: Version) -> list[SourceFile]:
         """See ``TableLog``."""
@@ -36,14 +46,15 @@ class DeltaLog:
     def commits(self, after: Version) -> list[Commit]:
         """See ``TableLog``."""
         self._check(after)
-        return [self._commit(number) for number in range(after[1] + 1, self.latest[1] + 1)]
+        numbers = range(after[1] + 1, self.latest[1] + 1)
+        return list(map(self._commit, numbers, side_by_side(self._actions, numbers)))
 
     def last_adding(self, names: Collection[str]) -> Version:
         """See ``TableLog``."""
         for number in range(self.latest[1], -1, -1) if names else ():
-            if not os.path.exists(self._path(number)):  # so a checkpoint has the files
+            if (actions := self._actions(number)) is None:  # so a checkpoint has the files
                 return [self.latest[0], number] if self._has_checkpoint(number) else self.latest
-            if any(self._name(it["add"]) in names for it in self._actions(number) if "add" in it):
+            if any(self._name(it["add"]) in names for it in actions if "add" in it):
                 return [self.latest[0], number]
         return self.latest
 
@@ -51,14 +62,16 @@ class DeltaLog:
         if version[0] != self.latest[0] or version[1] > self.latest[1]:
             raise HistoryError("it was replaced by another table")
 
-    def _commit(self, number: int) -> Commit:
-        if not os.path.exists(self._path(number)):
+    def _commit(self, number: int, actions: list[dict[str, Any]] | None) -> Commit:
+        if actions is None:
             raise HistoryError(f"its log no longer has version {number}")
         added, operation, is_change = set(), "", False
-        for action in self._actions(number):
+        for action in actions:
+            if "metaData" in action:
+                self._same_columns_since = max(self._same_columns_since, number)
             operation = action.get("commitInfo", {}).get("operation") or operation
             file = action.get("add") or action.get("remove")
-            if file and file.get("dataChange", True) and self._name(file).startswith(self._part):
+            if file and file.get("dataChange", True) and self._is_in_part(self._name(file)):
                 is_change |= "remove" in action
                 added.update([file["path"]] if "add" in action else [])
         names = {file_name(self._table, path) for path in added}
@@ -70,25 +83,55 @@ class DeltaLog:
     def _files(self, number: int, names: Collection[str] | None) -> list[SourceFile]:
         if names is not None and not names:
             return []
+        timed = self._still_live(number, names) or self._loaded(number).timed_files(names)
+        ordered = sorted(timed, key=lambda pair: (pair[0], natural_key(pair[1].name)))
+        return [file for _, file in ordered if self._is_in_part(file.name)]
+
+    def _still_live(
+        self, number: int, names: Collection[str] | None
+    ) -> list[tuple[int, SourceFile]] | None:
+        """A commit's files from the latest version, if all are unchanged: loading one is slow."""
+        if names is None or not self._same_columns_since <= number < self.latest[1]:
+            return None
+        if self._latest_files is None:
+            timed = self._loaded(self.latest[1]).timed_files()
+            self._latest_files = {pair[1].name: pair for pair in timed if not pair[1].deleted}
+        if not all(name in self._latest_files for name in names):
+            return None
+        return [self._latest_files[name] for name in names]
+
+    def _loaded(self, number: int) -> DeltaVersion:
         if self._opened.number != number:
             self._opened.load(number)
-        files = [it for it in self._opened.timed_files(names) if it[1].name.startswith(self._part)]
-        return [file for _, file in sorted(files, key=lambda it: (it[0], natural_key(it[1].name)))]
+        return self._opened
 
-    def _actions(self, number: int) -> Iterator[dict[str, Any]]:
-        with open(self._path(number), "rb") as file:
-            yield from map(json.loads, filter(bytes.strip, file))
+    def _is_in_part(self, name: str) -> bool:
+        return (canonical_name(name) if is_uri(name) else name).startswith(self._part)
+
+    def _actions(self, number: int) -> list[dict[str, Any]] | None:
+        """None if the log lacks the commit."""
+        if (file := self._commit_file(number)) is None:
+            return None
+        return [json.loads(line) for line in file.last(file.size).splitlines() if line.strip()]
 
     def _name(self, file: dict[str, Any]) -> str:
         return file_name(self._table, file["path"])
 
-    def _path(self, number: int) -> str:
-        return os.path.join(self._table, DELTA_LOG, f"{number:020}.json")
+    def _commit_file(self, number: int) -> InputFile | None:
+        try:
+            return InputFile(below(self._table, f"{DELTA_LOG}/{number:020}.json"))
+        except FileNotFoundError:
+            return None
 
     def _has_checkpoint(self, number: int) -> bool:
-        names = os.listdir(os.path.join(self._table, DELTA_LOG))
+        log = below(self._table, DELTA_LOG)
+        names = remote_names(log, locate(log)[1])
         return any(name.startswith(f"{number:020}.checkpoint") for name in names)
 
-    def _stamp_of_log(self) -> tuple[int, int]:
+    def _stamp_of_log(self) -> object:
+        """A value that changes if another table replaces this one."""
+        if is_uri(self._table):
+            file = self._commit_file(self.latest[1])
+            return file and file.fingerprint()
         status = os.stat(os.path.join(self._table, DELTA_LOG))
         return status.st_ino, status.st_ctime_ns

@@ -6,18 +6,17 @@ Its own scan holds whole files in memory and cannot split them, so it is only us
 from __future__ import annotations
 
 import os
-import struct
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache, partial
+from dataclasses import dataclass
+from functools import cached_property, lru_cache, partial
 from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
 from pyiceberg.catalog import load_catalog
-from pyiceberg.conversions import from_bytes
 from pyiceberg.io import load_file_io
 from pyiceberg.io.pyarrow import schema_to_pyarrow
-from pyiceberg.manifest import DataFileContent
+from pyiceberg.manifest import DataFileContent, ManifestContent
 from pyiceberg.table import StaticTable
 from pyiceberg.table.delete_file_index import DeleteFileIndex
 from pyiceberg.transforms import IdentityTransform
@@ -28,12 +27,14 @@ from laminar.io.nested import is_text
 from laminar.io.read.sources import (
     Deletes,
     FieldIdentity,
+    FileGroup,
     Ranges,
     SourceFile,
     local_path,
     plain_name,
     with_access_of,
 )
+from laminar.io.read.tables.iceberg_bounds import decoded_bound, may_apply, summary_range
 from laminar.io.read.tables.iceberg_deletes import DeleteFiles
 from laminar.io.read.where.bounds import ALL_NULL, is_ordered
 from laminar.redaction import without_secrets
@@ -68,14 +69,73 @@ class IcebergVersion:
 
     def files(self) -> list[SourceFile]:
         """See ``TableVersion``."""
-        snapshot, io = self.table.current_snapshot(), self.table.io
-        known = _known_entries(snapshot.manifest_list, self.identity) if snapshot else []
-        if snapshot and not known:
-            known[:] = entries_of(snapshot.manifests(io), io)
-        files = self.files_of(known)
+        return self._or_empty(self._files_in([manifest.manifest_path for manifest in self._data]))
+
+    def grouped_files(self) -> list[SourceFile]:
+        """See ``TableVersion``. A group is a manifest with partition summaries."""
+        snapshot = self.table.current_snapshot()
+        has_deletes = (
+            snapshot and snapshot.summary and int(snapshot.summary["total-delete-files"] or 0)
+        )
+        # A writer that knows no delete manifests may have listed deletes among the data files.
+        if len(self._data) < 2 or (has_deletes and len(self._data) == len(self._known.manifests)):
+            return self.files()
+        groups, others = [], []
+        for manifest in self._data:
+            counts = manifest.added_files_count, manifest.existing_files_count
+            if not manifest.partitions or None in counts or not sum(counts):
+                others.append(manifest.manifest_path)
+                continue
+            groups.append(
+                SourceFile(
+                    manifest.manifest_path,
+                    "parquet",
+                    0,
+                    keys=(),
+                    schema=self._schema,
+                    statistics=partial(self._summary_ranges, manifest),
+                    group=FileGroup(self.table.metadata_location, sum(counts), self._files_in),
+                )
+            )
+        return self._or_empty([*self._files_in(others), *groups])
+
+    def _or_empty(self, files: list[SourceFile]) -> list[SourceFile]:
         return files or [
             SourceFile(self._name, "parquet", 0, (), self._schema, is_empty_table=True)
         ]
+
+    @cached_property
+    def _known(self) -> _Manifests:
+        if (snapshot := self.table.current_snapshot()) is None:
+            return _Manifests([], {})
+        known = _manifests_of(snapshot.manifest_list, self.identity)
+        known.manifests = known.manifests or list(snapshot.manifests(self.table.io))
+        return known
+
+    @cached_property
+    def _data(self) -> list[Any]:
+        """The manifests of the current data files."""
+        manifests = self._known.manifests
+        return [manifest for manifest in manifests if manifest.content == ManifestContent.DATA]
+
+    def _files_in(self, paths: Collection[str]) -> list[SourceFile]:
+        """The data files of some manifests, with the deletes that apply to them."""
+        paths, specs, schema = set(paths), self.table.specs(), self.table.schema()
+        data = [manifest for manifest in self._data if manifest.manifest_path in paths]
+        deletes = [
+            manifest
+            for manifest in self._known.manifests
+            if manifest.content != ManifestContent.DATA
+            if len(data) == len(self._data)
+            or any(
+                may_apply(manifest, to, specs[manifest.partition_spec_id], schema) for to in data
+            )
+        ]
+        return self.files_of(self._known.entries_in([*data, *deletes], self.table.io))
+
+    @cached_property
+    def _delete_files(self) -> DeleteFiles:
+        return DeleteFiles(self._name, self._all_columns())
 
     def files_of(self, entries: Sequence[Any]) -> list[SourceFile]:
         """The data files among the entries of manifests, with the deletes among them."""
@@ -85,7 +145,7 @@ class IcebergVersion:
         )
         names = {field.field_id: name for name, field in self._columns.items()}
         defaults = {name: field.initial_default for name, field in self._columns.items()}
-        index, reader = _DeleteIndex(entries, specs), DeleteFiles(self._name, self._all_columns())
+        index, reader = _DeleteIndex(entries, specs), self._delete_files
         files = []
         for entry in (it for it in entries if it.data_file.content == DataFileContent.DATA):
             file, deletes = entry.data_file, index.of(entry)
@@ -127,18 +187,31 @@ class IcebergVersion:
 
     def _ranges(self, file: Any, identities: Mapping[str, Any], columns: Collection[str]) -> Ranges:
         found = {}
-        for name in filter(self._columns.__contains__, columns):
-            field, kind = self._columns[name], self._schema.field(name).type
-            kind = pa.string() if is_text(kind) else kind
-            if not is_ordered(kind):
-                continue
+        for name, field, kind in self._ordered(columns):
             if name in identities:
                 value = pa.scalar(identities[name], kind)
                 found[name] = (value, value, False) if value.is_valid else ALL_NULL
                 continue
-            low, high = (_bound(it, field, kind) for it in (file.lower_bounds, file.upper_bounds))
+            low, high = (
+                decoded_bound((bounds or {}).get(field.field_id), field.field_type, kind)
+                for bounds in (file.lower_bounds, file.upper_bounds)
+            )
             found[name] = low, high, (file.null_value_counts or {}).get(field.field_id) != 0
         return found
+
+    def _summary_ranges(self, manifest: Any, columns: Collection[str]) -> Ranges:
+        spec = self.table.specs()[manifest.partition_spec_id]
+        return {
+            name: summary_range(manifest, spec, field, kind)
+            for name, field, kind in self._ordered(columns)
+        }
+
+    def _ordered(self, columns: Collection[str]) -> Iterator[tuple[str, Any, pa.DataType]]:
+        """The ``columns`` whose bounds are used, with their fields and the types of the bounds."""
+        for name in filter(self._columns.__contains__, columns):
+            kind = self._schema.field(name).type
+            if is_ordered(kind):
+                yield name, self._columns[name], pa.string() if is_text(kind) else kind
 
 
 class _DeleteIndex:
@@ -167,27 +240,30 @@ class _DeleteIndex:
         ]
 
 
+@dataclass(slots=True)
+class _Manifests:
+    """What was read of a snapshot's manifests. They never change, so later queries reuse it."""
+
+    manifests: list[Any]
+    entries: dict[str, list[Any]]
+
+    def entries_in(self, manifests: Sequence[Any], io: Any) -> list[Any]:
+        unread = [manifest for manifest in manifests if manifest.manifest_path not in self.entries]
+        fetched = side_by_side(lambda manifest: manifest.fetch_manifest_entry(io), unread)
+        for manifest, entries in zip(unread, fetched, strict=True):
+            self.entries[manifest.manifest_path] = entries
+        return [entry for manifest in manifests for entry in self.entries[manifest.manifest_path]]
+
+
 @lru_cache(SNAPSHOTS_CACHED)
-def _known_entries(_manifest_list: str, _table: Hashable) -> list[Any]:
-    """Empty until they are read. Manifests never change, so later queries need no requests."""
-    return []
+def _manifests_of(_manifest_list: str, _table: Hashable) -> _Manifests:
+    return _Manifests([], {})
 
 
 def entries_of(manifests: Iterable[Any], io: Any, *, with_removed: bool = False) -> list[Any]:
     """The entries of manifests, which are read side by side."""
     read = side_by_side(lambda it: it.fetch_manifest_entry(io, not with_removed), manifests)
     return list(chain.from_iterable(read))
-
-
-def _bound(bounds: Mapping[int, bytes] | None, field: Any, kind: pa.DataType) -> Any:
-    """None if it is missing, or is from before a date became a timestamp."""
-    raw = (bounds or {}).get(field.field_id)
-    if raw is None or (pa.types.is_timestamp(kind) and len(raw) != 8):
-        return None
-    try:
-        return pa.scalar(from_bytes(field.field_type, raw), kind)
-    except (ValueError, OverflowError, struct.error):
-        return None
 
 
 def _open(name: str) -> Any:

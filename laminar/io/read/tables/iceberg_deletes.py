@@ -1,9 +1,16 @@
-"""The rows of an Iceberg data file that delete files remove, by position or by value."""
+"""The rows of an Iceberg data file that delete files remove, by position or by value.
+
+One delete file can apply to every data file. It is downloaded once, and its decoded content waits
+in a temporary file, so neither requests nor memory grow with the number of delete files.
+"""
 
 from __future__ import annotations
 
+import os
+import weakref
 from collections.abc import Iterator, Mapping, Sequence
-from functools import lru_cache
+from tempfile import SpooledTemporaryFile, gettempdir
+from threading import Lock
 from typing import Any, Final
 
 import numpy as np
@@ -19,40 +26,93 @@ from laminar.io.dialects.metadata import FIELD_ID
 from laminar.io.nested import storage, tag
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
-from laminar.io.read.sources import SourceFile, plain_name, with_access_of
+from laminar.io.read.sources import SourceFile, plain_name, reason, with_access_of
 from laminar.io.read.tables.scan import pack_deleted
+from laminar.storage.cloud.request_threads import all_results
 
-FILES_CACHED: Final = 16
 KEY_ROWS: Final = 1 << 20
+IN_MEMORY_BYTES: Final = 1 << 20
+DOWNLOADS_AT_ONCE: Final = 4
+"""For each data file that is being inspected."""
+
+_KEYS: Final = ""
+"""Stands for the data file in the content of an equality delete file, which applies to any."""
+
+
+class _Spool:
+    """Tables that are written once and read many times. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._file = SpooledTemporaryFile(IN_MEMORY_BYTES)  # noqa: SIM115 - closed with this object
+        self._lock = Lock()
+        weakref.finalize(self, self._file.close)
+
+    def add(self, table: pa.Table) -> range:
+        """Store ``table``, and return where it is."""
+        encoded = pa.BufferOutputStream()
+        with pa.ipc.new_stream(encoded, table.schema) as writer:
+            writer.write_table(table)
+        try:
+            with self._lock:
+                start = self._file.seek(0, os.SEEK_END)
+                stop = start + self._file.write(memoryview(encoded.getvalue()))
+                self._file.flush()
+        except OSError as error:
+            raise InputError(
+                f"cannot keep Iceberg delete files in {gettempdir()}: {reason(error)}: set TMPDIR "
+                "to a larger disk"
+            ) from error
+        return range(start, stop)
+
+    def read(self, place: range) -> pa.Table:
+        """The table that :meth:`add` has put at ``place``."""
+        with self._lock:
+            self._file.seek(place.start)
+            data = self._file.read(len(place))
+        return pa.ipc.open_stream(data).read_all()
 
 
 class DeleteFiles:
-    """Reads those of ``table``. ``columns`` are the top-level columns it has ever had, by id."""
+    """The delete files of ``table``, whose top-level ``columns`` of all times are given by id."""
 
     def __init__(self, table: str, columns: Mapping[int, pa.Field[Any]]) -> None:
         self._table, self._columns = table, columns
-        self._content = lru_cache(FILES_CACHED)(self._read)
+        self._spool = _Spool()
+        self._places: dict[str, dict[str, range]] = {}
+        """By delete file, then by the data file that the content applies to."""
+        self._locks: dict[str, Lock] = {}
 
     def deleted(self, data: Any, deletes: Sequence[Any], source: SourceFile) -> bytes:
         """See :attr:`.SourceFile.deleted`. ``data`` and ``deletes`` are from the manifests."""
         deleted = np.zeros(data.record_count, np.bool_)
         keys: dict[tuple[int, ...], list[pa.Table]] = {}
+        unread = [file for file in deletes if file.file_path not in self._places]
+        all_results(self._download, unread, DOWNLOADS_AT_ONCE)
         for file in deletes:
-            content = self._content(file)
+            places = self._places[file.file_path]
             if file.content == DataFileContent.EQUALITY_DELETES:
-                keys.setdefault(tuple(file.equality_ids), []).append(content)
-            elif data.file_path in content:
-                deleted[content[data.file_path].to_numpy()] = True
+                keys.setdefault(tuple(file.equality_ids), []).append(
+                    self._spool.read(places[_KEYS])
+                )
+            elif data.file_path in places:
+                deleted[self._spool.read(places[data.file_path])[0].to_numpy()] = True
         for ids, tables in keys.items():
             deleted[self._matching(source, ids, pa.concat_tables(tables))] = True
         return pack_deleted(deleted) if deleted.any() else b""
 
-    def _read(self, file: Any) -> Any:
+    def _download(self, file: Any) -> None:
+        with self._locks.setdefault(file.file_path, Lock()):
+            if file.file_path not in self._places:
+                content = self._read(file).items()
+                self._places[file.file_path] = {to: self._spool.add(rows) for to, rows in content}
+
+    def _read(self, file: Any) -> dict[str, pa.Table]:
         name, kind = with_access_of(self._table, plain_name(file.file_path)), file.file_format.name
         try:
-            opened = InputFile(name)
+            opened = InputFile(name, needs_tail=True)
             if file.content != DataFileContent.EQUALITY_DELETES:
-                return _positions(name, kind, opened.last(opened.size))
+                positions = _positions(name, kind, opened.last(opened.size))
+                return {path: pa.table({"position": rows}) for path, rows in positions.items()}
             if kind != "PARQUET":
                 raise InputError(f"{name}: {kind} delete files cannot be read")
             if unknown := set(file.equality_ids) - self._columns.keys():
@@ -60,7 +120,7 @@ class DeleteFiles:
                     f"{name} deletes rows by the nested field with id {min(unknown)}, which is not "
                     "supported: compact the table"
                 )
-            return pa.concat_tables(self._keys(opened, file.equality_ids, None))
+            return {_KEYS: pa.concat_tables(self._keys(opened, file.equality_ids, None))}
         except InputError:
             raise
         except READ_ERRORS as error:
@@ -71,7 +131,7 @@ class DeleteFiles:
         import polars as pl
 
         wanted, found, start = pl.DataFrame(deletes), [], 0
-        for keys in self._keys(InputFile(source.name), ids, source):
+        for keys in self._keys(InputFile(source.name, needs_tail=True), ids, source):
             rows = pl.DataFrame(keys).with_row_index("position", start)
             joined = rows.join(wanted, on=keys.column_names, how="semi", nulls_equal=True)
             found.append(joined["position"].to_numpy())

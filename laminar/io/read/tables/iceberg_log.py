@@ -14,8 +14,9 @@ from typing import Any
 from pyiceberg.manifest import DataFileContent, ManifestEntryStatus
 
 from laminar.io.naming import natural_key
-from laminar.io.read.sources import SourceFile, plain_name
+from laminar.io.read.sources import SourceFile, canonical_name, plain_name
 from laminar.io.read.tables.iceberg import IcebergVersion, entries_of
+from laminar.io.read.tables.iceberg_transactions import judged_by_transaction
 from laminar.io.read.tables.versions import Commit, HistoryError, Version
 
 _REMOVALS = ("deleted-data-files", "added-delete-files")
@@ -24,12 +25,15 @@ _REMOVALS = ("deleted-data-files", "added-delete-files")
 class IcebergLog:
     """See :class:`~.versions.TableLog`."""
 
-    def __init__(self, table: str, part: str) -> None:
-        self._name, self._part = table, part and os.path.join(os.path.realpath(part), "")
+    def __init__(self, table: str, part: str, until: Version | None) -> None:
+        self._name, self._part = table, part and os.path.join(part, "")
         self._opened = IcebergVersion(table)
         self._table = self._opened.table
         self._snapshots = {it.snapshot_id: it for it in self._table.snapshots()}
-        self.latest = self._version(self._table.current_snapshot())
+        self._head = self._table.current_snapshot()
+        if until is not None and (until[1] is None or until[1] in self._snapshots):
+            self._head = self._snapshots.get(until[1])
+        self.latest = self._version(self._head)
 
     def is_current(self) -> bool:
         """See ``TableLog``. A metadata file never changes."""
@@ -47,8 +51,8 @@ class IcebergLog:
     def commits(self, after: Version) -> list[Commit]:
         """See ``TableLog``."""
         self._check(after)
-        commits = []
-        for snapshot in self._following(after):
+        commits, snapshots = [], self._following(after)
+        for snapshot in snapshots:
             is_next = snapshot.parent_snapshot_id == after[1] and after[1] is not None
             is_next |= snapshot.sequence_number == after[2] + 1
             version = self._version(snapshot)
@@ -59,7 +63,7 @@ class IcebergLog:
                 added = self._surviving(after, snapshot)[1]
                 commits.append(Commit(version, order, partial(self._files, added)))
             after = version
-        return commits
+        return judged_by_transaction(self._table, snapshots, commits)
 
     def last_adding(self, names: Collection[str]) -> Version:
         """See ``TableLog``."""
@@ -83,7 +87,7 @@ class IcebergLog:
 
     def _following(self, version: Version) -> list[Any]:
         """The snapshots after a version that have not expired, oldest first."""
-        found, snapshot = [], self._table.current_snapshot()
+        found, snapshot = [], self._head
         while snapshot is not None and snapshot.snapshot_id != version[1]:
             if version[2] and snapshot.sequence_number <= version[2]:
                 raise HistoryError("it was rolled back to before rows that were read")
@@ -161,7 +165,7 @@ class IcebergLog:
         )
         files = self._opened.files_of(ordered)
         return [
-            it for it in files if not self._part or os.path.realpath(it.name).startswith(self._part)
+            it for it in files if not self._part or canonical_name(it.name).startswith(self._part)
         ]
 
 

@@ -8,7 +8,7 @@ from typing import TypeVar
 from laminar.errors import ConfigError, InputError, LaminarError
 from laminar.extras import install_command
 from laminar.io.library_errors import library_reason
-from laminar.io.read.tables.versions import TableKind, TableLog, TableVersion
+from laminar.io.read.tables.versions import TableKind, TableLog, TableVersion, Version
 from laminar.storage.cloud.retries import with_retries
 
 T = TypeVar("T")
@@ -29,17 +29,20 @@ def open_version(kind: TableKind, table: str) -> TableVersion:
     return guarded(kind, table, opened)
 
 
-def open_log(kind: TableKind, table: str, part: str) -> TableLog:
-    """Like :func:`open_version`. Only the files below the local folder ``part`` count, if any."""
+def open_log(kind: TableKind, table: str, part: str, until: Version | None = None) -> TableLog:
+    """The log of a table, up to the version ``until`` if it still has that one.
+
+    If ``part`` is the canonical name of a folder, only the files below it count.
+    """
 
     def opened() -> TableLog:
         if kind == "Delta":
             from laminar.io.read.tables.delta_log import DeltaLog
 
-            return DeltaLog(table, part)
+            return DeltaLog(table, part, until)
         from laminar.io.read.tables.iceberg_log import IcebergLog
 
-        return IcebergLog(table, part)
+        return IcebergLog(table, part, until)
 
     return guarded(kind, table, opened)
 

@@ -26,6 +26,9 @@ class TableVersion(Protocol):
     def files(self) -> list[SourceFile]:
         """Its data files; without any, one that stands for the empty table."""
 
+    def grouped_files(self) -> list[SourceFile]:
+        """Like :meth:`files`, but with a ``FileGroup`` for files whose listing can be spared."""
+
 
 class Commit(NamedTuple):
     """The step to ``version`` from the one before."""
@@ -36,6 +39,8 @@ class Commit(NamedTuple):
     """The files with new rows, always in the same order. A compaction has none."""
     change: str = ""
     """Names the commit if it updates or deletes rows."""
+    doubt: str = ""
+    """A warning if the commit counts as an append, but may be part of a change."""
 
 
 class TableLog(Protocol):

@@ -6,10 +6,12 @@ import re
 import pyarrow as pa
 import pytest
 
+import laminar
 from laminar import flow
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.spec import JobSpec
 from laminar.errors import InputError
+from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.read.text.json_fields import SPARSE_NOTE
 from tests.io.read.generated import read_as_job
 from tests.io.test_input_options import read
@@ -124,3 +126,14 @@ def test_wide_rows_are_read(tmp_path):
     rows = [{"id": n, "wide": {f"f{it}": n for it in range(COUNT)}} for n in range(2)]
     write(tmp_path / "x.jsonl", rows)
     assert read_as_job(tmp_path)[1] == rows
+
+
+@pytest.mark.slow
+@pytest.mark.fresh_processes
+def test_a_shuffle_of_ids_as_keys_stays_within_its_memory_limit(tmp_path):
+    write(tmp_path / "x.jsonl", SHAPES["nested"](range(4000)))
+    done = laminar.run_shuffle(
+        tmp_path / "x.jsonl", by="id", out=tmp_path / "out", workers=1, memory_limit_bytes=64 << 20
+    )
+    assert done.rows == 4000
+    assert done.peak_rss_bytes <= (64 << 20) + FIXED_PART_BYTES
