@@ -288,7 +288,11 @@ class Coordinator:
         saved = [id_ for id_ in epoch.begun if all(id_ in report.saved for report in reports)]
         if saved:  # the newest checkpoint subsumes the earlier uncommitted ones
             self._write(self._decision(epoch, max(saved), now))
-        elif all(report.done for report in reports):
+        elif not all(report.done for report in reports):
+            self._advance(epoch, reports, now)
+        elif not self._config.finishes:
+            self.over = ""
+        else:
             self._write(
                 Finished(
                     job=self._job,
@@ -300,8 +304,6 @@ class Coordinator:
                     oldest=self._oldest,
                 )
             )
-        else:
-            self._advance(epoch, reports, now)
 
     def _advance(self, epoch: _Running, reports: Sequence[Report], now: float) -> None:
         """Trigger a checkpoint if one is due, or start a new epoch if nodes have joined."""

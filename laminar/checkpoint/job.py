@@ -84,6 +84,8 @@ class Job:
         fixed = None if coordinator is None else node_id(coordinator)
         if not ids and fixed in (None, node.id):
             raise ConfigError(f"the job {name!r} requires the ids of its nodes")
+        if fixed is None and config is not None and not config.finishes:
+            raise ConfigError(f"the job {name!r} has finishes=False: give it a fixed coordinator")
         self.name = name
         self._node = node
         self._store = store

@@ -21,14 +21,21 @@ def chunk_prefix(job: str, checkpoint: int) -> str:
     return f"{job}/state/{checkpoint:012}-"
 
 
-def clean(store: Store, log: JobLog, job: str) -> None:
-    """Delete what ``job`` does not need any more. Blocks."""
+def clean(store: Store, log: JobLog, job: str, kept_max: int | None = None) -> None:
+    """Delete what ``job`` does not need any more. Blocks.
+
+    A coordinator releases old checkpoints only once it has taken enough of its own. After a short
+    run, ``kept_max`` limits their number regardless.
+    """
     numbers = log.numbers()
     if not numbers:
         return
     oldest = log.read(numbers[-1]).oldest
-    records = [log.read(number) for number in numbers if number >= oldest]
-    checkpoints = [record for record in records if isinstance(record, Checkpoint)]
+    records = ((number, log.read(number)) for number in numbers if number >= oldest)
+    retained = {number: record for number, record in records if isinstance(record, Checkpoint)}
+    if kept_max is not None and len(retained) > kept_max:
+        oldest = list(retained)[-kept_max]
+    checkpoints = [record for number, record in retained.items() if number >= oldest]
     if not checkpoints:
         return
     needed = {chunk.name for checkpoint in checkpoints for chunk in checkpoint.chunks()}

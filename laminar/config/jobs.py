@@ -47,6 +47,10 @@ class JobConfig:
     stuck_s: float = 10.0
     """Time after its epoch ends at which a function that is still running is logged."""
 
+    finishes: bool = True
+    """Whether the end of the sources finishes the job. Otherwise it only ends this run, after a
+    last checkpoint and its commits, and the next run resumes there. Needs a fixed coordinator."""
+
     @property
     def reconnected_s(self) -> float:
         """Time within which a reconnected node must report."""

@@ -74,6 +74,12 @@ class Branch:
         """The last event-time operation, which generates the watermarks."""
         return next((it for it in reversed(self.operations) if isinstance(it, EventTime)), None)
 
+    @property
+    def up_to_event_time(self) -> tuple[Stateless, ...]:
+        """The operations up to and including :attr:`event_time`, which must exist."""
+        place = [id(operation) for operation in self.operations].index(id(self.event_time))
+        return self.operations[: place + 1]
+
 
 @dataclass(slots=True)
 class SourceStage:
@@ -147,6 +153,10 @@ class Plan:
     links: list[Link] = field(default_factory=list)
     submitted_us: int = 0
     """The wall-clock time of submission, the same for all workers."""
+    available_now: bool = False
+    """Whether this run stops when it has read what the sources had at submission."""
+    is_committed: bool = False
+    """Whether all output of the checkpoint that this run starts from is known to be published."""
 
     @property
     def senders(self) -> list[SourceStage | Stage]:

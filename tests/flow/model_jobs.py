@@ -30,11 +30,12 @@ ROWS = 70
 class ModelJob:
     """Has the interface of :class:`~tests.flow.random_jobs.RandomJob`."""
 
-    def __init__(self, seed, sink=flow.parquet, wrap=lambda source: source):
+    def __init__(self, seed, sink=flow.parquet, wrap=lambda source: source, read=flow.read):
         self.rng = rng = random.Random(seed)
         self.shapes = [rng.choice(ORDERED)] * (rng.random() < 0.4) + [SHAPES[seed % len(SHAPES)]]
         self.splits, self.sinks = rng.randint(1, 3), {"out": sink("out")}
         self.batches, self.sources, self._wrap = {}, {}, wrap
+        self._stream_of = read
         self._lateness = rng.choice([0, 0, 3, 20]) * SECOND
         self._summary = sorted_rows
         stream, self._rows, self._watermark = self._read(rng.choice([1, 2]))
@@ -83,7 +84,9 @@ class ModelJob:
         ]
         source = flow.batches(lambda start, split=0: cut[split][start:], splits=len(cut))
         self.sources[name] = self._wrap(source)
-        return flow.read(self.sources[name]).event_time("ts", lateness=self._lateness / SECOND)
+        return self._stream_of(self.sources[name]).event_time(
+            "ts", lateness=self._lateness / SECOND
+        )
 
     def _keyed(self, stream, *key):
         """The keyed stream, often with a TTL, and the rows of each lifetime of a key's state."""

@@ -44,9 +44,9 @@ ROWS = 90
 
 
 class RandomJob:
-    """``sink(name)`` makes a sink, and ``wrap`` decorates each source."""
+    """``sink(name)`` makes a sink, ``wrap`` decorates each source, and ``read`` reads it."""
 
-    def __init__(self, seed, sink=flow.parquet, wrap=lambda source: source):
+    def __init__(self, seed, sink=flow.parquet, wrap=lambda source: source, read=flow.read):
         self.rng = rng = random.Random(seed)
         self.shape = shape = SHAPES[seed % len(SHAPES)]
         self.splits = rng.randint(1, 3)
@@ -64,7 +64,7 @@ class RandomJob:
         self.batches = {name: self._cut(table) for name, table in self.tables.items()}
         self.sources = {name: wrap(_source(it)) for name, it in self.batches.items()}
         a, b = (
-            flow.read(source).event_time("ts", lateness=0 if self._lossy else disorder)
+            read(source).event_time("ts", lateness=0 if self._lossy else disorder)
             for source in self.sources.values()
         )
         stream, self.query = self._join(a, b) if shape in JOINS else self._reduce(a.union(b))
@@ -73,6 +73,11 @@ class RandomJob:
             self.query = f"select k, {bucket}, count(*) from ({self.query}) group by all"
             stream = stream.key_by("k").window(25).aggregate(n="count")
         self.job = stream.write(self.sinks["out"])
+
+    @property
+    def needs_arrival_times(self):
+        """Whether the oracle depends on ``arrived_at``, which only a single process can record."""
+        return self._lossy and self.shape == "asof"
 
     def check(self, output):
         """Compare with DuckDB; ``output(name)`` is a sink's table. Returns the late count."""

@@ -44,6 +44,12 @@ def read(tmp_path_factory):
         yield lambda *arguments, **options: rows(*arguments, **options).sort_by("id")
 
 
+def poll_at_once(monkeypatch):
+    """Let a stream see the changes in a catalog or a bucket without its usual pause."""
+    for name in ("REMOTE_POLL_INTERVAL_S", "PAUSE_S_MAX"):
+        monkeypatch.setattr(f"laminar.flow.connectors.watching.source.{name}", 0)
+
+
 class Stream:
     """The workers of a job that reads ``source``. Each of their items is checkpointed at once."""
 

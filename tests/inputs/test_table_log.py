@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import zlib
 from itertools import count
 from random import Random
 
@@ -17,7 +18,7 @@ from laminar.errors import InputError
 from laminar.flow.connectors.watching import source as watching
 from laminar.flow.connectors.watching import tables as following
 from tests.inputs import tables
-from tests.inputs.readers import ALL, Stream
+from tests.inputs.readers import ALL, Stream, poll_at_once
 from tests.io.read.generated import read_as_job
 from tests.seeds import seeds
 
@@ -26,7 +27,7 @@ SCHEMA = pa.schema({"id": pa.int64(), "p": pa.int64()})
 
 @pytest.fixture(params=tables.KINDS)
 def table(request, monkeypatch):
-    monkeypatch.setattr(following, "CATALOG_INTERVAL_S", 0)
+    poll_at_once(monkeypatch)
     return tables.create(request.param, request, SCHEMA, by=["p"])
 
 
@@ -194,3 +195,61 @@ def test_commits_before_a_new_column_have_it_too(request, tmp_path):
     wider = pa.table({"id": [2], "p": [0], "new": ["x"]})
     write_deltalake(table.name, wider, mode="append", schema_mode="merge")
     assert stream.poll()["new"].to_pylist() == [None, "x"]
+
+
+@seeds(2, 40)
+def test_a_transaction_that_changes_rows_is_skipped_whole(request, tmp_path, seed, caplog):
+    random, ids = Random(seed), count(10)
+    table = tables.create("iceberg", request, SCHEMA)
+    table.append(rows(*range(10)))
+    stream = Stream(flow.folder(table.name, skip_changes=True), tmp_path / "state")
+    emitted, expected = stream.ids(), list(range(10))
+    for doomed in range(7):
+        steps, added = random.choices(["append", "append", "nothing"], k=2), []
+        steps.insert(random.randrange(3), random.choice(["delete", "append"]))
+        with table.table.transaction() as change:
+            for step in steps:
+                if step == "append":
+                    added.append(next(ids))
+                    change.append(pa.Table.from_pylist(rows(added[-1]), SCHEMA))
+                elif step == "delete":
+                    change.delete(f"id = {doomed}")
+                else:
+                    change.set_properties(turn=doomed)
+        expected += [] if "delete" in steps else added
+        if random.random() < 0.3 or doomed == 6:
+            stream.restart(random.randint(1, 3))
+            emitted += stream.ids()
+    assert emitted == expected
+    assert "are gone" not in caplog.text
+
+
+def test_a_transaction_whose_end_is_unknown_is_reported(request, tmp_path, caplog):
+    table = tables.create("iceberg", request, SCHEMA)
+    table.append(rows(0))
+    stream = Stream(flow.folder(table.name, skip_changes=True), tmp_path / "state")
+    assert stream.ids() == [0]
+    table.table.overwrite(pa.Table.from_pylist(rows(1), SCHEMA))
+    for entry in table.table.metadata.metadata_log:
+        table.table.io.delete(entry.metadata_file)
+    stream.restart()
+    assert stream.ids() == [1]
+    assert "repeat earlier rows if it was committed together with snapshot" in caplog.text
+
+
+def test_the_files_of_a_table_are_forgotten_once_its_cursor_has_passed(
+    request, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(following, "lane_of", lambda name: "0")
+    monkeypatch.setattr(watching, "LISTED_MAX", 2)
+    table = tables.create("delta", request, SCHEMA, by=["id"])
+    table.append(rows(*range(20)))
+    stream, emitted = Stream(flow.folder(table.name), tmp_path / "state"), []
+    for _ in range(3):
+        emitted += stream.ids(5)
+        stream.restart()
+    assert sorted(emitted + stream.ids()) == list(range(20))
+    assert stream.positions["0"]["done"] == {}
+    [segment] = stream.positions["0"]["segments"]
+    [stored] = (name for name in stream.store.names("job/") if name.endswith(segment))
+    assert zlib.decompress(stream.store.read(stored)) == b"{}"

@@ -46,6 +46,7 @@ def run(arguments: argparse.Namespace) -> int:
             ports=arguments.ports,
             interface=arguments.interface,
             encryption=arguments.encryption,
+            available_now=arguments.available_now,
         )
     except ConfigError:
         raise

@@ -14,14 +14,15 @@ EXAMPLES: Final = """\
 examples:
   laminar run job.py
   laminar run job.py --workers 4 --store /var/lib/sums --checkpoint-every 5
+  laminar run job.py --available-now --store s3://lake/state
 
 job.py defines the job:
   from laminar import flow
   job = flow.read(flow.files("clicks/*.parquet")).key_by("user").aggregate(
       clicks="count").write(flow.parquet("out/"))
 
-exit codes: 0 finished or already finished, 1 failed, 2 usage, 130 interrupted; after 1 or 130 the
-same command resumes from the last checkpoint
+exit codes: 0 finished, already finished or caught up, 1 failed, 2 usage, 130 interrupted; after
+1 or 130 the same command resumes from the last checkpoint
 """
 
 
@@ -53,6 +54,11 @@ def register(add: Adder) -> None:
         default=1.0,
         metavar="SECONDS",
         help="checkpoint interval (default 1)",
+    )
+    run.add_argument(
+        "--available-now",
+        action="store_true",
+        help="read what the sources have now, commit it and exit; the next run continues there",
     )
     run.add_argument(
         "--admin",

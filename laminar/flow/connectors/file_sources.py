@@ -35,7 +35,7 @@ from laminar.io.read.inspection import check_report_path, inspect_all
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import SourceFormat, Split, runs_of
 from laminar.io.read.reconcile import reconcile
-from laminar.io.read.sources import Kinds
+from laminar.io.read.sources import Kinds, local_path
 from laminar.redaction import without_secrets
 from laminar.state.snapshot import Json
 from laminar.storage.collapsed_uri import check_not_collapsed
@@ -103,6 +103,11 @@ class Files:
                 yield lane, [number, done], batch
 
 
+def is_fixed(source: Source) -> bool:
+    """Whether the end of a source is final, because its input must not change between runs."""
+    return isinstance(source, Files)
+
+
 def files(
     *inputs: str | os.PathLike[str],
     columns: Sequence[str] | None = None,
@@ -134,9 +139,10 @@ def folder(
     bad_rows: str | os.PathLike[str] | None = None,
     skip_changes: bool = False,
 ) -> Source:
-    """Read the files in a folder, and keep watching it for new ones.
+    """Read the files in a folder or below a URI, and keep watching for new ones.
 
-    A file must appear atomically: write it under a name that begins with a dot, and rename it.
+    A local file must appear atomically: write it under a hidden name, and rename it.
+
     The options are those of :func:`files`, but ``bad_rows`` is a folder, which gets one report for
     each file that has bad rows.
 
@@ -146,7 +152,9 @@ def folder(
     """
     options = _options(columns, input_format, csv, folder_types, json_types, bad_rows)
     place = os.fspath(path)
-    if not place.startswith("iceberg:") or os.path.isdir(place):
+    if place.lower().startswith("file://"):
+        place = local_path(place) or place
+    if not (is_uri(place) or place.startswith("iceberg:")) or os.path.isdir(place):
         place = os.path.abspath(place)
     return Folder(place, _names(columns), options=options, skip_changes=skip_changes)
 

@@ -7,7 +7,7 @@ source delegates.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -48,8 +48,18 @@ class FirstRun(NamedTuple):
 FIRST_RUN: Final[ContextVar[FirstRun]] = ContextVar("first_run", default=FirstRun())  # noqa: B039
 
 
+AVAILABLE_NOW: Final[ContextVar[bool]] = ContextVar("available_now", default=False)
+"""Set while a scheduled run is planned: the planned source must end with what it has now."""
+
+
 @contextmanager
-def as_first_run(facts: Json, *, legacy: bool, outputs: Outputs = Outputs()) -> Iterator[None]:  # noqa: B008
+def as_first_run(
+    facts: Json,
+    *,
+    legacy: bool,
+    outputs: Outputs = Outputs(),  # noqa: B008 - a value that never changes
+    available_now: bool = False,
+) -> Iterator[None]:
     """Plan file sources by the rules of the run that recorded ``facts``.
 
     A ``legacy`` job was started by release 0.1; its positions and keys depend on that release's
@@ -59,15 +69,26 @@ def as_first_run(facts: Json, *, legacy: bool, outputs: Outputs = Outputs()) -> 
     recorded = (it for it in Rules if facts is None or f'"{RULES_KEY}": {it.value}' in text)
     rules = Rules.RELEASE_0_1 if legacy else max(recorded, default=Rules.RELEASE_0_2)
     token = FIRST_RUN.set(FirstRun(facts, rules, outputs))
+    run_token = AVAILABLE_NOW.set(available_now)
     try:
         yield
     finally:
+        AVAILABLE_NOW.reset(run_token)
         FIRST_RUN.reset(token)
 
 
 def sources_prefix(job: str) -> str:
     """Starts the names of the objects that the sources of a job keep in its store."""
     return f"{job}/sources/"
+
+
+class EventTimes(NamedTuple):
+    """How a job finds the event time in the rows of a source."""
+
+    columns: tuple[str, ...]
+    """The source's columns that hold it; empty if a function may compute or change it."""
+    earliest: Callable[[pa.RecordBatch], int]
+    """The earliest event time of a batch, in microseconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +100,8 @@ class SourceContext:
     source: str
     restored: Mapping[str, Json]
     """The entries of all its splits in the restored checkpoint, including other workers'."""
+    event_times: EventTimes | None = None
+    """Given to a watched folder whose watermarks an operator uses."""
 
     @property
     def prefix(self) -> str:

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, cast, runtime_checkab
 import pyarrow as pa
 
 from laminar.errors import ConfigError
+from laminar.flow.connectors.source_context import SourceContext
 from laminar.partition.gather import filter_rows
 from laminar.shuffle.arrow.codec import ArrowData, single_batch
 from laminar.state.snapshot import Json
@@ -37,6 +38,23 @@ class Backlog(NamedTuple):
     split: str
     position: Json
     batch: pa.RecordBatch
+
+
+class FolderItem(Backlog):
+    """An item of a watched folder, which also says how far the watermark may advance."""
+
+    unread_from: int
+    """No unread row of the listing is earlier than this; the end of time if there is none."""
+    file: str
+    listed_us: int
+    """After the last row of a listing: the wall-clock time at which that listing began."""
+
+    @classmethod
+    def of(cls, item: Item, unread_from: int, *, file: str = "", listed_us: int = 0) -> FolderItem:
+        """``item`` with these attributes."""
+        made = cls(*item)
+        made.unread_from, made.file, made.listed_us = unread_from, file, listed_us
+        return made
 
 
 @runtime_checkable
@@ -71,7 +89,8 @@ class Source(Protocol):
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
         """Yield the rows of these splits after their positions; None is the beginning.
 
-        Runs in a thread. Yields None when there is nothing to read now but may be later.
+        Runs in a thread. Yields None when there is nothing to read now but may be later; a run
+        with ``available_now`` stops there.
         """
 
 
@@ -103,6 +122,14 @@ class AcknowledgingSource(Protocol):
 
     def checkpointed(self, positions: Mapping[str, Json]) -> None:
         """``positions`` are durable. Runs in a thread of the supervisor, for some checkpoints."""
+
+
+@runtime_checkable
+class MeasurableSource(Protocol):
+    """Optional for a :class:`Source` that can tell without reading whether it has new input."""
+
+    def has_unread(self, positions: Mapping[str, Json], context: SourceContext) -> bool:
+        """Whether the source had input after ``positions``, of all splits, when it was planned."""
 
 
 def decoded_rows(batch: pa.RecordBatch) -> pa.RecordBatch:

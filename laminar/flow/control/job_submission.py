@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -17,9 +17,10 @@ from laminar.error_groups import root_cause
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
-from laminar.flow.control.preparation import check_finished, prepared
+from laminar.flow.control.preparation import AVAILABLE_NOW_OPTION, check_finished, prepared
 from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
-from laminar.flow.control.supervisor import Progress, Supervisor
+from laminar.flow.control.scheduled_runs import end_run, has_nothing_to_do
+from laminar.flow.control.supervisor import Progress, Supervisor, progress_without_workers
 from laminar.flow.control.worker_membership import SPARES
 from laminar.flow.stream import Job
 from laminar.hosting.cores import default_workers, one_per_core
@@ -54,6 +55,7 @@ def run(
     ports: str | None = None,
     interface: str | None = None,
     encryption: bool = True,
+    available_now: bool = False,
 ) -> Progress | None:
     """Run ``job`` until its input ends, with worker processes on this machine, or on a cluster.
 
@@ -65,6 +67,9 @@ def run(
     and worker failures and output to ``on_event``; both default to standard error.
     ``wire_compression``, ``ports``, ``interface`` and ``encryption`` match ``laminar run``.
 
+    With ``available_now``, the run reads what each source has at its start, commits the output and
+    returns. State, open windows and timers are kept for the next run.
+
     With a ``node`` that can :meth:`~laminar.Node.lead`, the same call on other nodes stands by and
     takes over if this one dies.
 
@@ -72,8 +77,7 @@ def run(
     :class:`~laminar.errors.ConfigError` if the job is incompatible with its checkpoint, and
     :class:`~laminar.errors.JobError` if it fails.
     """
-    if workers is not None and not 1 <= workers <= WORKERS_MAX:
-        raise ConfigError(f"workers must be between 1 and {WORKERS_MAX}, got {workers}")
+    _check_arguments(workers, node, on, available_now=available_now)
     network = NetworkOptions(wire_compression, ports, interface, encryption)
     if on is None:  # the supervisor and the standbys listen too
         network.check_ports((workers or default_workers()) + SPARES + 1)
@@ -82,20 +86,34 @@ def run(
     log = StoreLog(opened, check_name(name))
     terminal = ProgressWriter(sys.stderr, LOG_INTERVAL_S)
     notify = on_event or terminal.event
+    skipped_run: Progress | None = None
 
     def begin(host: Host) -> Callable[[], Supervisor] | None:
+        nonlocal skipped_run
         history = read_history(log)
         at = history.checkpoint
         if history.finished:
-            check_finished(job, opened, name, at)
-            notify(
-                f"the job {name!r} has already finished, so nothing was written and changes to it "
-                f"have no effect: {START_OVER}"
-            )
+            _report_finished(name, check_finished(job, opened, name, at), notify)
             return None
-        plan = prepared(job, opened, name, resuming=at is not None, at=at, on_note=notify)
+        plan = prepared(
+            job,
+            opened,
+            name,
+            resuming=at is not None,
+            at=at,
+            on_note=notify,
+            available_now=available_now,
+        )
+        if available_now and at is not None and has_nothing_to_do(plan, opened, name, at):
+            notify(f"caught up: nothing is new since checkpoint {at.id}")
+            skipped_run = progress_without_workers(at)
+            return None
         # Commits are sequential, so queued checkpoints would only add latency.
-        settings = JobConfig(checkpoint_every_s=checkpoint_every_s, checkpoints_in_flight_max=1)
+        settings = JobConfig(
+            checkpoint_every_s=checkpoint_every_s,
+            checkpoints_in_flight_max=1,
+            finishes=not available_now,
+        )
         report = on_progress or partial(show, terminal)
         return partial(
             Supervisor, name, plan, opened, host, settings, admin=admin, show=report, report=notify
@@ -103,14 +121,10 @@ def run(
 
     work: Callable[[], Awaitable[Progress | None]]
     if node is not None:
-        if on is not None:
-            raise ConfigError(
-                "`node` cannot be combined with `on`: failover runs workers on the nodes' own "
-                "machines"
-            )
         loaded = LoadedHost(workers or default_workers(), network)
-        ending = Outcome(opened, name)
-        work = partial(run_in_turn, node, ending, loaded, partial(begin, loaded), notify)
+        work = partial(
+            run_in_turn, node, Outcome(opened, name), loaded, partial(begin, loaded), notify
+        )
     else:
         host: Host
         if on is None:
@@ -121,7 +135,7 @@ def run(
             )
         supervisor = begin(host)
         if supervisor is None:
-            return None
+            return skipped_run
         work = partial(_supervise, supervisor)
     try:
         progress = _in_loop(work)
@@ -132,8 +146,37 @@ def run(
     finally:
         terminal.close()
     if progress is not None:
-        notify(outcome(progress))
+        if available_now:
+            end_run(opened, name, progress.checkpoint)
+        notify(outcome(progress, "caught up" if available_now else "finished"))
     return progress
+
+
+def _check_arguments(
+    workers: int | None, node: NodeConfig | None, on: str | None, *, available_now: bool
+) -> None:
+    if workers is not None and not 1 <= workers <= WORKERS_MAX:
+        raise ConfigError(f"workers must be between 1 and {WORKERS_MAX}, got {workers}")
+    if node is not None and on is not None:
+        raise ConfigError(
+            "`node` cannot be combined with `on`: failover runs workers on the nodes' own machines"
+        )
+    if node is not None and available_now:
+        raise ConfigError(
+            "`node` cannot be combined with `available_now`: let the scheduler repeat a failed run"
+        )
+
+
+def _report_finished(name: str, unread: Sequence[str], notify: Callable[[str], None]) -> None:
+    notify(
+        f"the job {name!r} has already finished, so nothing was written and changes to it have no "
+        f"effect: {START_OVER}"
+    )
+    for source in unread:
+        notify(
+            f"warning: the {source} has unread input. A job reads what is new in each run if it "
+            f"has {AVAILABLE_NOW_OPTION} from its first run on"
+        )
 
 
 async def _supervise(supervisor: Callable[[], Supervisor]) -> Progress:

@@ -29,8 +29,9 @@ from laminar.formats import check_version
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
 
-FORMAT: Final = 5
-"""Since format 5, the positions of a watched folder may name objects in the store."""
+FORMAT: Final = 6
+"""Since format 5, the positions of a watched folder may name objects in the store. Since format 6,
+they list the files of a table that were read beyond its cursor."""
 GRAPH_FORMAT: Final = 4
 TEXT_FORMAT: Final = 2
 """Written by Laminar 0.1: each step is an English description."""

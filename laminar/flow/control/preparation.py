@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -24,15 +24,19 @@ from laminar.flow.control.plan_record import (
     write_record,
 )
 from laminar.flow.control.renaming import next_number, rename
+from laminar.flow.control.scheduled_runs import has_unread, is_committed
 from laminar.flow.control.source_outputs import outputs_by_source
 from laminar.flow.control.step_graph import Graph, graph_of
 from laminar.flow.control.step_matching import Refusal, match_steps
+from laminar.flow.control.traits import target_of
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
 from laminar.io.read.plan import without_inode
 from laminar.redaction import without_secrets
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
+
+AVAILABLE_NOW_OPTION: Final = "available_now=True (--available-now)"
 
 
 class _Match(NamedTuple):
@@ -50,6 +54,7 @@ def prepared(
     resuming: bool,
     at: Checkpoint | None = None,
     on_note: Callable[[str], None] | None = None,
+    available_now: bool = False,
 ) -> Plan:
     """The plan of ``job``, whose steps have the names that they have in the checkpoint ``at``.
 
@@ -58,6 +63,8 @@ def prepared(
     """
     record = read_record(store, name) if resuming else None
     plan, graph = _plan_of(job, record)
+    plan.available_now = available_now
+    plan.is_committed = at is not None and is_committed(store, name, at)
     if record is None:
         inputs = _inspect_sources(plan, {})
         _inspect_sinks(plan, (), resuming=False)
@@ -80,12 +87,20 @@ def prepared(
     return plan
 
 
-def check_finished(job: Job, store: Store, name: str, at: Checkpoint | None) -> None:
-    """Raise what :func:`prepared` would for other steps or inputs, but write nothing."""
+def check_finished(job: Job, store: Store, name: str, at: Checkpoint | None) -> list[str]:
+    """Name the sources of a finished job that have unread input. Writes nothing.
+
+    Raises what :func:`prepared` would for other steps or inputs.
+    """
     record = read_record(store, name)
     plan, graph = _plan_of(job, record)
     _match(plan, graph, record, name, at)
     _inspect_sources(plan, record.inputs)
+    return [
+        f"{stage.source.kind} source {target_of(stage.source) or stage.name!r}"
+        for stage in plan.sources
+        if at is not None and has_unread(stage, store, name, at)
+    ]
 
 
 def _plan_of(job: Job, record: PlanRecord | None) -> tuple[Plan, Graph]:
@@ -134,7 +149,10 @@ def _inspect_sources(plan: Plan, known: Mapping[str, Json]) -> dict[str, Json]:
     for reading in plan.sources:
         # Only the plans of 0.1 are not shared.
         with as_first_run(
-            known.get(reading.name), legacy=not plan.shared, outputs=outputs[reading.name]
+            known.get(reading.name),
+            legacy=not plan.shared,
+            outputs=outputs[reading.name],
+            available_now=plan.available_now,
         ):
             reading.source, facts = reading.source.planned()
         resumable = isinstance(reading.source, ResumableSource)
@@ -179,7 +197,7 @@ def _with_planned_sink(branch: Branch, resuming: bool) -> Branch:
 def _compare_inputs(before: Json, now: Json) -> None:
     if before == now:
         return
-    what = f"{before} is now {now}"
+    what, advice = f"{before} is now {now}", ""
     if isinstance(before, Mapping) and isinstance(now, Mapping):
         changed = sorted(
             file for file in before.keys() | now.keys() if before.get(file) != now.get(file)
@@ -192,6 +210,8 @@ def _compare_inputs(before: Json, now: Json) -> None:
             else "is missing from the inputs"
         )
         what = f"{changed[0]} {how}"
+        if how == "is new" and "folder" not in now.values() and not what.startswith("option "):
+            advice = f". To read new files in each run, use flow.folder and {AVAILABLE_NOW_OPTION}"
     raise InputError(
-        f"the input changed since the last checkpoint: {what}. Restore it, or {START_OVER}"
+        f"the input changed since the last checkpoint: {what}. Restore it, or {START_OVER}{advice}"
     )

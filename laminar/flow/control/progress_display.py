@@ -43,11 +43,11 @@ def describe(progress: Progress) -> str:
     return "  ".join(parts)
 
 
-def outcome(progress: Progress) -> str:
-    """The summary line of a finished job."""
+def outcome(progress: Progress, ending: str = "finished") -> str:
+    """The summary line of a run."""
     seconds = progress.seconds
     speed = progress.rows_read / seconds if seconds else 0.0
-    text = f"finished: {progress.rows_read:,} rows read, {progress.rows_written:,} written"
+    text = f"{ending}: {progress.rows_read:,} rows read, {progress.rows_written:,} written"
     if progress.rows_late:
         text += f", {progress.rows_late:,} late"
     if progress.dead_letters:

@@ -6,6 +6,7 @@ Invariant: no worker outlives the supervisor, and the same call resumes from the
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
@@ -24,7 +25,7 @@ from laminar.flow.connectors.sources import AcknowledgingSource
 from laminar.flow.control.worker_links import WorkerLinks
 from laminar.flow.control.worker_pool import JobWorkers
 from laminar.flow.execution_plan import Plan
-from laminar.flow.runtime.source_positions import AT
+from laminar.flow.runtime.source_positions import positions_of
 from laminar.flow.runtime.worker import Assignment
 from laminar.hosting.host import Host
 from laminar.hosting.network import WorkerNetwork
@@ -66,6 +67,25 @@ class Progress(JobStatistics):
     """The process ids of the active workers."""
 
 
+def progress_without_workers(checkpoint: Checkpoint) -> Progress:
+    """The result of a scheduled run that has found nothing to read after ``checkpoint``."""
+    return Progress(
+        rows_read=0,
+        rows_written=0,
+        rows_late=0,
+        workers=0,
+        restarts=0,
+        lag_s=None,
+        checkpoint=checkpoint.id,
+        checkpoint_s=checkpoint.duration_s,
+        checkpoint_bytes=checkpoint.bytes,
+        checkpoint_at=checkpoint.created_at,
+        epochs=0,
+        seconds=0.0,
+        pids=(),
+    )
+
+
 class Supervisor:
     """One run of a job, until it is finished."""
 
@@ -92,7 +112,8 @@ class Supervisor:
         self._host = host
         self._admin = admin
         self._pool = JobWorkers(host, self._assign, report)
-        self._shuffle = ShuffleConfig(cluster=f"laminar-flow-{name}")
+        # The pool replaces stopped workers, so links wait for one that is only busy.
+        self._shuffle = ShuffleConfig(cluster=f"laminar-flow-{name}", busy_timeout_s=math.inf)
         self._gossip = GossipConfig(suspicion_intervals_max=SUSPICION_INTERVALS)
         self._job: CoordinatedJob | None = None
         self._checkpoint: Checkpoint | None = None
@@ -166,11 +187,7 @@ class Supervisor:
             checkpoint = job.checkpoint
             for stage in self._plan.sources:
                 if checkpoint is not None and isinstance(stage.source, AcknowledgingSource):
-                    positions = {
-                        name.partition("/")[2]: saved.get(AT)
-                        for name, saved in checkpoint.positions.items()
-                        if name.startswith(f"{stage.name}/")
-                    }
+                    positions = positions_of(stage, checkpoint.positions)
                     await anyio.to_thread.run_sync(
                         stage.source.checkpointed, positions, abandon_on_cancel=True
                     )

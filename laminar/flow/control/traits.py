@@ -39,7 +39,7 @@ def target_of(connector: object) -> str | None:
     if isinstance(connector, Files):
         return ", ".join(map(_text, connector.inputs))
     if isinstance(connector, Folder):
-        return _text(connector.path)
+        return _text(connector.display)
     if isinstance(connector, ParquetFolder):
         return _text(connector.path if connector.writing.table else absolute(connector.path))
     if type(connector).__module__.startswith("laminar.flow.kafka."):  # an optional extra

@@ -33,12 +33,15 @@ class Subscription:
     start: Start = "earliest"
     starts: Mapping[str, Json] = field(default_factory=dict)
     """The start position of each split that existed on the job's first run."""
+    topic_ids: Mapping[str, str | None] = field(default_factory=dict)
+    """The id of each split's topic when this run started."""
     format: Format | None = None
     metadata: tuple[str, ...] = ()
     dead_letters: Sink | None = None
     group: str | None = None
     on_data_loss: str = "fail"
     outage_timeout_s: float | None = None
+    available_now: bool = False
 
     @property
     def cluster(self) -> Cluster:

@@ -17,6 +17,7 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, KafkaException, TopicP
 
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.source_context import AVAILABLE_NOW, SourceContext
 from laminar.flow.connectors.sources import START_OVER, Item, Source
 from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
@@ -60,7 +61,10 @@ class Topic(Subscription):
         if self.start == "earliest" and not self.more_topics:
             # Behind a user's delegating source the facts must stay equal to those of version 1.
             facts = [self.topic, len(ends)]
-        return replace(self, ends=ends, starts=starts), facts
+        planned = replace(self, ends=ends, starts=starts, topic_ids=ids)
+        if AVAILABLE_NOW.get():
+            planned = replace(planned, endless=False, available_now=True)
+        return planned, facts
 
     def _topic_ids(self) -> dict[str, str | None]:
         """The topic id of each split."""
@@ -124,7 +128,17 @@ class Topic(Subscription):
             closing(self.cluster.consumer(strict)) as client,
             closing(TopicReader(self, client, positions)) as reader,
         ):
-            yield from reader.items()
+            # A scheduled run would take a slow broker for the end of the input.
+            yield from filter(None, reader.items()) if self.available_now else reader.items()
+
+    def has_unread(self, positions: Mapping[str, Json], context: SourceContext) -> bool:
+        """See :class:`.MeasurableSource`. A truncated or recreated topic counts, to be reported."""
+        for split, end in self.ends.items():
+            saved = positions[split]
+            offset, topic_id = Position.of(self.starts.get(split, 0) if saved is None else saved)
+            if offset != end or topic_id not in (None, self.topic_ids[split]):
+                return True
+        return False
 
     def checkpointed(self, positions: Mapping[str, Json]) -> None:
         """See :class:`.AcknowledgingSource`. The job never reads these offsets back."""

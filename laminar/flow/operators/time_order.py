@@ -109,6 +109,11 @@ class InTimeOrder(Operator):
         """Whether any row is waiting."""
         return bool(self._held.segments)
 
+    @property
+    def held_bytes(self) -> int:
+        """The size of the rows that are waiting."""
+        return self._held.nbytes
+
     def process(self, side: int, batch: pa.RecordBatch) -> Batches:
         """See :class:`Operator`."""
         positions, times = integers(batch[POSITION]), self._order.times(batch)
@@ -132,6 +137,11 @@ class InTimeOrder(Operator):
             watermarks = shifted(positions, -self._order.lateness_us)
             watermarks = np.maximum(watermarks, self._operator.watermark)
             yield from self._operator.process_at(rows.drop_columns([POSITION, DUE]), watermarks)
+
+    def assume_released(self, farthest: int) -> None:
+        """An earlier run has released all rows; ``farthest`` was the watermark of any split."""
+        if farthest > self.watermark and not self.holds_rows:
+            self._released_early_to = later(farthest, self._order.lateness_us)
 
     def fire(self) -> Batches:
         """See :class:`Operator`."""

@@ -84,21 +84,22 @@ class Runtime:
             self._kept = {n: it for n, it in self._states.items() if isinstance(it, EvolvingState)}
             runs = [StageRun(core, epoch, links, self.counts) for core in cores]
             sinks = {name: sink for run in runs for name, sink in run.sinks.items()}
-            open_removed_sinks(epoch, sinks)
+            open_removed_sinks(epoch, sinks, is_committed=plan.is_committed)
             await anyio.to_thread.run_sync(abandon_uncommitted, epoch, sinks)
             async with anyio.create_task_group() as tasks:
                 for run in runs:
                     tasks.start_soon(run.release_stalled_rows)
                     for number in range(len(run.stage.inputs)):
                         tasks.start_soon(run.receive, number)
-                for reader in self._readers:
-                    source = reader.stage
+                sources = [SourceRun(reader, links, self.counts) for reader in self._readers]
+                for reader, source in zip(self._readers, sources, strict=True):
+                    name, splits = reader.stage.name, saved.splits(reader.stage)
                     context = SourceContext(
-                        epoch.store, epoch.job, source.name, saved.splits(source)
+                        epoch.store, epoch.job, name, splits, reader.event_times
                     )
-                    tasks.start_soon(SourceRun(reader, links, self.counts).run, context)
+                    tasks.start_soon(source.run, context)
                 if progress is not None:
-                    tasks.start_soon(send_reports, progress, reports, worker, self._readers)
+                    tasks.start_soon(send_reports, progress, reports, worker, sources)
                     tasks.start_soon(receive_reports, progress, reports, worker, nodes)
 
     def _restore(self, epoch: JobEpoch, name: str, empty: AnyState) -> AnyState:

@@ -16,7 +16,7 @@ from typing import Final, Self
 
 import pyarrow as pa
 
-from laminar.flow.connectors.sources import Backlog, Item
+from laminar.flow.connectors.sources import Backlog, FolderItem, Item
 from laminar.shuffle.arrow.codec import concat
 
 ROWS_MAX: Final = 131_072
@@ -34,7 +34,10 @@ class _Group:
     batches: list[pa.RecordBatch] = field(default_factory=list)
     rows: int = 0
 
-    def fits(self, batch: pa.RecordBatch) -> bool:
+    def fits(self, item: Item) -> bool:
+        batch = item[2]
+        if getattr(item, "file", None) != getattr(self.last, "file", None):
+            return False
         return batch.schema == self.last[2].schema and self.rows + batch.num_rows <= ROWS_MAX
 
     def add(self, item: Item) -> None:
@@ -45,17 +48,24 @@ class _Group:
     def merged(self) -> Item:
         if len(self.batches) == 1:
             return self.last
-        item = self.last[0], self.last[1], concat(self.batches)
-        return Backlog(*item) if isinstance(self.last, Backlog) else item
+        last = self.last
+        item = last[0], last[1], concat(self.batches)
+        if isinstance(last, FolderItem):
+            return FolderItem.of(item, last.unread_from, file=last.file, listed_us=last.listed_us)
+        return Backlog(*item) if isinstance(last, Backlog) else item
 
 
 class ReadAhead:
     """Iterates over ``items`` as they arrive, and yields None while there are none.
 
-    Unless the source is ``ordered``, a batch can overtake those of other splits.
+    Unless the source is ``ordered``, a batch can overtake those of other splits. With
+    ``until_idle``, the iteration ends when the source first has nothing to read.
     """
 
-    def __init__(self, items: Iterator[Item | None], *, ordered: bool = True) -> None:
+    def __init__(
+        self, items: Iterator[Item | None], *, ordered: bool = True, until_idle: bool = False
+    ) -> None:
+        self._until_idle = until_idle
         self._items = items
         self._ordered = ordered
         self._waiting: deque[_Group] = deque()
@@ -101,7 +111,7 @@ class ReadAhead:
         if not self._ordered:
             self._known.add(split)
         group = self._open.get(split)
-        if group is None or not group.fits(batch):
+        if group is None or not group.fits(item):
             group = self._open[split] = _Group(item)
             self._waiting.append(group)
         group.add(item)
@@ -119,6 +129,8 @@ class ReadAhead:
         try:
             polled_at = time.monotonic()
             for item in self._items:
+                if item is None and self._until_idle:
+                    break
                 with self._changed:
                     if item is None:
                         # A source that has blocked for that long is polled again at once.

@@ -13,6 +13,7 @@ import anyio.to_thread
 
 from laminar.checkpoint.exchange import JobExchange, Source
 from laminar.flow.connectors.source_context import READING, SourceContext
+from laminar.flow.connectors.sources import Item
 from laminar.flow.execution_plan import DEAD_LETTERS
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.flow.runtime.read_ahead import ReadAhead
@@ -37,6 +38,8 @@ class SourceRun:
         self._links = links
         self._counts = counts
         self._polled_at = time.monotonic()
+        self.is_done = False
+        """Whether the last watermarks of this run are sent."""
 
     async def run(self, context: SourceContext) -> None:
         """Run until the source has ended and the last barrier is sent, as a task of its own."""
@@ -44,20 +47,35 @@ class SourceRun:
         READING.set(context)
         first, *others = (self._links[branch.name] for branch in reader.stage.outputs)
         read = reader.stage.source.read(dict(reader.positions))
-        with closing(ReadAhead(read, ordered=reader.stage.source.ordered)) as items:
+        ordered = reader.stage.source.ordered
+        with closing(ReadAhead(read, ordered=ordered, until_idle=reader.stops_early)) as items:
             async with first.source(*others) as source:
                 await self._send(source, reader.start())
-                while not reader.ended:
+                while not (reader.ended or reader.is_caught_up):
                     if reader.should_pause():
                         await anyio.sleep(PAUSE_S)
                     else:
                         await self._send(source, await anyio.to_thread.run_sync(self._poll, items))
+                if reader.is_caught_up:
+                    await self._settle(source)
+                self.is_done = True
+
+    async def _settle(self, source: Source) -> None:
+        """Keep the watermarks moving until all workers have read their shares."""
+        while not self._reader.is_settled:
+            await self._send(source, self._take(None))
+            await anyio.sleep(PAUSE_S)
+        await self._send(source, self._take(None))
 
     def _poll(self, items: ReadAhead) -> Turn:
         try:
             item = next(items)
         except StopIteration:
-            return self._reader.advance_to(END_OF_TIME)
+            reader = self._reader
+            return reader.catch_up() if reader.stops_early else reader.advance_to(END_OF_TIME)
+        return self._take(item)
+
+    def _take(self, item: Item | None) -> Turn:
         before, self._polled_at = self._polled_at, time.monotonic()
         elapsed_s = min(self._polled_at - before, TURN_MAX_S)
         return self._reader.take(item, time.time_ns() // 1000, round(elapsed_s * 1e6))
@@ -74,14 +92,14 @@ class SourceRun:
 
 
 async def send_reports(
-    exchange: JobExchange, reports: Reports, worker: int, readers: Sequence[SourceReader]
+    exchange: JobExchange, reports: Reports, worker: int, sources: Sequence[SourceRun]
 ) -> None:
     """Broadcast this worker's reports until its sources have ended."""
     sent, ended = None, False
     async with exchange.source() as source:
         while not ended:
             await anyio.sleep(REPORT_INTERVAL_S)
-            ended = all(min(reader.sent.values(), default=0) == END_OF_TIME for reader in readers)
+            ended = all(run.is_done for run in sources)
             if (own := [each[worker] for each in reports.values()]) != sent:
                 sent = own
                 await source.send(encode_reports(reports, worker), {})

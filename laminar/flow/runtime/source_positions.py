@@ -7,7 +7,7 @@ over the workers is exactly what the receiving operator had acted on.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from laminar.flow.execution_plan import Branch, Plan, SourceStage, Stage
@@ -20,6 +20,21 @@ AT: Final = "at"
 def time_field(branch: Branch) -> str:
     """The field of a split's entry that holds its watermark for this output of the source."""
     return f"time{branch.slot or ''}"
+
+
+def rows_at_field(branch: Branch) -> str:
+    """The field in which scheduled runs keep the wall-clock time of a split's latest rows."""
+    return f"rows_at{branch.slot or ''}"
+
+
+def positions_of(source: SourceStage, saved: Mapping[str, Json]) -> dict[str, Json]:
+    """The position of each split of a source that a checkpoint has."""
+    prefix = f"{source.name}/"
+    return {
+        key.removeprefix(prefix): entry.get(AT)
+        for key, entry in saved.items()
+        if key.startswith(prefix)
+    }
 
 
 def sent_entry(
@@ -70,6 +85,17 @@ class SavedPositions:
         """The entries of a source, by split."""
         prefix = f"{source.name}/"
         return {k.removeprefix(prefix): v for k, v in self._saved.items() if k.startswith(prefix)}
+
+    def farthest(self, links: Collection[str]) -> int:
+        """The highest watermark of the splits of these source links that have not ended."""
+        watermarks = (
+            entry.get(time_field(branch), BEGIN_OF_TIME)
+            for source in self._plan.sources
+            for branch in source.outputs
+            if branch.name in links
+            for entry in self.splits(source).values()
+        )
+        return max((time for time in watermarks if time < END_OF_TIME), default=BEGIN_OF_TIME)
 
     def too_far(self, branch: Branch, watermark: int) -> bool:
         """Whether a saved watermark is beyond a bound that did not apply when it was saved."""

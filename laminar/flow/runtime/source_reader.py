@@ -3,23 +3,32 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.flow.connectors.file_sources import is_fixed
 from laminar.flow.connectors.sources import Backlog, GrowingSource, Item
 from laminar.flow.execution_plan import Branch, Plan, SourceStage
 from laminar.flow.operators.row_functions import Evaluation
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
 from laminar.flow.runtime.final_watermark import encode_watermark
-from laminar.flow.runtime.source_positions import AT, SavedPositions, sent_entry, time_field
+from laminar.flow.runtime.folder_clock import SHARE, FolderClock, event_times_of, folder_branches
+from laminar.flow.runtime.source_positions import (
+    AT,
+    SavedPositions,
+    rows_at_field,
+    sent_entry,
+    time_field,
+)
 from laminar.flow.runtime.watermarks import (
     QUIET_US,
     QUIET_US_BY_KIND,
     Clock,
+    Phase,
     Report,
     Reports,
     format_time,
@@ -77,6 +86,13 @@ class SourceReader:
         self.sent: dict[str, int] = {}
         """The latest watermark of each link."""
         self.ended = False
+        self.stops_early = plan.available_now and not is_fixed(stage.source)
+        """Whether the end of this run's input is not the end of the stream."""
+        self.is_caught_up = False
+        self._phases: dict[str, Phase] = {}
+        self._started_us = plan.submitted_us
+        self._folder_links = {branch.name: branch for branch in folder_branches(plan, stage)}
+        self.event_times = event_times_of(self._folder_links.values())
         self._deferred_us = 0
         self._backlog: set[str] = set()
         self._restored = [split for split in entries if split in known]
@@ -90,6 +106,7 @@ class SourceReader:
             if branch.event_time is not None:
                 times = {s: it.get(time_field(branch), BEGIN_OF_TIME) for s, it in entries.items()}
                 self._add_clock(branch, branch.event_time, times, saved)
+                self._restore_activity(branch, entries)
 
     def start(self) -> Turn:
         """The restored watermarks, which must be sent before the first barrier."""
@@ -101,6 +118,8 @@ class SourceReader:
             self._backlog.discard(self._clock_split(item[0]))
         for clock in self._clocks.values():
             clock.tick(elapsed_us, self._backlog)
+            if isinstance(clock, FolderClock):
+                clock.observe(item, now_us)
             if clock.time.processing and clock.watermark < END_OF_TIME:
                 now_us = max(now_us, clock.watermark)  # the wall clock can go back
         turn, changed = Turn(), []
@@ -118,15 +137,7 @@ class SourceReader:
                 self._backlog.add(self._clock_split(split))
             shared_time = self.stage.source.ordered and self._clocks
             changed = list(self.positions) if shared_time else [split]
-        for name, clock in self._clocks.items():
-            if clock.time.processing:
-                clock.advance_to(now_us)
-                continue
-            same = self._peer_reports(name)
-            others = self._reports_of(self._groups[name] - {name})
-            clock.advance(same, others)
-            if self._groups[name]:
-                clock.warn_if_held([*same, *others])
+        self._advance_clocks(now_us)
         self._deferred_us += elapsed_us
         defer = turn.rows >= BACKLOG_ROWS and self._deferred_us < BACKLOG_WATERMARK_INTERVAL_US
         if not (defer := defer and self._may_defer):
@@ -140,6 +151,20 @@ class SourceReader:
             clock.advance_to(watermark)
         return self._complete(Turn(), list(self.positions) if self.ended else [])
 
+    def catch_up(self) -> Turn:
+        """This worker has read its share of a scheduled run. Keep calling :meth:`take`."""
+        self.is_caught_up = True
+        self._backlog.clear()
+        for clock in self._clocks.values():
+            clock.catch_up(self._started_us)
+        return self._complete(Turn(), list(self.positions))
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the next :meth:`take` gives the last watermarks of a scheduled run."""
+        phases = (report.phase for report in self._reports_of(self._reports))
+        return all(phase == Phase.SETTLED for phase in phases)
+
     def should_pause(self) -> bool:
         """Whether to wait for a source or a worker that is behind in event time."""
         ahead = [clock.is_ahead(self._awaited(name)) for name, clock in self._clocks.items()]
@@ -148,6 +173,20 @@ class SourceReader:
                 reports = self._reports[name]
                 reports[self._worker] = reports[self._worker]._replace(advancing=False)
         return any(ahead)
+
+    def _advance_clocks(self, now_us: int) -> None:
+        for name, clock in self._clocks.items():
+            same = self._peer_reports(name)
+            if self.is_caught_up:
+                is_last = all(peer.phase != Phase.READING for peer in same)
+                self._phases[name] = Phase.SETTLED if is_last else Phase.CAUGHT_UP
+            if clock.time.processing:
+                clock.advance_to(now_us)
+                continue
+            others = self._reports_of(self._groups[name] - {name})
+            clock.advance(same, others)
+            if self._groups[name]:
+                clock.warn_if_held([*same, *others])
 
     def _awaited(self, link: str) -> list[Report]:
         """The reports of those for whom the rows of ``link`` wait in the receiver's state."""
@@ -175,10 +214,13 @@ class SourceReader:
         times = {split: floor if saved.too_far(branch, at) else at for split, at in times.items()}
         if isinstance(self.stage.source, GrowingSource):  # a split that ended may have new rows
             times = {split: floor if at == END_OF_TIME else at for split, at in times.items()}
-        if self.stage.source.ordered and times:
-            times = {"": min(times.values())}
+        kind = Clock
+        if branch.name in self._folder_links and times:  # its backlog protects the unread rows
+            kind, times = FolderClock, {SHARE: max(times.values())}
+        elif self.stage.source.ordered and times:
+            times = {SHARE: min(times.values())}
         quiet_us = QUIET_US_BY_KIND.get(self.stage.source.kind, QUIET_US)
-        self._clocks[branch.name] = Clock(time, times, floor, self._describe, quiet_us)
+        self._clocks[branch.name] = kind(time, times, floor, self._describe, quiet_us)
         if branch.name in saved.discarded and self._worker == 0:
             _log.warning(
                 "reset the watermark of %r, which was %s and beyond max_future. Windows that it "
@@ -187,6 +229,13 @@ class SourceReader:
                 format_time(saved.discarded[branch.name]),
             )
 
+    def _restore_activity(self, branch: Branch, entries: Mapping[str, Json]) -> None:
+        rows_at_us = self._clocks[branch.name].rows_at_us
+        for split, entry in entries.items():
+            saved_us = entry.get(rows_at_field(branch), self._started_us)
+            name = self._clock_split(split)
+            rows_at_us[name] = max(saved_us, rows_at_us.get(name, saved_us))
+
     def _evaluate(
         self, split: str, batch: pa.RecordBatch, now_us: int
     ) -> list[tuple[str, pa.RecordBatch]]:
@@ -194,9 +243,8 @@ class SourceReader:
         for branch in self.stage.outputs:
             before = after = BEGIN_OF_TIME
             if clock := self._clocks.get(branch.name):
-                place = [id(each) for each in branch.operations].index(id(clock.time))
                 before = clock.latest(split)
-                clock.see(split, evaluation.after(branch.operations[: place + 1]), now_us)
+                clock.see(split, evaluation.after(branch.up_to_event_time), now_us)
                 after = clock.latest(split)
             if (result := evaluation.after(branch.operations)) is None:
                 continue
@@ -218,8 +266,15 @@ class SourceReader:
                 for split, entry in entries.items():
                     known = clock.splits[self._clock_split(split)]
                     entry[time_field(branch)] = END_OF_TIME if self.ended else known
+                    if self.stops_early and clock.time.idle_timeout_us is not None:
+                        rows_at_us = clock.rows_at_us.get(self._clock_split(split))
+                        entry[rows_at_field(branch)] = rows_at_us or self._started_us
                 watermark, report = clock.watermark, clock.report()
                 highest = max(highest, report.highest)
+                if watermark == END_OF_TIME:
+                    report = report._replace(phase=Phase.SETTLED)
+                elif branch.name in self._phases:
+                    report = report._replace(phase=self._phases[branch.name], advancing=False)
                 if branch.name in self._reports:
                     self._reports[branch.name][self._worker] = report
             if not defer and watermark != self.sent.get(branch.name):
@@ -236,7 +291,7 @@ class SourceReader:
 
     def _clock_split(self, split: str) -> str:
         """A worker reads the splits of an ordered source in time order, so they count as one."""
-        return "" if self.stage.source.ordered else split
+        return SHARE if self.stage.source.ordered else split
 
     def _describe(self, split: str) -> str:
         source = self.stage.source

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Iterator
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import pyarrow as pa
 
@@ -34,6 +34,9 @@ from laminar.io.schema import without
 
 Emitted: TypeAlias = Iterator[tuple[Branch, pa.RecordBatch]]
 
+SCHEDULED_HELD_BYTES_MAX: Final = 64 << 20
+"""In a scheduled run, so many rows wait for its end instead of passing a split that has none."""
+
 _log = logging.getLogger(__name__)
 
 
@@ -47,6 +50,7 @@ class StageCore:
         self.stage = stage
         self.reports: list[list[Report]] = []
         """The progress of the source links that feed the stage, by worker."""
+        self.is_scheduled = False
         self._counts = counts
         self._watermarks = {link.name: BEGIN_OF_TIME for link in stage.inputs}
         """Those received in this epoch, encoded. A restored one must not fire the operator, because
@@ -110,9 +114,18 @@ class StageCore:
         if isinstance(self.operator, InTimeOrder):
             yield from self._emit(self.operator.release())
 
+    def release_all(self) -> Emitted:
+        """Process the rows that wait for other splits, which have no more rows in this run."""
+        if isinstance(self.operator, InTimeOrder) and self.reports and self.operator.holds_rows:
+            self.operator.stalled = True
+            yield from self.release()
+
     def _update_stalled(self) -> None:
         if isinstance(self.operator, InTimeOrder):
-            self.operator.stalled = is_stalled([it for link in self.reports for it in link])
+            stalled = is_stalled([it for link in self.reports for it in link])
+            if stalled and self.is_scheduled:
+                stalled = self.operator.held_bytes > SCHEDULED_HELD_BYTES_MAX
+            self.operator.stalled = stalled
 
     def _emit(self, batches: Batches, side: int = 0) -> Emitted:
         for batch in batches:
@@ -179,8 +192,13 @@ def restore_stages(
     watermarks, origins, cores = dict(saved.watermarks), plan.origins(), []
     for stage in plan.stages:
         core = StageCore(stage, watermarks, restore, counts)
+        core.is_scheduled = plan.available_now
         if stage.order is not None and not stage.order.sorts:
-            core.reports = [reports[name] for it in stage.inputs for name in origins[it.name]]
+            sources = [name for link in stage.inputs for name in origins[link.name]]
+            core.reports = [reports[name] for name in sources]
+            is_direct = all(link.name in sources for link in stage.inputs)
+            if is_direct and plan.is_committed and isinstance(core.operator, InTimeOrder):
+                core.operator.assume_released(saved.farthest(sources))
         # Windows that an inexact watermark has closed may not have been emitted yet, and must not
         # be late downstream.
         pending = not saved.exact and isinstance(getattr(stage.operator, "window", None), Window)

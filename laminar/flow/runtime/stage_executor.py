@@ -18,6 +18,7 @@ from laminar.checkpoint.exchange import JobExchange
 from laminar.flow.runtime.input_alignment import Gate
 from laminar.flow.runtime.stage_core import Emitted, StageCore
 from laminar.flow.runtime.stage_output import ToSink
+from laminar.model import BarrierFlags
 from laminar.wire.messages import Barrier, Data, Watermark
 
 ROWS_MAX: Final = 65_536
@@ -117,6 +118,8 @@ class StageRun:
         return outgoing, True
 
     async def _checkpoint(self, barrier: Barrier) -> None:
+        if BarrierFlags.STOP in barrier.barrier.flags:
+            await self._deliver(self._core.release_all())
         if self._core.states:
             await anyio.to_thread.run_sync(self._core.operator.flush)
         for name, state in self._core.states.items():

@@ -60,10 +60,12 @@ class ToSink:
             self.sink.commit(written)
 
 
-def open_removed_sinks(epoch: JobEpoch, sinks: Mapping[str, ToSink]) -> None:
+def open_removed_sinks(
+    epoch: JobEpoch, sinks: Mapping[str, ToSink], *, is_committed: bool = False
+) -> None:
     """Settle the transactions of late and dead-letter sinks that the job no longer has."""
     for name in epoch.transactions.keys() - sinks.keys():
-        epoch.sink(name, partial(_refuse_rows, name))
+        epoch.sink(name, partial(_refuse_rows, name, is_committed))
 
 
 def abandon_uncommitted(epoch: JobEpoch, sinks: Mapping[str, ToSink]) -> None:
@@ -84,8 +86,8 @@ def _output_of(sink: Sink) -> object:
     return sink.path.rstrip("/") if type(sink) is ParquetFolder else sink
 
 
-def _refuse_rows(name: str, prepared: Sequence[Json]) -> None:
-    if _written(prepared):
+def _refuse_rows(name: str, is_committed: bool, prepared: Sequence[Json]) -> None:
+    if _written(prepared) and not is_committed:
         raise ConfigError(
             f"the last checkpoint has rows for the removed sink {name!r}: restore the sink, and "
             "remove it after a checkpoint that has no rows for it"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
+from enum import IntEnum
 from typing import Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -42,6 +43,16 @@ QUIET_US_BY_KIND: Final = {"files": END_OF_TIME, "batches": HELD_WARNING_US}
 _log = logging.getLogger(__name__)
 
 
+class Phase(IntEnum):
+    """How far a link has come in a scheduled run, on one worker."""
+
+    READING = 0
+    CAUGHT_UP = 1
+    """The worker has read its share of what is available."""
+    SETTLED = 2
+    """All workers have, and this worker's watermark reflects that."""
+
+
 class Report(NamedTuple):
     """The event-time progress of one link on one worker."""
 
@@ -54,6 +65,7 @@ class Report(NamedTuple):
     advancing: bool = True
     quiet: bool = False
     """Whether the split that holds the watermark back has long had no rows."""
+    phase: int = Phase.READING
 
 
 Reports: TypeAlias = dict[str, list[Report]]
@@ -87,6 +99,8 @@ class Clock:
         self.time = time
         self.splits = dict(splits)
         self.watermark = floor
+        self.rows_at_us: dict[str, int] = {}
+        """The wall-clock time at which each split last had rows."""
         self._describe = describe
         self._elapsed_us = self._advanced_at = 0
         self._seen_at = dict.fromkeys(splits, 0)
@@ -107,7 +121,7 @@ class Clock:
         self._seen_at.setdefault(split, self._elapsed_us)
         if batch is None:
             return
-        self._seen_at[split] = self._elapsed_us
+        self._seen_at[split], self.rows_at_us[split] = self._elapsed_us, now_us
         self._rows += batch.num_rows
         latest, bound = latest_of(batch, self.time.column), self.time.max_future_us
         if latest > now_us + (FUTURE_WARNING_US if bound is None else bound):
@@ -117,7 +131,14 @@ class Clock:
                 latest = int(times[times <= now_us + bound].max(initial=BEGIN_OF_TIME))
         # The greatest timestamp, which some systems use for infinity, must not end the stream.
         latest = min(latest, FINITE_US)
-        self.splits[split] = max(self.splits[split], latest - self.time.lateness_us)
+        self._raise_split(split, latest - self.time.lateness_us)
+
+    def catch_up(self, started_us: int) -> None:
+        """The input of a run that ``started_us`` is read. Time between runs counts as idle."""
+        timeout_us = self.time.idle_timeout_us
+        for split in self.splits:
+            if timeout_us and started_us - self.rows_at_us.get(split, started_us) >= timeout_us:
+                self._seen_at[split] = self._elapsed_us - timeout_us
 
     def latest(self, split: str) -> int:
         """The latest timestamp of ``split`` that counts."""
@@ -130,8 +151,8 @@ class Clock:
         elif min(self.splits.values(), default=END_OF_TIME) == END_OF_TIME:
             self.advance_to(END_OF_TIME)
         else:
-            self.advance_to(_followed([self.report(), *same]))
-            self.advance_to(_followed([self.report(), *same, *others]))
+            link = [self.report(), *same]
+            self._follow(max(_followed(link), _followed([*link, *others])))
 
     def advance_to(self, watermark: int) -> None:
         """Raise the watermark, which never goes back."""
@@ -179,6 +200,13 @@ class Clock:
                 self._describe(split),
                 quiet_us // 10**6,
             )
+
+    def _raise_split(self, split: str, watermark: int) -> None:
+        self.splits[split] = max(self.splits[split], watermark)
+
+    def _follow(self, watermark: int) -> None:
+        """Take the watermark of others, because every split of this worker is idle."""
+        self.advance_to(watermark)
 
     def _active(self) -> dict[str, int]:
         timeout = self.time.idle_timeout_us or END_OF_TIME

@@ -64,8 +64,14 @@ class FileTyping:
     kept: KeptTypes
     _siblings: Siblings
 
-    def of(self, name: str, file: SourceFile, waiting: Callable[[], Iterable[SourceFile]]) -> Typed:
-        """Raises :class:`~laminar.errors.InputError`, which may be an ``EmptyFileError``."""
+    def of(
+        self, name: str, file: SourceFile, waiting: Callable[[], Iterable[SourceFile]] | None
+    ) -> Typed | None:
+        """Inspect a file. New columns get their types from it and the files that are ``waiting``.
+
+        Without ``waiting`` the call is thread-safe, and returns None if there is a new column.
+        Raises :class:`~laminar.errors.InputError`, which may be an ``EmptyFileError``.
+        """
         table = self.outputs.table.names if self.outputs.table else ()
         while True:
             facts = self._fitted(name, file)
@@ -75,6 +81,8 @@ class FileTyping:
                 return Typed(facts, own, notes_of([facts], own))
             if extended(self.kept.schema, own, table) == self.kept.schema:
                 return self._conformed(facts, own)
+            if waiting is None:
+                return None
             if not self.kept.refresh():
                 others = self._common(file, waiting()) if file.rules.since_0_4 else own
                 self.kept.propose(extended(extended(self.kept.schema, others, table), own, table))

@@ -14,14 +14,20 @@ import re
 import secrets
 import zlib
 from collections import ChainMap
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final, NamedTuple
+
+import pyarrow as pa
 
 from laminar.errors import CorruptObjectError
 from laminar.flow.connectors.piece_reader import LANES
 from laminar.flow.connectors.source_context import SourceContext
+from laminar.flow.connectors.sources import Item
 from laminar.io.read.plan import without_inode
+from laminar.io.read.sources import SourceFile
 from laminar.state.snapshot import Json
+from laminar.storage.cloud.request_threads import all_results
 
 _SEGMENT: Final = re.compile(r"\b(\d+)-(\d+)-([0-9a-f]{8})([0-9a-f]{4})\b")
 """The lane, a number that increases, the checksum, and a random part."""
@@ -43,7 +49,10 @@ class Lane:
         """Oldest first."""
         stored = [segments.read(it) for it in reversed(self._names)] if segments else []
         self.done: ChainMap[str, Json] = ChainMap(dict(at.get("done", {})), *stored)
-        """The size, time and hash of each completed file, until it is moved away."""
+        """The size, time and content hash of each completed file, until it is moved away.
+
+        A file of a table has None, and is listed until the table's cursor has passed it.
+        """
         self.begun: dict[str, Json] = dict(at.get("begun", {}))
         """The fingerprint of each partly read file, and the piece and row to continue at."""
         if "file" in at:  # up to release 0.3
@@ -51,6 +60,7 @@ class Lane:
             del self.begun[at["file"]]["done"]
         self.tables: dict[str, Json] = dict(at.get("tables", {}))
         """The cursor in each table; see :mod:`.tables`."""
+        self._reported = self.position
 
     @property
     def position(self) -> Json:
@@ -62,20 +72,62 @@ class Lane:
         }
         return {"done": dict(self.done.maps[0])} | {key: it for key, it in parts.items() if it}
 
-    def compact(self, exists: Callable[[str], bool], listed_max: int) -> bool:
-        """Forget the latest files that were moved away; returns whether a segment was written."""
+    @property
+    def has_unreported_changes(self) -> bool:
+        """Whether the position differs from that of the last :meth:`item`."""
+        return bool(self.position != self._reported)
+
+    def item(self, batch: pa.RecordBatch) -> Item:
+        """``batch`` with the current position."""
+        self._reported = self.position
+        return self.name, self._reported, batch
+
+    def compact(self, exists: Callable[[str], bool], listed_max: int) -> None:
+        """Forget the latest files that were moved away; store the others if they are too many."""
         latest, *older = self.done.maps
-        entries = {name: it for name, it in latest.items() if exists(name)}
-        if self._store is None or len(entries) <= listed_max:
-            self.done.maps[0] = entries
-            return False
-        number = int(self._names[-1].split("-")[1]) + 1 if self._names else 0
+        entries = {name: version for name, version in latest.items() if exists(name)}
+        self.done.maps[0] = entries
+        if len(entries) <= listed_max:
+            return
         while older and len(older[0]) <= 2 * len(entries):
-            entries = {name: it for name, it in older.pop(0).items() if exists(name)} | entries
-            self._names.pop()
-        self._names.append(self._store.write(self.name, number, entries))
-        self.done.maps[:] = [{}, entries, *older]
-        return True
+            absorbed = older.pop(0)
+            entries = {name: absorbed[name] for name in absorbed if exists(name)} | entries
+        self._store_segment(entries, segments_kept=len(older))
+
+    def forget(self, names: AbstractSet[str]) -> None:
+        """Remove files from ``done``, because a table's cursor has passed them."""
+        latest, *older = self.done.maps
+        if all(segment.keys().isdisjoint(names) for segment in older):
+            self.done.maps[0] = {name: latest[name] for name in latest if name not in names}
+        else:
+            entries = {name: version for name, version in self.done.items() if name not in names}
+            self._store_segment(entries, segments_kept=0)
+
+    def _store_segment(self, entries: dict[str, Json], *, segments_kept: int) -> None:
+        """Replace the latest files, and all but the oldest segments, with ``entries``."""
+        if self._store is None:
+            return
+        number = int(self._names[-1].split("-")[1]) + 1 if self._names else 0
+        self._names[segments_kept:] = [self._store.write(self.name, number, entries)]
+        self.done.maps[: len(self.done.maps) - segments_kept] = [{}, entries]
+
+
+class UnreadFile(NamedTuple):
+    """A file that may have rows for ``lane`` to read."""
+
+    lane: Lane
+    name: str
+    size_bytes: int
+    in_table: SourceFile | None = None
+    """The file as its table's log describes it."""
+    content: str | None = None
+    """The content hash of an earlier file of this name that was read."""
+
+
+def restored_lanes(positions: Mapping[str, Json], segments: Segments | None) -> dict[str, Lane]:
+    """The lanes at ``positions``, whose segments are read side by side."""
+    lanes = all_results(lambda name: Lane(name, positions[name], segments), positions)
+    return {lane.name: lane for lane in lanes}
 
 
 class Segments:

@@ -5,34 +5,50 @@ from __future__ import annotations
 import json
 import logging
 import os
+import time
 import zlib
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from hashlib import file_digest
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.flow.connectors.piece_reader import LANES, PieceReader, recorded
-from laminar.flow.connectors.source_context import FIRST_RUN, READING, Outputs
-from laminar.flow.connectors.sources import Item, Source
-from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping, Typed
+from laminar.flow.connectors.piece_reader import LANES, recorded
+from laminar.flow.connectors.source_context import (
+    AVAILABLE_NOW,
+    FIRST_RUN,
+    READING,
+    Outputs,
+    SourceContext,
+)
+from laminar.flow.connectors.sources import FolderItem, Item, Source
+from laminar.flow.connectors.watching.backlog import NO_ROWS, BacklogReader
+from laminar.flow.connectors.watching.file_opener import FileOpener, moved_away
+from laminar.flow.connectors.watching.file_typing import FileTyping
 from laminar.flow.connectors.watching.kept_types import KeptTypes
-from laminar.flow.connectors.watching.lanes import Lane, Segments, lane_of
-from laminar.flow.connectors.watching.tables import TableFollower
-from laminar.flow.connectors.watching.watcher import FolderWatcher
-from laminar.io.hive import Keys, columns_of, keys_of, outer_keys
+from laminar.flow.connectors.watching.lanes import (
+    Lane,
+    Segments,
+    UnreadFile,
+    lane_of,
+    restored_lanes,
+)
+from laminar.flow.connectors.watching.remote_watcher import RemoteWatcher
+from laminar.flow.connectors.watching.tables import TableFollower, latest_version
+from laminar.flow.connectors.watching.watcher import FolderWatcher, Watcher
+from laminar.flow.operators.times import END_OF_TIME
+from laminar.io.hive import Keys, columns_of, keys_of
 from laminar.io.input_options import InputOptions
-from laminar.io.read.dataset import split_of
+from laminar.io.location import below, display_name, is_uri
+from laminar.io.read.discovery import WILDCARD
 from laminar.io.read.inspection import check_report_path
+from laminar.io.read.listing import has_prefix
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import Rules
-from laminar.io.read.sources import SourceFile
 from laminar.io.read.tables.opening import open_version
-from laminar.io.read.text.records import EmptyFileError
+from laminar.io.read.tables.versions import Version
 from laminar.state.snapshot import Json
 
 LISTED_MAX: Final = 32
@@ -41,14 +57,26 @@ LISTED_WHEN_IDLE_MAX: Final = 2
 
 SEGMENTS_PER_SWEEP: Final = 64
 
-_NO_ROWS: Final = pa.RecordBatch.from_arrays([], [])
+REMOTE_POLL_INTERVAL_S: Final = 1.0
+PAUSE_PER_LISTING: Final = 10
+"""After a remote listing, a worker pauses this many times as long as the listing took."""
+PAUSE_S_MAX: Final = 120.0
 
 _log = logging.getLogger(__name__)
 
 
+class Available(NamedTuple):
+    """What a folder had when a scheduled run began. All workers and epochs use this listing."""
+
+    watcher: Watcher
+    names: list[str]
+    versions: dict[str, Version]
+    """By the directory of each table."""
+
+
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """A folder to which files are added, by renaming them into it; or a table."""
+    """A folder or a prefix to which complete files are added; or a table."""
 
     path: str
     columns: tuple[str, ...] | None
@@ -60,28 +88,37 @@ class Folder:
     """The partition columns that were text when the job first started; they stay text."""
     skip_changes: bool = False
     outputs: Outputs = Outputs()  # noqa: RUF009 - a value that never changes
+    available: Available | None = None
 
     @property
-    def is_in_catalog(self) -> bool:
-        """Whether ``path`` names an Iceberg table instead of a folder."""
-        return self.path.startswith("iceberg:")
+    def is_remote(self) -> bool:
+        """Whether ``path`` is in a bucket, or names a table of an Iceberg catalog."""
+        return is_uri(self.path) or self.path.startswith("iceberg:")
+
+    @property
+    def display(self) -> str:
+        """``path`` without credentials and options, which may change between runs."""
+        return display_name(self.path).rstrip("/") if is_uri(self.path) else self.path
+
+    @property
+    def store_prefix(self) -> str:
+        """Starts this folder's objects in the store; a user's source may read several folders."""
+        return f"{zlib.crc32(os.fsencode(self.display)):08x}/"
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
-        path, (facts, rules, outputs) = self.path, FIRST_RUN.get()
-        if self.is_in_catalog:
-            open_version("Iceberg", path)
-        elif not os.path.isdir(path):
-            raise InputError(f"{path}: not a folder")
-        check_report_path(self.options.bad_rows, [path])
-        if facts is None and not (rules.legacy or self.is_in_catalog):
-            text = _text_keys(FolderWatcher(path, self.options.format).poll())
+        facts, rules, outputs = FIRST_RUN.get()
+        self._check_exists(is_first_run=facts is None)
+        check_report_path(self.options.bad_rows, [self.path])
+        available = self._available() if AVAILABLE_NOW.get() else None
+        if facts is None and not rules.legacy:
+            text = _text_keys(available.names if available else self.watcher().poll())
         else:
             text = tuple(facts.get("text", ())) if isinstance(facts, Mapping) else ()
         more = recorded(self.options, rules) | ({"text": text} if text else {})
         outputs = outputs if rules.since_0_4 else Outputs()
-        planned = replace(self, text_keys=text, rules=rules, outputs=outputs)
-        return planned, {path: "folder", **more} if more else path
+        planned = replace(self, text_keys=text, rules=rules, outputs=outputs, available=available)
+        return planned, {self.display: "folder", **more} if more else self.display
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -90,14 +127,52 @@ class Folder:
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
         """See :class:`~laminar.flow.connectors.sources.Source`, and :class:`.lanes.Lane`."""
         reading = _Reading(self, positions)
+        if self.available is not None:
+            yield from reading.poll()
+            yield from reading.tidy(sweeps=True)
+            return
         while True:
-            is_idle = True
-            for item in reading.poll():
-                is_idle = False
-                yield item
-            if is_idle:
-                yield from reading.tidy()
-                yield None
+            if reading.is_due and (yield from reading.poll()):
+                continue
+            yield from reading.tidy(sweeps=False)
+            yield None
+
+    def has_unread(self, positions: Mapping[str, Json], context: SourceContext) -> bool:
+        """See :class:`~laminar.flow.connectors.sources.MeasurableSource`."""
+        if self.available is None:
+            return True
+        watcher, names, versions = self.available
+        lanes = restored_lanes(positions, Segments(context, self.store_prefix))
+        cursors = {key: {"version": version} for key, version in versions.items()}
+        if any(lane.begun or lane.tables != cursors for lane in lanes.values()):
+            return True
+        return any(_unread_files(reversed(names), lanes, watcher))
+
+    def watcher(self) -> Watcher:
+        """A watcher that has seen no file yet."""
+        kind = RemoteWatcher if self.is_remote else FolderWatcher
+        return kind(self.path, self.options.format)
+
+    def _check_exists(self, *, is_first_run: bool) -> None:
+        if self.path.startswith("iceberg:"):
+            open_version("Iceberg", self.path)
+        elif not self.is_remote:
+            if not os.path.isdir(self.path):
+                raise InputError(f"{self.path}: not a folder")
+        elif not has_prefix(self.path):  # a prefix exists only while it has objects
+            if WILDCARD.search(self.display):
+                raise InputError(f"{self.display}: flow.folder takes a prefix without wildcards")
+            if is_first_run:
+                _log.warning("%s has no objects yet", self.display)
+
+    def _available(self) -> Available:
+        watcher = self.watcher()
+        names = watcher.poll()
+        for note in watcher.take_notes():
+            _log.warning("%s: %s", self.display, note)
+        latest = {key: latest_version(self.path, key) for key in watcher.tables}
+        versions = {key: version for key, version in latest.items() if version is not None}
+        return Available(watcher, names, versions)
 
 
 class _Reading:
@@ -105,117 +180,94 @@ class _Reading:
 
     def __init__(self, folder: Folder, positions: Mapping[str, Json]) -> None:
         self._folder, self._context = folder, READING.get()
-        # A user's source may delegate to several folders.
-        self._prefix = f"{zlib.crc32(os.fsencode(folder.path)):08x}/"
+        self._prefix = folder.store_prefix
+        self._times = self._context.event_times if self._context else None
         self._segments = Segments(self._context, self._prefix) if self._context else None
-        self._lanes = {name: Lane(name, at, self._segments) for name, at in positions.items()}
-        self._watcher = FolderWatcher(folder.path, folder.options.format)
+        self._lanes = restored_lanes(positions, self._segments)
+        self._watcher = folder.available.watcher if folder.available else folder.watcher()
         self._followers: dict[str, TableFollower] = {}
-        kept = KeptTypes(self._context, self._prefix)
-        self._typing = FileTyping(
-            folder.options, folder.columns, folder.text_keys, folder.outputs, kept, Siblings()
+        self._kept = KeptTypes(self._context, self._prefix)
+        typing = FileTyping(
+            folder.options, folder.columns, folder.text_keys, folder.outputs, self._kept, Siblings()
         )
-        self._noted: set[str] = set()
+        self._opener = FileOpener(folder.path, folder.rules, self._watcher, typing)
+        self._due_at = time.monotonic()
 
-    def poll(self) -> Iterator[Item]:
-        """The rows that are new."""
-        is_in_catalog = self._folder.is_in_catalog
-        changed = [] if is_in_catalog else self._watcher.poll()
-        tables = ["."] if is_in_catalog else self._watcher.tables
-        for note in self._watcher.take_notes() if "0" in self._lanes else ():
-            _log.warning("%s: %s", self._folder.path, note)
-        begun = [name for lane in self._lanes.values() for name in lane.begun]
-        for name in begun:
-            if name not in self._watcher and not any(
-                it == "." or name.startswith(f"{it}/") for it in tables
-            ):
-                raise InputError(f"{self._folder.path}/{name}: moved away before it was fully read")
-        for name in dict.fromkeys([*filter(self._watcher.__contains__, begun), *changed]):
-            if (lane := self._lanes.get(lane_of(name))) is not None:
-                yield from self._plain_file(lane, name, changed)
-        self._followers = {it: self._followers.get(it) or self._follower(it) for it in tables}
-        for key, follower in self._followers.items():
-            for step in follower.steps():
-                last = _NO_ROWS
-                if step.file is not None and step.name not in step.lane.done:
-                    last = yield from self._rows(step.lane, step.name, step.file, ())
-                step.lane.tables[key] = step.cursor
-                yield step.lane.name, step.lane.position, last
+    @property
+    def is_due(self) -> bool:
+        """Whether to :meth:`poll` now."""
+        return time.monotonic() >= self._due_at
 
-    def tidy(self) -> Iterator[Item]:
-        """Shorten the positions, which every checkpoint of an idle job repeats."""
-        for lane in self._lanes.values() if self._segments else ():
+    def poll(self) -> Generator[Item, None, bool]:
+        """Yield the rows that are new, and return whether there were new files."""
+        if not self._lanes:
+            return False
+        listed_us = time.time_ns() // 1000
+        backlog = self._backlog()
+        compact = partial(self._compact, listed_max=LISTED_MAX)
+        yield from BacklogReader(self._opener, self._times, compact).items(backlog)
+        for follower in self._followers.values():
+            for lane in follower.advance():
+                yield lane.item(NO_ROWS)
+        if self._times is not None:
+            any_lane = next(iter(self._lanes.values()))
+            yield FolderItem.of(any_lane.item(NO_ROWS), END_OF_TIME, listed_us=listed_us)
+        return bool(backlog)
+
+    def tidy(self, *, sweeps: bool) -> Iterator[Item]:
+        """Shorten the positions, which every checkpoint of an idle job repeats, and report them.
+
+        A run that ``sweeps`` is ending, and may never write enough segments for a regular sweep.
+        """
+        if self._segments is None:
+            return
+        for lane in self._lanes.values():
             for key in lane.tables.keys() - self._followers.keys():
                 del lane.tables[key]
             if len(lane.done.maps[0]) > LISTED_WHEN_IDLE_MAX:
                 self._compact(lane, LISTED_WHEN_IDLE_MAX)
-                yield lane.name, lane.position, _NO_ROWS
+            if lane.has_unreported_changes:
+                yield lane.item(NO_ROWS)
+        if sweeps and self._segments.written:
+            self._segments.sweep(self._lanes)
 
-    def _plain_file(self, lane: Lane, name: str, changed: Sequence[str]) -> Iterator[Item]:
-        path = os.path.join(self._folder.path, name)
-        if name not in lane.begun:
-            if _is_read(path, name, lane):
-                return
-            if not os.path.exists(path):
-                _log.warning("%s was moved away before it was read", path)
-                return
-        file, version = self._watcher.file(name), _version(path)
-        last = yield from self._rows(lane, name, file, changed)
-        lane.done[name] = version
-        self._compact(lane, LISTED_MAX)
-        if last.num_rows:
-            yield lane.name, lane.position, last
+    def _backlog(self) -> list[UnreadFile]:
+        """This worker's unread files: any that are partly read, then the oldest first."""
+        changed, tables = self._listing()
+        begun = [name for lane in self._lanes.values() for name in lane.begun]
+        for name in begun:
+            is_in_table = any(key == "." or name.startswith(f"{key}/") for key in tables)
+            if name not in self._watcher and not is_in_table:
+                raise moved_away(below(self._folder.path, name))
+        names = dict.fromkeys([*filter(self._watcher.__contains__, begun), *changed])
+        backlog = list(_unread_files(names, self._lanes, self._watcher))
+        self._opener.waiting = changed
+        if self._folder.is_remote and self._kept.schema:  # spares requests for old objects
+            self._opener.waiting = [file.name for file in backlog]
+        self._followers = {key: self._followers.get(key) or self._follower(key) for key in tables}
+        for follower in self._followers.values():
+            backlog += follower.unread()
+        return backlog
 
-    def _rows(
-        self, lane: Lane, name: str, file: SourceFile, waiting: Sequence[str]
-    ) -> Generator[Item, None, pa.RecordBatch]:
-        """Yields all batches but the last, which it returns: that goes with the completed file."""
-        try:
-            typed = self._typing.of(name, self._as_input(file), partial(self._files, waiting))
-        except EmptyFileError as error:
-            _log.warning("empty files skipped: 1 (%s)", error)
-            return _NO_ROWS
-        for note in (it for it in typed.notes if it not in self._noted):
-            _log.warning("%s: %s", file.name, note)
-        self._noted, held = set(typed.notes), _NO_ROWS
-        for at, batch in self._batches(typed, lane.begun.get(name)):
-            if held.num_rows:
-                yield lane.name, lane.position, held
-            lane.begun[name], held = at, batch
-        lane.begun.pop(name, None)
-        return held
-
-    def _batches(self, typed: Typed, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
-        """Those after a position in the file, each with its end position."""
-        facts, folder = typed.facts, self._folder
-        at = begun or {"of": facts.fingerprint, "piece": 0, "rows": 0}
-        if at["of"] != facts.fingerprint:
-            raise InputError(
-                f"{facts.source.name}: changed since the last checkpoint, when it was "
-                "partially read"
-            )
-        reader = PieceReader(typed.schema, folder.columns, facts.row_bytes, folder.options)
-        for number in range(at["piece"], len(facts.pieces)):
-            rows = at["rows"] if number == at["piece"] else 0
-            for batch in reader.read([split_of(facts, [facts.pieces[number]])], rows):
-                rows += batch.num_rows
-                yield {"of": facts.fingerprint, "piece": number, "rows": rows}, batch
-
-    def _as_input(self, file: SourceFile) -> SourceFile:
-        rules = self._folder.rules
-        outer = () if rules.legacy else outer_keys(self._folder.path, is_file=False)
-        return replace(file, rules=rules, outer_keys=outer)
-
-    def _files(self, names: Sequence[str]) -> Iterator[SourceFile]:
-        for name in names[:: len(names) // SAMPLED_FILES_MAX + 1]:
-            with suppress(InputError):  # its own worker reports that
-                yield self._as_input(self._watcher.file(name))
+    def _listing(self) -> tuple[list[str], list[str]]:
+        """The files that are new to this reader, and all tables."""
+        if (available := self._folder.available) is not None:
+            return available.names, list(available.versions)
+        began = time.monotonic()
+        changed = self._watcher.poll()
+        if self._folder.is_remote:
+            pause_s = PAUSE_PER_LISTING * (time.monotonic() - began)
+            self._due_at = began + max(REMOTE_POLL_INTERVAL_S, min(PAUSE_S_MAX, pause_s))
+        for note in self._watcher.take_notes() if "0" in self._lanes else ():
+            _log.warning("%s: %s", self._folder.display, note)
+        return changed, self._watcher.tables
 
     def _compact(self, lane: Lane, listed_max: int) -> None:
-        def exists(name: str) -> bool:
-            return name in self._watcher or os.path.exists(os.path.join(self._folder.path, name))
+        def must_remember(name: str) -> bool:
+            in_table = any(name in follower.beyond_cursor for follower in self._followers.values())
+            return in_table or self._watcher.exists(name)
 
-        lane.compact(exists, listed_max)
+        lane.compact(must_remember, listed_max)
         if self._segments and self._segments.written >= SEGMENTS_PER_SWEEP:
             self._segments.sweep(self._lanes)
 
@@ -228,6 +280,7 @@ class _Reading:
             self._agreed,
             self._read_before,
             skip_changes=folder.skip_changes,
+            until=folder.available.versions[key] if folder.available else None,
         )
 
     def _agreed(self, name: str, value: Json) -> Json:
@@ -260,22 +313,15 @@ def _text_keys(names: Iterable[str]) -> tuple[str, ...]:
     return tuple(key for key in values if columns_of(values[key]).types == [pa.string()])
 
 
-def _version(path: str) -> Json:
-    """A file's size, modification time and content hash."""
-    with open(path, "rb") as file:
-        status = os.fstat(file.fileno())
-        return [status.st_size, status.st_mtime_ns, file_digest(file, "sha256").hexdigest()[:16]]
-
-
-def _is_read(path: str, name: str, lane: Lane) -> bool:
-    """Whether a file has the content that was read as ``name``; updates its time in the lane."""
-    if name not in lane.done:
-        return False
-    with suppress(FileNotFoundError):  # moved away since the folder was listed
-        status = os.stat(path)
-        if lane.done[name][:2] != [status.st_size, status.st_mtime_ns]:
-            version = _version(path)
-            if version[-1] != lane.done[name][-1]:
-                return False
-            lane.done[name] = version
-    return True
+def _unread_files(
+    names: Iterable[str], lanes: Mapping[str, Lane], watcher: Watcher
+) -> Iterator[UnreadFile]:
+    """The files of ``lanes`` that were not read with their present size and time."""
+    for name in names:
+        if (lane := lanes.get(lane_of(name))) is None:
+            continue
+        stamp, version = watcher.stamp(name), lane.done.get(name)
+        if version is None:
+            yield UnreadFile(lane, name, stamp[0])
+        elif version[:2] != stamp or name in lane.begun:
+            yield UnreadFile(lane, name, stamp[0], content=version[-1])

@@ -1,8 +1,9 @@
 """Follows the log of a table in a watched folder: first a version's rows, then those appended.
 
 All splits start at one version, since a compaction moves rows between files and so between splits.
-A split's cursor is the version that it has completed and the last file that it has read after it;
-while ``is_snapshot``, the file is one of that version itself.
+A split's cursor is the version that it has completed; while ``is_snapshot``, the version whose rows
+it is reading. The files that it has read beyond the cursor are in ``Lane.done``, so any order will
+do. Release 0.4 read in the order of the log, and kept the last ``file`` in the cursor instead.
 """
 
 from __future__ import annotations
@@ -11,43 +12,37 @@ import heapq
 import json
 import logging
 import os
-import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from operator import itemgetter
+from typing import TypeVar
 
 from laminar.errors import InputError
 from laminar.flow.connectors.sources import START_OVER
-from laminar.flow.connectors.watching.lanes import Lane, lane_of
+from laminar.flow.connectors.watching.lanes import Lane, UnreadFile, lane_of
+from laminar.io.location import below, display_name, is_uri
 from laminar.io.read.discovery import table_at
-from laminar.io.read.sources import Kinds, SourceFile
+from laminar.io.read.sources import Kinds, SourceFile, canonical_name
 from laminar.io.read.tables.opening import guarded, open_log
-from laminar.io.read.tables.versions import Commit, HistoryError, TableKind, TableLog
+from laminar.io.read.tables.versions import Commit, HistoryError, TableKind, TableLog, Version
 from laminar.state.snapshot import Json
 
 T = TypeVar("T")
 
-CATALOG_INTERVAL_S: Final = 1.0
-
 _log = logging.getLogger(__name__)
 
 
-class Step(NamedTuple):
-    """A file for a lane to read, if any, and its cursor afterwards."""
-
-    order: tuple[tuple[int, ...], int]
-    lane: Lane
-    name: str
-    file: SourceFile | None
-    cursor: Json
-    change: str = ""
+def latest_version(root: str, key: str) -> Version | None:
+    """The current version of the table that a :class:`TableFollower` would follow, if any."""
+    table = _table_at(_location(root, key), Kinds())
+    return None if table is None else open_log(*table, "").latest
 
 
 class TableFollower:
     """The table at ``key`` in the folder ``root``, or the table of a catalog that ``root`` names.
 
     ``agreed`` gives the value that all workers use for a name. ``read_before`` has the files that
-    any split has read one by one, as release 0.3 did.
+    any split has read one by one, as release 0.3 did. Commits after ``until`` are ignored.
     """
 
     def __init__(
@@ -59,107 +54,129 @@ class TableFollower:
         read_before: Callable[[], Collection[str]],
         *,
         skip_changes: bool,
+        until: Version | None,
     ) -> None:
         self._root, self._key, self._lanes = root, key, lanes
-        self._folder = "" if root.startswith("iceberg:") else os.path.normpath(f"{root}/{key}")
+        self._location, self._until = _location(root, key), until
         self._agreed, self._read_before, self._skip_changes = agreed, read_before, skip_changes
         self._table: tuple[TableKind, str] | None = None
         self._opened: TableLog | None = None
-        self._opened_at = 0.0
         self._first: Json = None
+        self.beyond_cursor: set[str] = set()
+        """The names of the files, read or not, that :meth:`advance` moves the cursors past."""
 
-    def steps(self) -> Iterator[Step]:
-        """What is new, oldest first. The caller stores the cursor of each step before the next."""
+    def unread(self) -> list[UnreadFile]:
+        """The files with new rows, oldest first. Call :meth:`advance` when all are read."""
         if (log := self._reopened()) is None:
-            return
+            return []
         groups: dict[str, list[Lane]] = {}
         for lane in self._lanes.values():
             if self._key not in lane.tables:
                 lane.tables[self._key] = {"version": self._start(log), "is_snapshot": True}
             cursor = lane.tables[self._key]
             groups.setdefault(json.dumps(cursor | {"file": None}, sort_keys=True), []).append(lane)
-        streams = [self._steps_of(log, lanes) for lanes in groups.values()]
-        for step in heapq.merge(*streams, key=lambda it: it.order):
-            if not step.change:
-                yield step
-            elif not self._skip_changes:
-                raise InputError(
-                    f"{self}: {step.change} updates or deletes rows, but a stream can only follow "
-                    f"appends: pass skip_changes=True to ignore such commits, or {START_OVER}"
-                )
-            elif step.lane.name == "0":
-                _log.warning("%s: skipped %s, which updates or deletes rows", self, step.change)
+        streams = [self._files_of(log, lanes) for lanes in groups.values()]
+        files = {file.name: file for _, file in heapq.merge(*streams, key=itemgetter(0))}
+        self.beyond_cursor = set(files)
+        return [file for name, file in files.items() if name not in file.lane.done]
+
+    def advance(self) -> Iterator[Lane]:
+        """Move the cursors past the files of :meth:`unread`, and yield the lanes that change."""
+        if self._opened is None:
+            return
+        cursor = {"version": self._opened.latest}
         for lane in self._lanes.values():
-            if lane.tables[self._key] != (cursor := {"version": log.latest}):
-                yield Step(((), 0), lane, "", None, cursor)
+            if lane.tables[self._key] != cursor:
+                lane.tables[self._key] = cursor
+                lane.forget(self.beyond_cursor)
+                yield lane
+        self.beyond_cursor = set()
 
     def __str__(self) -> str:
-        return self._folder or self._root
+        return display_name(self._location) if is_uri(self._location) else self._location
 
     def _reopened(self) -> TableLog | None:
-        """None if it has no later version, or no version yet."""
+        """None if the table has no later version, or no version yet."""
         table, kinds = self._table, Kinds()
-        if not self._folder:
-            if time.monotonic() < self._opened_at + CATALOG_INTERVAL_S and self._opened:
-                return None
-            table = "Iceberg", self._root
-        elif table is None or table[0] == "Iceberg":  # the name is that of its metadata file
-            table = table_at(self._folder, kinds)
+        if table is None or table[0] == "Iceberg":  # the name may be that of its metadata file
+            table = _table_at(self._location, kinds)
         if table is None or (
             self._opened and table == self._table and self._call(self._opened.is_current)
         ):
             return None
         for note in kinds.notes if self._opened is None and "0" in self._lanes else ():
             _log.warning("%s", note)
-        is_root = not self._folder or any(
-            os.path.isdir(f"{self._folder}/{it}") for it in ("_delta_log", "metadata")
-        )
-        self._opened = open_log(*table, "" if is_root else os.path.realpath(self._folder))
-        self._table, self._opened_at, self._first = table, time.monotonic(), None
+        self._opened = open_log(*table, self._part_of(table[1]), self._until)
+        self._table, self._first = table, None
         return self._opened
+
+    def _part_of(self, table: str) -> str:
+        """The followed folder if it is inside ``table``; empty for the whole table."""
+        if self._location.startswith("iceberg:"):
+            return ""
+        folder = canonical_name(self._location)
+        if is_uri(self._location):
+            is_root = f"{canonical_name(table)}/".startswith(f"{folder}/")
+        else:
+            is_root = any(os.path.isdir(f"{folder}/{log}") for log in ("_delta_log", "metadata"))
+        return "" if is_root else folder
 
     def _start(self, log: TableLog) -> Json:
         if self._first is None:
-            names = {os.path.join(self._root, name) for name in self._read_before()}
+            names = {below(self._root, name) for name in self._read_before()}
             names |= set(map(os.path.realpath, names))
             first = self._call(partial(log.last_adding, names))
             self._first = self._agreed(f"{self._key} {log.latest[0]}", first)
         return self._first
 
-    def _steps_of(self, log: TableLog, lanes: Sequence[Lane]) -> Iterator[Step]:
-        """Those of lanes that have completed the same version."""
-        cursor = {key: it for key, it in lanes[0].tables[self._key].items() if key != "file"}
+    def _files_of(
+        self, log: TableLog, lanes: Sequence[Lane]
+    ) -> Iterator[tuple[tuple[tuple[int, ...], int], UnreadFile]]:
+        """The files after the version that all ``lanes`` are at, with their order in the log."""
+        cursor = lanes[0].tables[self._key]
         own = {lane.name: lane for lane in lanes}
-        last = {it.name: it.tables[self._key].get("file") for it in lanes}
+        last_read = {lane.name: lane.tables[self._key].get("file") for lane in lanes}
         commits = self._call(partial(log.commits, cursor["version"]))
         if cursor.get("is_snapshot"):
-            commits.insert(
-                0, Commit(cursor["version"], (), partial(log.snapshot, cursor["version"]))
-            )
+            snapshot = partial(log.snapshot, cursor["version"])
+            commits.insert(0, Commit(cursor["version"], (), snapshot))
         for commit in commits:
-            files = {
-                self._name(it): it for it in (() if commit.change else self._call(commit.added))
-            }
-            if commit.change:
-                yield Step((commit.order, 0), own.get("0", lanes[0]), "", None, None, commit.change)
-            if not all(name in files for name in filter(None, last.values())):
+            self._check(commit, warns="0" in own)
+            if commit.change and not any(last_read.values()):
+                continue
+            files = {self._name(file): file for file in self._call(commit.added)}
+            if not all(name in files for name in filter(None, last_read.values())):
                 break
             for number, (name, file) in enumerate(files.items()):
-                if (lane := lane_of(name)) in own and not last.get(lane):
-                    yield Step(
-                        (commit.order, number), own[lane], name, file, cursor | {"file": name}
-                    )
-                elif last.get(lane) == name:
-                    del last[lane]
-            cursor = {"version": commit.version}
-        if any(last.values()):
+                lane = lane_of(name)
+                if last_read.get(lane) == name:
+                    del last_read[lane]
+                elif lane in own and not last_read.get(lane) and not commit.change:
+                    yield (commit.order, number), UnreadFile(own[lane], name, file.size_bytes, file)
+        if any(last_read.values()):
             raise self._lost("files that were being read are no longer in its log")
 
+    def _check(self, commit: Commit, *, warns: bool) -> None:
+        """Stop at a commit that changes rows, or report that it is skipped."""
+        if commit.change and not self._skip_changes:
+            raise InputError(
+                f"{self}: {commit.change} updates or deletes rows, but a stream can only follow "
+                f"appends: pass skip_changes=True to ignore such commits, or {START_OVER}"
+            )
+        if commit.change and warns:
+            _log.warning("%s: skipped %s, which updates or deletes rows", self, commit.change)
+        if commit.doubt and warns and self._skip_changes:
+            _log.warning("%s: %s", self, commit.doubt)
+
     def _name(self, file: SourceFile) -> str:
-        """As the folder has it, whatever links lead there."""
+        """The name of a file as the folder has it, whatever links lead there."""
+        if is_uri(self._root):  # without the credentials, which may change
+            return canonical_name(file.name).removeprefix(f"{canonical_name(self._root)}/")
+        if self._root.startswith("iceberg:") or "://" in file.name:
+            return file.name.partition("?")[0]
         folder, name = os.path.split(file.name)
-        inside = os.path.relpath(os.path.realpath(folder), os.path.realpath(self._folder))
-        if not self._folder or "://" in file.name or inside.startswith(".."):
+        inside = os.path.relpath(os.path.realpath(folder), os.path.realpath(self._location))
+        if inside.startswith(".."):
             return file.name.partition("?")[0]
         return os.path.normpath(os.path.join(self._key, inside, name))
 
@@ -171,3 +188,11 @@ class TableFollower:
 
     def _lost(self, why: str) -> InputError:
         return InputError(f"cannot tell the new rows of {self}, because {why}: {START_OVER}")
+
+
+def _location(root: str, key: str) -> str:
+    return root if key == "." else below(root, key)
+
+
+def _table_at(location: str, kinds: Kinds) -> tuple[TableKind, str] | None:
+    return ("Iceberg", location) if location.startswith("iceberg:") else table_at(location, kinds)

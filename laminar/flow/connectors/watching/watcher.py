@@ -9,7 +9,11 @@ from __future__ import annotations
 
 import os
 import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cache
+from hashlib import file_digest
 from typing import Final
 
 from laminar.errors import InputError
@@ -17,6 +21,7 @@ from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.discovery import UNREAD_LOGS, is_hidden, is_in_table, plain_file
 from laminar.io.read.plan import SourceFormat
 from laminar.io.read.sources import Kinds, SourceFile
+from laminar.state.snapshot import Json
 
 NOTES_MAX: Final = 100
 RECHECKS_PER_POLL: Final = 64
@@ -36,55 +41,124 @@ class _Directory:
     """Whether it is the root of a table, or inside one. Its files then follow from the log."""
 
 
-class FolderWatcher:
-    """Names are relative to ``root``. A file is reported under one name, whatever links it has."""
+class Watcher(ABC):
+    """The input files of a folder or a prefix, by their relative names. Methods block."""
 
-    def __init__(self, root: str, input_format: SourceFormat | None = None) -> None:
-        self._root = os.path.join(root, "")
+    def __init__(self, input_format: SourceFormat | None) -> None:
         self._kinds = Kinds(input_format)
-        self._directories: dict[str, _Directory] = {}
-        self._stamps: dict[str, tuple[int, int, int] | None] = {}
-        """The stamp of each known file, by path."""
-        self._links: dict[str, str] = {}
-        """The targets of files that are reached through a link."""
-        self._rechecks: list[str] = []
         self._format = input_format
         self._skipped = Kinds(input_format)
         """What there is no note on yet."""
         self._noted: set[str] = set()
         """The extensions and names that need no further note."""
 
-    def __contains__(self, name: str) -> bool:
-        return self._root + name in self._stamps
+    @abstractmethod
+    def poll(self) -> list[str]:
+        """The files that are new or modified: oldest first, then in natural order."""
 
-    def file(self, name: str) -> SourceFile:
-        """Describe a file that :meth:`poll` has reported."""
-        return plain_file(self._root + name, self._kinds)
+    @abstractmethod
+    def __contains__(self, name: str) -> bool:
+        """Whether the last poll has seen a file."""
 
     @property
+    @abstractmethod
     def tables(self) -> list[str]:
         """The directories that are, or are in, a table; ``.`` for the root."""
-        paths = (path for path, it in self._directories.items() if it.is_table)
-        return sorted(path.removeprefix(self._root) or "." for path in paths)
+
+    @abstractmethod
+    def exists(self, name: str) -> bool:
+        """Whether a file is still there, and so must be remembered."""
+
+    @abstractmethod
+    def stamp(self, name: str) -> list[int]:
+        """The size and modification time of a file at the last poll."""
+
+    @abstractmethod
+    def file(self, name: str) -> SourceFile:
+        """Describe a file that :meth:`poll` has reported."""
+
+    @abstractmethod
+    def identified(self, name: str) -> tuple[SourceFile, Json] | None:
+        """A file as it is now, with its stamp followed by a content hash; None if it is gone."""
 
     def take_notes(self) -> tuple[str, ...]:
-        """Those that a shuffle has on files that it skips, once for each kind of file."""
+        """The notes that a shuffle has on files that it skips, once for each kind of file."""
         skipped, self._skipped = self._skipped, Kinds(self._format)
         return skipped.notes
 
+    def _has_known_format(self, name: str) -> bool:
+        if self._kinds.of(name):
+            return True
+        if self._is_new(os.path.splitext(name)[1].lower()):
+            self._skipped.accepts(name)
+        return False
+
+    def _is_new(self, kind: str) -> bool:
+        is_new = kind not in self._noted and len(self._noted) < NOTES_MAX
+        if is_new:
+            self._noted.add(kind)
+        return is_new
+
+
+class FolderWatcher(Watcher):
+    """Watches a local folder. A file is reported under one name, whatever links it has."""
+
+    def __init__(self, root: str, input_format: SourceFormat | None = None) -> None:
+        super().__init__(input_format)
+        self._root = os.path.join(root, "")
+        self._directories: dict[str, _Directory] = {}
+        self._stamps: dict[str, tuple[int, int, int] | None] = {}
+        """The stamp of each known file, by path."""
+        self._links: dict[str, str] = {}
+        """The targets of files that are reached through a link."""
+        self._rechecks: list[str] = []
+
+    def __contains__(self, name: str) -> bool:
+        return self._root + name in self._stamps
+
+    def exists(self, name: str) -> bool:
+        """See :class:`Watcher`. A listing can miss a file that is renamed meanwhile."""
+        return name in self or os.path.exists(self._root + name)
+
+    def stamp(self, name: str) -> list[int]:
+        """See :class:`Watcher`."""
+        modified_ns, size_bytes, _ = self._stamps[self._root + name] or (0, 0, 0)
+        return [size_bytes, modified_ns]
+
+    def file(self, name: str) -> SourceFile:
+        """See :class:`Watcher`."""
+        return plain_file(self._root + name, self._kinds)
+
+    def identified(self, name: str) -> tuple[SourceFile, Json] | None:
+        """See :class:`Watcher`."""
+        if not os.path.exists(self._root + name):
+            return None
+        described = self.file(name)
+        with open(described.name, "rb") as file:
+            status = os.fstat(file.fileno())
+            content = file_digest(file, "sha256").hexdigest()[:16]
+        return described, [status.st_size, status.st_mtime_ns, content]
+
+    @property
+    def tables(self) -> list[str]:
+        """See :class:`Watcher`."""
+        paths = (path for path, directory in self._directories.items() if directory.is_table)
+        return sorted(path.removeprefix(self._root) or "." for path in paths)
+
     def poll(self) -> list[str]:
-        """The files that are new or modified: oldest first, then in natural order."""
+        """See :class:`Watcher`."""
         self._rechecks = self._rechecks or list(self._stamps)
         suspects = set(self._rechecks[-RECHECKS_PER_POLL:])
         del self._rechecks[-RECHECKS_PER_POLL:]
-        changed = []
+        changed, resolved = [], cache(self._resolved)
         try:
             self._scan(suspects)
             for path in sorted(filter(self._stamps.__contains__, suspects)):
                 status = _status(path)
                 stamp = status and (status.st_mtime_ns, status.st_size, status.st_ino)
-                if stamp and stamp != self._stamps[path] and not self._is_alias(path):
-                    changed.append((stamp[0], natural_key(path), path.removeprefix(self._root)))
+                if stamp and stamp != self._stamps[path] and not self._is_alias(path, resolved):
+                    name = path.removeprefix(self._root)
+                    changed.append((stamp[0], natural_key(name), name))
                 self._stamps[path] = stamp or None
         except OSError as error:
             raise InputError(f"{error.filename}: {error.strerror}") from error
@@ -122,22 +196,12 @@ class FolderWatcher:
         visible = [entry for name, entry in entries.items() if not is_hidden(name)]
         directory.children = [entry.path for entry in visible if entry.is_dir()]
         self._skipped.commit_logs.update(filter(self._is_new, UNREAD_LOGS.intersection(entries)))
-        for entry in visible:
-            is_unknown = not (
-                entry.path in directory.inodes or entry.is_dir() or self._kinds.of(entry.name)
-            )
-            if is_unknown and self._is_new(os.path.splitext(entry.name)[1].lower()):
-                self._skipped.accepts(entry.name)
         return {
             entry.path: entry.inode()
             for entry in visible
-            if not entry.is_dir() and (entry.path in directory.inodes or self._kinds.of(entry.name))
+            if not entry.is_dir()
+            if entry.path in directory.inodes or self._has_known_format(entry.name)
         }
-
-    def _is_new(self, kind: str) -> bool:
-        is_new = kind not in self._noted and len(self._noted) < NOTES_MAX
-        self._noted.update([kind] * is_new)
-        return is_new
 
     def _update(self, directory: _Directory, inodes: dict[str, int]) -> list[str]:
         """Record a listing, and return the paths that are new or were replaced."""
@@ -149,9 +213,15 @@ class FolderWatcher:
         directory.inodes = inodes
         return new
 
-    def _is_alias(self, path: str) -> bool:
+    def _resolved(self, path: str) -> str:
+        """``path`` without the links below the root."""
+        inside = os.path.relpath(os.path.realpath(path), os.path.realpath(self._root))
+        return self._root if inside == "." else self._root + inside
+
+    def _is_alias(self, path: str, resolved: Callable[[str], str]) -> bool:
         """Whether ``path`` leads to a file that is known under its own name, or another link's."""
-        own = self._root + os.path.relpath(os.path.realpath(path), os.path.realpath(self._root))
+        folder, name = os.path.split(path)
+        own = resolved(path) if os.path.islink(path) else os.path.join(resolved(folder), name)
         self._links.pop(path, None)
         if own == path:
             return False

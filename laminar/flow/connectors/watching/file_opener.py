@@ -1,0 +1,151 @@
+"""Opens the unread files of a watched folder: identifies their content, and gives them types."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from laminar.errors import InputError
+from laminar.flow.connectors.piece_reader import PieceReader
+from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping, Typed
+from laminar.flow.connectors.watching.lanes import UnreadFile
+from laminar.flow.connectors.watching.watcher import Watcher
+from laminar.io.hive import outer_keys
+from laminar.io.location import below
+from laminar.io.read.access.input_file import tagged_fingerprint
+from laminar.io.read.access.remote_file import changed
+from laminar.io.read.dataset import split_of
+from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.plan import SMALL_BYTES, Rules
+from laminar.io.read.sources import SourceFile, local_path
+from laminar.io.read.text.records import EmptyFileError
+from laminar.redaction import without_secrets
+from laminar.state.snapshot import Json
+from laminar.storage.cloud.request_threads import side_by_side
+
+PREFETCHED_BYTES_MAX: Final = 8 << 20
+"""The estimated size in memory of a small remote file whose rows are read ahead."""
+
+_log = logging.getLogger(__name__)
+
+
+class OpenFile(NamedTuple):
+    """An unread file that is ready to be read. It has no ``facts`` if it has no new rows."""
+
+    file: UnreadFile
+    version: Json
+    """What ``Lane.done`` records once the file is read."""
+    facts: FileFacts | None = None
+    batches: Iterable[tuple[Json, pa.RecordBatch]] = ()
+    """The unread rows, with the position after each batch; a list if they are in memory."""
+    notes: tuple[str, ...] = ()
+
+
+class FileOpener:
+    """Opens the files of the folder ``root``, for one worker."""
+
+    def __init__(self, root: str, rules: Rules, watcher: Watcher, typing: FileTyping) -> None:
+        self._root, self._rules, self._watcher, self._typing = root, rules, watcher, typing
+        self._outer_keys = () if rules.legacy else outer_keys(root, is_file=False)
+        self._noted: set[str] = set()
+        self.waiting: Sequence[str] = ()
+        """The files, of any worker, from which the type of a new column is inferred."""
+
+    def each(self, files: Sequence[UnreadFile]) -> Iterator[OpenFile | None]:
+        """The files in order; None for one that is gone. Remote ones are opened ahead."""
+        prepared: Iterable[tuple[pa.Schema, OpenFile | None] | None] = [None] * len(files)
+        if len(files) > 1 and local_path(self._location(files[0])) is None:
+            prepared = side_by_side(self._opened_ahead, files)
+        for file, ahead in zip(files, prepared, strict=True):
+            # An earlier file may have added a column since this one was opened.
+            is_current = ahead is not None and ahead[0] is self._typing.kept.schema
+            opened = ahead[1] if ahead and is_current else None
+            opened = opened or self._opened(file, may_add_columns=True)
+            self._report(file, opened)
+            yield opened
+
+    def _opened_ahead(self, file: UnreadFile) -> tuple[pa.Schema, OpenFile | None]:
+        """Runs in any thread. Returns the kept types that applied, and None to try again."""
+        kept, opened = self._typing.kept.schema, None
+        with suppress(InputError):  # raised again when it is this file's turn
+            opened = self._opened(file, may_add_columns=False)
+        if opened and opened.facts and _is_small(opened.facts):
+            opened = opened._replace(batches=list(opened.batches))
+        return kept, opened
+
+    def _opened(self, file: UnreadFile, *, may_add_columns: bool) -> OpenFile | None:
+        source, version, lane = file.in_table, None, file.lane
+        if source is None:
+            if (identified := self._watcher.identified(file.name)) is None:
+                return None
+            source, version = identified
+            if file.name not in lane.begun and file.content == version[-1]:
+                return OpenFile(file, version)  # only its time has changed
+        samples = partial(self._samples, self.waiting) if may_add_columns else None
+        try:
+            typed = self._typing.of(file.name, self._as_input(source), samples)
+        except EmptyFileError as error:
+            return OpenFile(file, version, notes=(f"empty files skipped: 1 ({error})",))
+        if typed is None:
+            return None
+        identity = tagged_fingerprint(source.size_bytes, source.tag)
+        if source.tag and self._rules.since_0_4 and typed.facts.fingerprint != identity:
+            raise changed(source.name)
+        batches = self._batches(typed, lane.begun.get(file.name))
+        return OpenFile(file, version, typed.facts, batches, typed.notes)
+
+    def _batches(self, typed: Typed, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
+        facts, typing = typed.facts, self._typing
+        start = begun or {"of": facts.fingerprint, "piece": 0, "rows": 0}
+        if start["of"] != facts.fingerprint:
+            raise InputError(
+                f"{facts.source.name}: changed since the last checkpoint, when it was "
+                "partially read"
+            )
+        reader = PieceReader(typed.schema, typing.columns, facts.row_bytes, typing.options)
+        for number in range(start["piece"], len(facts.pieces)):
+            rows = start["rows"] if number == start["piece"] else 0
+            for batch in reader.read([split_of(facts, [facts.pieces[number]])], rows):
+                rows += batch.num_rows
+                yield {"of": facts.fingerprint, "piece": number, "rows": rows}, batch
+
+    def _report(self, file: UnreadFile, opened: OpenFile | None) -> None:
+        location = self._location(file)
+        if opened is None:
+            if file.name in file.lane.begun:
+                raise moved_away(location)
+            if file.content is None:
+                _log.warning("%s was moved away before it was read", without_secrets(location))
+            return
+        for note in opened.notes:
+            if note not in self._noted:
+                _log.warning("%s", without_secrets(f"{location}: {note}" if opened.facts else note))
+        if opened.facts is not None:
+            self._noted = set(opened.notes)
+
+    def _location(self, file: UnreadFile) -> str:
+        return file.in_table.name if file.in_table else below(self._root, file.name)
+
+    def _as_input(self, file: SourceFile) -> SourceFile:
+        return replace(file, rules=self._rules, outer_keys=self._outer_keys)
+
+    def _samples(self, names: Sequence[str]) -> Iterator[SourceFile]:
+        for name in names[:: len(names) // SAMPLED_FILES_MAX + 1]:
+            with suppress(InputError):  # its own worker reports that
+                yield self._as_input(self._watcher.file(name))
+
+
+def moved_away(location: str) -> InputError:
+    """The error for a file that is gone although some of its rows are unread."""
+    return InputError(f"{location}: moved away before it was fully read")
+
+
+def _is_small(facts: FileFacts) -> bool:
+    rows = facts.inspected_rows or sum(piece.rows or 0 for piece in facts.pieces)
+    return facts.source.size_bytes <= SMALL_BYTES and rows * facts.row_bytes <= PREFETCHED_BYTES_MAX

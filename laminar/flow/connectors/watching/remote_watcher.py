@@ -1,0 +1,109 @@
+"""Finds the new objects and the tables below a prefix of a bucket.
+
+Every poll lists the whole prefix. Neither the name nor the time of an object says whether it is
+new: an upload appears when it is complete, with the time at which it began.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from laminar.errors import InputError
+from laminar.flow.connectors.watching.watcher import Watcher
+from laminar.io.location import below
+from laminar.io.naming import DELTA_LOG, natural_key
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.discovery import UNREAD_LOGS, is_hidden, table_at
+from laminar.io.read.listing import objects_below
+from laminar.io.read.plan import SourceFormat
+from laminar.io.read.sources import Kinds, SourceFile, reason
+from laminar.io.read.tables import iceberg_versions
+from laminar.state.snapshot import Json
+
+
+class RemoteWatcher(Watcher):
+    """Watches a URI, or stands for the table ``iceberg:CATALOG.NAMESPACE.TABLE``."""
+
+    def __init__(self, root: str, input_format: SourceFormat | None = None) -> None:
+        super().__init__(input_format)
+        self._root = root
+        self._stamps: dict[str, tuple[int, int]] = {}
+        """The size and modification time of each object that is an input."""
+        is_table = root.startswith("iceberg:") or table_at(root, Kinds()) is not None
+        self._tables = {"."} if is_table else set()
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._stamps
+
+    @property
+    def tables(self) -> list[str]:
+        """See :class:`.Watcher`."""
+        return sorted(self._tables)
+
+    def poll(self) -> list[str]:
+        """See :class:`.Watcher`. The data files of a table at the root are never listed."""
+        if "." in self._tables:
+            return []
+        listed = objects_below(self._root)
+        self._tables = set(_table_roots(listed))
+        before = self._stamps
+        self._stamps = {name: stamp for name, stamp in listed.items() if self._is_input(name)}
+        changed = [name for name, stamp in self._stamps.items() if before.get(name) != stamp]
+        return sorted(changed, key=lambda name: (self._stamps[name][1], natural_key(name)))
+
+    def exists(self, name: str) -> bool:
+        """See :class:`.Watcher`."""
+        return name in self._stamps
+
+    def stamp(self, name: str) -> list[int]:
+        """See :class:`.Watcher`."""
+        return list(self._stamps[name])
+
+    def file(self, name: str) -> SourceFile:
+        """See :class:`.Watcher`."""
+        size_bytes, _ = self._stamps[name]
+        return self._described(name, size_bytes)
+
+    def identified(self, name: str) -> tuple[SourceFile, Json] | None:
+        """See :class:`.Watcher`. The entity tag identifies the content, if the store has one."""
+        uri = below(self._root, name)
+        try:
+            opened = InputFile(uri)
+            fingerprint = opened.fingerprint()
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise InputError(f"{uri}: {reason(error)}") from error
+        tag = opened.remote.tag if opened.remote else ""
+        return self._described(name, opened.size, tag), [*self._stamps[name], tag or fingerprint]
+
+    def _described(self, name: str, size_bytes: int, tag: str = "") -> SourceFile:
+        file_format = self._kinds.of(name)
+        if file_format is None:
+            raise KeyError(name)
+        return SourceFile(below(self._root, name), file_format, size_bytes, tag=tag)
+
+    def _is_input(self, name: str) -> bool:
+        parts = name.split("/")
+        for depth, part in enumerate(parts):
+            if self._tables and _folder(parts[:depth]) in self._tables:
+                return False
+            if part in UNREAD_LOGS and self._is_new(part):
+                self._skipped.commit_logs.add(part)
+            if is_hidden(part):
+                return False
+        return self._has_known_format(parts[-1])
+
+
+def _table_roots(names: Collection[str]) -> Iterator[str]:
+    """The visible folders that have a Delta log or Iceberg metadata."""
+    for name in names:
+        *folders, last = name.split("/")
+        parent = folders.pop() if folders else None
+        is_iceberg = parent == "metadata" and iceberg_versions.is_table([last])
+        if (parent == DELTA_LOG or is_iceberg) and not any(map(is_hidden, folders)):
+            yield _folder(folders)
+
+
+def _folder(parts: list[str]) -> str:
+    return "/".join(parts) or "."

@@ -1,0 +1,221 @@
+"""``flow.folder`` on a prefix or a table in MinIO."""
+
+import re
+import signal
+import subprocess
+import sys
+from itertools import count
+from pathlib import Path
+from unittest.mock import patch
+from uuid import uuid4
+
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, write_deltalake
+
+from laminar import flow
+from laminar.errors import InputError
+from laminar.flow.connectors.watching import remote_watcher
+from laminar.storage.cloud.clients import delta_options, iceberg_properties
+from laminar.storage.cloud.request_threads import all_results
+from tests.flow.interrupting import output
+from tests.inputs.readers import Stream, poll_at_once
+from tests.inputs.test_object_storage import pytestmark
+from tests.interop.test_minio import PASSWORD, STATIC, USER, minio
+from tests.storage.aws_profiles import only_profile
+from tests.storage.relay import RESET, Relay
+
+__all__ = ["minio", "pytestmark"]
+
+GUIDE = Path(__file__).parents[2] / "docs/guides/streaming.md"
+
+
+class Bucket:
+    def __init__(self, s3, relay):
+        self.s3, self.relay, self.name = s3, relay, uuid4().hex
+        self.uri = f"s3://{self.name}"
+        s3.create_bucket(Bucket=self.name)
+
+    def put(self, key, text):
+        self.s3.put_object(Bucket=self.name, Key=key, Body=text.encode())
+
+    def append(self, table, *ids):
+        rows = pa.table({"id": ids, "p": [f"a {number % 2}" for number in ids]})
+        options = delta_options(uri := f"{self.uri}/{table}")["storage_options"]
+        write_deltalake(uri, rows, mode="append", partition_by="p", storage_options=options)
+
+    def delta(self, table):
+        return DeltaTable(**delta_options(f"{self.uri}/{table}"))
+
+
+@pytest.fixture
+def bucket(minio, monkeypatch, tmp_path):
+    poll_at_once(monkeypatch)
+    with Relay(minio.address) as relay:
+        only_profile(monkeypatch, tmp_path, f"endpoint_url = {relay.url}\n{STATIC}")
+        yield Bucket(minio.s3, relay)
+
+
+def test_an_object_with_an_earlier_time_and_name_is_read_once(bucket, tmp_path):
+    slow = {"Bucket": bucket.name, "Key": "in/a.csv"}
+    slow["UploadId"] = bucket.s3.create_multipart_upload(**slow)["UploadId"]
+    part = {
+        "PartNumber": 1,
+        "ETag": bucket.s3.upload_part(**slow, PartNumber=1, Body=b"id\n1\n")["ETag"],
+    }
+    stream = Stream(flow.folder(f"{bucket.uri}/in"), tmp_path / "state", workers=2)
+    assert stream.ids() == []
+    bucket.put("in/z.csv", "id\n2\n")
+    assert stream.ids() == [2]
+    bucket.s3.complete_multipart_upload(**slow, MultipartUpload={"Parts": [part]})
+    listing = remote_watcher.objects_below
+
+    def as_on_s3(uri):  # MinIO gives an upload the time of its end
+        return listing(uri) | {"a.csv": (5, 1)}
+
+    with patch.object(remote_watcher, "objects_below", as_on_s3):
+        assert stream.ids() == [1]
+        stream.restart(3)
+        assert stream.ids() == []
+    assert stream.ids() == []
+
+
+def test_only_new_content_under_a_known_name_is_read_again(bucket, tmp_path):
+    stream = Stream(flow.folder(bucket.uri), tmp_path / "state")
+    for text, expected in (("1", [1]), ("1", []), ("22", [22])):
+        bucket.put("a.csv", f"id\n{text}\n")
+        assert stream.ids() == expected
+
+
+def test_objects_are_found_as_by_a_shuffle(bucket, tmp_path, caplog):
+    names = ["day=1/a b.csv", "day=1/100%.csv", "day=2/ü+#?.csv", "day=2/x/y.csv"]
+    others = ["_temporary/a.csv", "day=1/.a.csv", "day=1/notes.txt", "day=1/_SUCCESS"]
+    for number, name in enumerate(names + others):
+        bucket.put(f"in/{name}", f"id\n{number}\n")
+    for key in ("in/day=3/", "in/day=2/empty.csv"):
+        bucket.put(key, "")
+    bucket.put("inside/a.csv", "id\n9\n")
+    uri = f"s3://{USER}:{PASSWORD}@{bucket.name}/in/"
+    stream = Stream(flow.folder(uri), tmp_path / "state")
+    assert stream.poll().sort_by("id").to_pydict() == {"id": [0, 1, 2, 3], "day": [1, 1, 2, 2]}
+    assert "skipped files of unknown format: 1 .txt" in caplog.text
+    assert PASSWORD not in caplog.text + str(stream.positions)
+    stream.restart(source=flow.folder(f"{bucket.uri}/in"))
+    assert stream.ids() == []
+
+
+def test_a_wrong_address_is_refused(bucket):
+    bucket.put("a.csv", "id\n1\n")
+    for rest, reason in {
+        "x/in": "bucket does not exist",
+        "/a.csv": "not a folder",
+        "/*.csv": "wildcards",
+    }.items():
+        with pytest.raises(InputError, match=reason):
+            flow.folder(bucket.uri + rest).planned()
+
+
+def test_every_kind_of_request_fails_once(bucket, tmp_path):
+    def intercept(request):
+        key = request.method, request.target, request.headers.get("range")
+        return RESET if next(seen.setdefault(key, count())) == 0 else None
+
+    for number in range(3):
+        bucket.put(f"in/{number}.csv", f"id\n{number}\n")
+    stream = Stream(flow.folder(f"{bucket.uri}/in"), tmp_path / "state")
+    seen, bucket.relay.intercept = {}, intercept
+    assert stream.ids() == [0, 1, 2]
+
+
+@pytest.mark.parametrize("prefix", ["lake/t", "lake", "lake/t/p=a%25200"])
+def test_a_delta_table_is_followed_by_its_log(bucket, tmp_path, prefix):
+    def wanted(*ids):
+        return [number for number in ids if "=" not in prefix or number % 2 == 0]
+
+    bucket.append("lake/t", 0, 1)
+    stream = Stream(flow.folder(f"{bucket.uri}/{prefix}"), tmp_path / "state", workers=2)
+    assert stream.ids() == wanted(0, 1)
+    bucket.append("lake/t", 2, 3)
+    bucket.delta("lake/t").optimize.compact()
+    bucket.append("lake/t", 4)
+    bucket.append("lake/t", 5)
+    first = stream.ids(1)
+    stream.restart(3)
+    assert sorted(first + stream.ids()) == wanted(2, 3, 4, 5)
+    bucket.delta("lake/t").delete("id = 4")
+    with pytest.raises(InputError, match="updates or deletes rows"):
+        stream.poll()
+
+
+def test_an_iceberg_table_is_followed_by_its_version_hint(bucket, tmp_path, catalog):
+    def commit(change, number):
+        change(pa.table({"id": [number]}))
+        bucket.put("t/metadata/version-hint.text", table.metadata_location.rpartition("/")[2])
+
+    catalog.properties |= iceberg_properties(bucket.uri)
+    table = catalog.create_table("shop.t", pa.schema({"id": pa.int64()}), f"{bucket.uri}/t")
+    commit(table.append, 1)
+    stream = Stream(flow.folder(f"{bucket.uri}/t", skip_changes=True), tmp_path / "state")
+    assert stream.ids() == [1]
+    commit(table.overwrite, 2)
+    commit(table.append, 3)
+    assert stream.ids() == [3]
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("old", [300, pytest.param(100_000, marks=pytest.mark.nightly)])
+def test_objects_that_were_read_cost_only_one_listing(bucket, tmp_path, old):
+    all_results(
+        lambda number: bucket.put(f"in/{number % 100}/old-{number}.csv", f"id\n{number}\n"),
+        range(old),
+        4,
+    )
+    job = flow.read(flow.folder(f"{bucket.uri}/in")).write(flow.parquet(tmp_path / "out"))
+    flow.run(job, workers=2, store=tmp_path / "state", available_now=True)
+    bucket.put("in/new.csv", f"id,added\n{old},x\n")
+    bucket.relay.requests.clear()
+    flow.run(job, workers=3, store=tmp_path / "state", available_now=True)
+    paths = [request.target.partition("?")[0] for request in bucket.relay.requests]
+    assert not any("old-" in path for path in paths)
+    assert len(paths) <= old / 1000 + 25
+    assert sorted(output(tmp_path / "out")["id"].to_pylist()) == list(range(old + 1))
+
+
+@pytest.mark.fresh_processes
+def test_the_scheduled_job_of_the_guide_runs_three_times_with_a_kill(bucket, tmp_path):
+    def arrive(name, *times):
+        lines = (f"north,{minute},2026-01-14T{hour}:{minute}:00Z\n" for hour, minute in times)
+        bucket.put(f"orders/{name}.csv", "shop,amount,time\n" + "".join(lines))
+
+    def totals():
+        return (
+            pa.table(bucket.delta("sales").scan())
+            .drop_columns("shop")
+            .sort_by("window")["total"]
+            .to_pylist()
+        )
+
+    def kill_in_commit(request):
+        if request.method == "PUT" and "_delta_log" in request.target:
+            driver.kill()
+            return RESET
+        return None
+
+    section = GUIDE.read_text().partition("## Scheduled runs")[2].replace("s3://lake", bucket.uri)
+    code, line = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[:2]
+    (tmp_path / "sales.py").write_text(code)
+    command = [sys.executable, "-m", "laminar.cli", *line.split()[1:]]
+    arrive("b", (10, 10), (10, 20), (11, 30))
+    subprocess.run(command, cwd=tmp_path, check=True)
+    assert totals() == [30]
+    arrive("a", (11, 40), (12, 50))
+    bucket.relay.intercept = kill_in_commit
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE) as driver:
+        assert driver.wait() == -signal.SIGKILL
+    bucket.relay.intercept = lambda _: None
+    arrive("c", (13, 15), (12, 55))
+    subprocess.run([*command, "--workers=3"], cwd=tmp_path, check=True)
+    assert totals() == [30, 70, 105]
+    version = bucket.delta("sales").version()
+    subprocess.run(command, cwd=tmp_path, check=True)
+    assert bucket.delta("sales").version() == version

@@ -1,0 +1,78 @@
+"""Scheduled runs on a real broker."""
+
+import json
+from functools import partial
+
+import pytest
+
+from laminar import flow
+from laminar.errors import JobError
+from laminar.flow import kafka
+from tests.flow.interrupting import output
+from tests.flow.scheduled.divided_jobs import check_divided_jobs
+from tests.seeds import seeds
+
+pytestmark = pytest.mark.interop
+
+
+class TopicInput:
+    def __init__(self, broker, partitions, **options):
+        self._broker, self.topic = broker, broker.create(partitions)
+        form = kafka.json({"n": "int64"})
+        self.source = kafka.source(broker.servers, self.topic, format=form, **options)
+
+    def add(self, split, numbers):
+        self._broker.send(self.topic, [json.dumps({"n": number}) for number in numbers], split)
+
+
+@seeds(1, 10)
+@pytest.mark.timeout(300)
+def test_any_division_into_runs_gives_the_output_of_one_run(broker, seed, tmp_path):
+    check_divided_jobs(300 + seed, tmp_path, lambda _, splits: TopicInput(broker, splits))
+
+
+def test_each_run_reads_up_to_the_offsets_at_its_start(broker, tmp_path):
+    def add_once(_):
+        if later:
+            topic.add(0, [later.pop()])
+
+    topic, later, target = TopicInput(broker, 1, endless=False), [2], broker.create()
+    job = flow.read(topic.source).write(
+        kafka.sink(broker.servers, target, format=kafka.json({"n": "int64"}))
+    )
+    run = partial(flow.run, job, workers=2, store=tmp_path, available_now=True)
+    topic.add(0, [1])
+    assert run(on_progress=add_once).rows_read == len(broker.messages(target)) == 1
+    broker.grow(topic.topic, 2)
+    topic.add(1, [3])
+    assert run().rows_read == 2
+    assert run().workers == 0
+    assert sorted(json.loads(sent.value())["n"] for sent in broker.messages(target)) == [1, 2, 3]
+
+
+def test_a_recreated_topic_of_the_same_length_is_not_taken_for_read(broker, tmp_path):
+    topic = TopicInput(broker, 1)
+    job = flow.read(topic.source).write(flow.parquet(tmp_path / "out"))
+    run = partial(flow.run, job, workers=1, store=tmp_path / "state", available_now=True)
+    topic.add(0, [1])
+    run()
+    broker.delete(topic.topic)
+    broker.create(name=topic.topic)
+    topic.add(0, [2])
+    with pytest.raises(JobError, match="was deleted and recreated"):
+        run()
+
+
+def test_a_finished_job_warns_of_unread_messages(broker, tmp_path):
+    topic, events = TopicInput(broker, 2, endless=False), []
+    job = flow.read(topic.source).write(flow.parquet(tmp_path / "out"))
+    run = partial(flow.run, job, workers=1, store=tmp_path / "state", on_event=events.append)
+    topic.add(0, [1])
+    run()
+    assert run() is None
+    assert "unread" not in "".join(events)
+    topic.add(1, [2])
+    assert run() is None
+    assert f"{topic.topic!r} has unread input" in events[-1]
+    assert "available_now=True" in events[-1]
+    assert output(tmp_path / "out")["n"].to_pylist() == [1]
