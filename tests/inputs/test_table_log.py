@@ -9,7 +9,7 @@ from random import Random
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from deltalake import write_deltalake
+from deltalake import DeltaTable, write_deltalake
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.typedef import Record
 
@@ -253,3 +253,16 @@ def test_the_files_of_a_table_are_forgotten_once_its_cursor_has_passed(
     [segment] = stream.positions["0"]["segments"]
     [stored] = (name for name in stream.store.names("job/") if name.endswith(segment))
     assert zlib.decompress(stream.store.read(stored)) == b"{}"
+
+
+def test_unread_rows_that_were_vacuumed_stop_a_stream(request, tmp_path):
+    (table := tables.create("delta", request, SCHEMA)).append(rows(0))
+    stream = Stream(flow.folder(table.name), tmp_path / "state")
+    assert stream.ids() == [0]
+    table.append(rows(1))
+    table.compact()
+    DeltaTable(table.name).vacuum(0, dry_run=False, enforce_retention_duration=False)
+    with pytest.raises(
+        InputError, match="has unread rows of its table, but was deleted, as by VACUUM"
+    ):
+        stream.poll()

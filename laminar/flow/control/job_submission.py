@@ -19,7 +19,7 @@ from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
 from laminar.flow.control.preparation import AVAILABLE_NOW_OPTION, check_finished, prepared
 from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
-from laminar.flow.control.scheduled_runs import end_run, has_nothing_to_do
+from laminar.flow.control.scheduled_runs import PlannedLog, end_run, has_nothing_to_do
 from laminar.flow.control.supervisor import Progress, Supervisor, progress_without_workers
 from laminar.flow.control.worker_membership import SPARES
 from laminar.flow.stream import Job
@@ -116,7 +116,16 @@ def run(
         )
         report = on_progress or partial(show, terminal)
         return partial(
-            Supervisor, name, plan, opened, host, settings, admin=admin, show=report, report=notify
+            Supervisor,
+            name,
+            plan,
+            opened,
+            host,
+            settings,
+            admin=admin,
+            show=report,
+            report=notify,
+            log=PlannedLog(opened, name, history.newest) if available_now else log,
         )
 
     work: Callable[[], Awaitable[Progress | None]]

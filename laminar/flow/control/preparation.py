@@ -11,8 +11,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from laminar.checkpoint.history import read_history
+from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
-from laminar.errors import ConfigError, InputError
+from laminar.errors import ConfigError, InputError, JobTakenError
 from laminar.flow.connectors.source_context import as_first_run, sources_prefix
 from laminar.flow.connectors.sources import START_OVER, ResumableSource
 from laminar.flow.control.job_changes import check_changes, check_checkpoint
@@ -68,6 +70,8 @@ def prepared(
     if record is None:
         inputs = _inspect_sources(plan, {})
         _inspect_sinks(plan, (), resuming=False)
+        if available_now and read_history(StoreLog(store, name)).checkpoint is not None:
+            raise JobTakenError(f"another process has started the job {name!r} meanwhile")
         for left in store.names(sources_prefix(name)):  # by a run that ended before any checkpoint
             store.delete(left)
         write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph))

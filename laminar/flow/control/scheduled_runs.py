@@ -9,10 +9,10 @@ from __future__ import annotations
 import logging
 
 from laminar.checkpoint.log import StoreLog
-from laminar.checkpoint.records import Checkpoint
+from laminar.checkpoint.records import Checkpoint, Record
 from laminar.checkpoint.retention import clean
 from laminar.config import JobConfig
-from laminar.errors import StoreError
+from laminar.errors import AlreadyExistsError, StoreError
 from laminar.flow.connectors.file_sources import is_fixed
 from laminar.flow.connectors.source_context import SourceContext
 from laminar.flow.connectors.sources import MeasurableSource
@@ -22,6 +22,25 @@ from laminar.flow.runtime.source_positions import positions_of
 from laminar.storage.store import Store
 
 _log = logging.getLogger(__name__)
+
+
+class PlannedLog(StoreLog):
+    """The log of a run whose input was listed when ``newest`` was the last record.
+
+    If another run has gone on since, its checkpoints may be ahead of that listing. Files that only
+    it has seen would count as moved away, and be read twice.
+    """
+
+    def __init__(self, store: Store, job: str, newest: int) -> None:
+        super().__init__(store, job)
+        self._first: int | None = newest + 1
+
+    def append(self, number: int, record: Record) -> None:
+        """See :class:`~laminar.checkpoint.log.JobLog`."""
+        if self._first not in (None, number):
+            raise AlreadyExistsError("the other run has made progress since this one started")
+        self._first = None
+        super().append(number, record)
 
 
 def end_run(store: Store, job: str, checkpoint: int) -> None:

@@ -18,6 +18,7 @@ import anyio
 
 from laminar.admin.statistics import JobStatistics
 from laminar.checkpoint.job import Job as CoordinatedJob
+from laminar.checkpoint.log import JobLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.config import GossipConfig, JobConfig, ShuffleConfig
 from laminar.errors import LaminarError
@@ -100,13 +101,14 @@ class Supervisor:
         admin: str | None,
         show: Callable[[Progress], None],
         report: Callable[[str], None],
+        log: JobLog | None = None,
     ) -> None:
         """``host`` runs the workers. ``show`` is called periodically, ``report`` for each event."""
         self.failure: LaminarError | None = None
         """The error of a job that failed while running, as opposed to during startup."""
         self._name = name
         self._plan = plan
-        self._store = store
+        self._store, self._log = store, log
         self._config = config
         self._show = show
         self._host = host
@@ -143,6 +145,7 @@ class Supervisor:
                 store=self._store,
                 coordinator=NAME,
                 config=self._config,
+                log=self._log,
             )
             tasks.start_soon(self._follow_members, job, members)
             tasks.start_soon(self._show_progress)

@@ -11,7 +11,8 @@ import pytest
 from deltalake import write_deltalake
 
 from laminar import NodeConfig, flow
-from laminar.errors import ConfigError, InputError
+from laminar.errors import ConfigError, InputError, JobTakenError
+from laminar.flow.control import job_submission
 from tests.flow.interrupting import output, run_first_half
 from tests.iceberg_catalog import catalog
 from tests.inputs import tables
@@ -104,6 +105,35 @@ def test_a_run_with_nothing_new_starts_no_worker_and_writes_nothing():
     assert run(job).rows_read == 0
     assert {path for path in snapshot() if path.suffix in (".parquet", ".json")} == published
     assert run(job).workers == 0
+
+
+def test_a_file_that_a_run_finds_gone_is_forgotten():
+    job = flow.read(flow.folder("in")).write(flow.parquet("out"))
+    for second in range(150):  # enough for segments
+        add(second)
+    run(job)
+    Path("in").rename("archive")
+    Path("in").mkdir()
+    run(job)
+    Path("archive").replace("in")
+    assert run(job).rows_read == 150
+
+
+def test_a_run_whose_listing_is_older_than_the_last_checkpoint_gives_way(monkeypatch):
+    def overtaken(*arguments, **options):
+        plan = prepared(*arguments, **options)
+        monkeypatch.setattr(job_submission, "prepared", prepared)
+        add(2)
+        run(job)
+        return plan
+
+    job, prepared = flow.read(flow.folder("in")).write(flow.parquet("out")), job_submission.prepared
+    add(1)
+    monkeypatch.setattr(job_submission, "prepared", overtaken)
+    with pytest.raises(JobTakenError, match="made progress since this one started"):
+        run(job)
+    assert run(job).workers == 0
+    assert emitted("id") == [1, 2]
 
 
 def test_a_sink_can_be_removed_after_a_run():

@@ -92,7 +92,7 @@ class BacklogReader:
             if logged is None:
                 unlogged.append(file)
             self._earliest[file.name] = NO_TIME if logged is None else logged
-        for opened in filter(None, self._opener.each(unlogged)):
+        for opened in filter(None, self._opener.each(unlogged, with_versions=False)):
             file = opened.file
             index = None
             if opened.facts is not None and not isinstance(opened.batches, list):

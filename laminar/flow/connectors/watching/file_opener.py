@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.flow.connectors.piece_reader import PieceReader
+from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping, Typed
 from laminar.flow.connectors.watching.lanes import UnreadFile
 from laminar.flow.connectors.watching.watcher import Watcher
@@ -57,36 +58,63 @@ class FileOpener:
         self.waiting: Sequence[str] = ()
         """The files, of any worker, from which the type of a new column is inferred."""
 
-    def each(self, files: Sequence[UnreadFile]) -> Iterator[OpenFile | None]:
-        """The files in order; None for one that is gone. Remote ones are opened ahead."""
+    def each(
+        self, files: Sequence[UnreadFile], *, with_versions: bool = True
+    ) -> Iterator[OpenFile | None]:
+        """The files in order; None for one that is gone. Remote ones are opened ahead.
+
+        The version of a local file costs a pass over all its bytes.
+        """
+        open_file = self._opened if with_versions else self._opened_as_listed
         prepared: Iterable[tuple[pa.Schema, OpenFile | None] | None] = [None] * len(files)
         if len(files) > 1 and local_path(self._location(files[0])) is None:
-            prepared = side_by_side(self._opened_ahead, files)
+            prepared = side_by_side(partial(self._opened_ahead, open_file), files)
         for file, ahead in zip(files, prepared, strict=True):
             # An earlier file may have added a column since this one was opened.
             is_current = ahead is not None and ahead[0] is self._typing.kept.schema
             opened = ahead[1] if ahead and is_current else None
-            opened = opened or self._opened(file, may_add_columns=True)
+            opened = opened or open_file(file, may_add_columns=True)
             self._report(file, opened)
             yield opened
 
-    def _opened_ahead(self, file: UnreadFile) -> tuple[pa.Schema, OpenFile | None]:
+    def _opened_ahead(
+        self, open_file: Callable[..., OpenFile | None], file: UnreadFile
+    ) -> tuple[pa.Schema, OpenFile | None]:
         """Runs in any thread. Returns the kept types that applied, and None to try again."""
         kept, opened = self._typing.kept.schema, None
         with suppress(InputError):  # raised again when it is this file's turn
-            opened = self._opened(file, may_add_columns=False)
+            opened = open_file(file, may_add_columns=False)
         if opened and opened.facts and _is_small(opened.facts):
             opened = opened._replace(batches=list(opened.batches))
         return kept, opened
 
+    def _opened_as_listed(self, file: UnreadFile, *, may_add_columns: bool) -> OpenFile | None:
+        if file.in_table is None and file.content is None:
+            with suppress(InputError):  # the full attempt tells whether it is gone or faulty
+                return self._typed(file, self._watcher.file(file.name), None, may_add_columns)
+        return self._opened(file, may_add_columns=may_add_columns)
+
     def _opened(self, file: UnreadFile, *, may_add_columns: bool) -> OpenFile | None:
-        source, version, lane = file.in_table, None, file.lane
-        if source is None:
-            if (identified := self._watcher.identified(file.name)) is None:
-                return None
-            source, version = identified
-            if file.name not in lane.begun and file.content == version[-1]:
-                return OpenFile(file, version)  # only its time has changed
+        if file.in_table is not None:
+            try:
+                return self._typed(file, file.in_table, None, may_add_columns)
+            except InputError as error:
+                if not isinstance(error.__cause__, FileNotFoundError):
+                    raise
+                raise InputError(
+                    f"{file.in_table.name} has unread rows of its table, but was deleted, as by "
+                    f"VACUUM or an expiry of snapshots: restore it, or {START_OVER}"
+                ) from error
+        if (identified := self._watcher.identified(file.name)) is None:
+            return None
+        source, version = identified
+        if file.name not in file.lane.begun and file.content == version[-1]:
+            return OpenFile(file, version)  # only its time has changed
+        return self._typed(file, source, version, may_add_columns)
+
+    def _typed(
+        self, file: UnreadFile, source: SourceFile, version: Json, may_add_columns: bool
+    ) -> OpenFile | None:
         samples = partial(self._samples, self.waiting) if may_add_columns else None
         try:
             typed = self._typing.of(file.name, self._as_input(source), samples)
@@ -97,7 +125,7 @@ class FileOpener:
         identity = tagged_fingerprint(source.size_bytes, source.tag)
         if source.tag and self._rules.since_0_4 and typed.facts.fingerprint != identity:
             raise changed(source.name)
-        batches = self._batches(typed, lane.begun.get(file.name))
+        batches = self._batches(typed, file.lane.begun.get(file.name))
         return OpenFile(file, version, typed.facts, batches, typed.notes)
 
     def _batches(self, typed: Typed, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:

@@ -95,7 +95,7 @@ class Lane:
         self._store_segment(entries, segments_kept=len(older))
 
     def forget(self, names: AbstractSet[str]) -> None:
-        """Remove files from ``done``, because a table's cursor has passed them."""
+        """Remove files from ``done``, whether it lists them itself or in a segment."""
         latest, *older = self.done.maps
         if all(segment.keys().isdisjoint(names) for segment in older):
             self.done.maps[0] = {name: latest[name] for name in latest if name not in names}

@@ -42,7 +42,7 @@ from laminar.flow.operators.times import END_OF_TIME
 from laminar.io.hive import Keys, columns_of, keys_of
 from laminar.io.input_options import InputOptions
 from laminar.io.location import below, display_name, is_uri
-from laminar.io.read.discovery import WILDCARD
+from laminar.io.read.discovery import ICEBERG_METADATA, WILDCARD
 from laminar.io.read.inspection import check_report_path
 from laminar.io.read.listing import has_prefix
 from laminar.io.read.parquet.siblings import Siblings
@@ -129,12 +129,12 @@ class Folder:
         reading = _Reading(self, positions)
         if self.available is not None:
             yield from reading.poll()
-            yield from reading.tidy(sweeps=True)
+            yield from reading.finish()
             return
         while True:
             if reading.is_due and (yield from reading.poll()):
                 continue
-            yield from reading.tidy(sweeps=False)
+            yield from reading.tidy()
             yield None
 
     def has_unread(self, positions: Mapping[str, Json], context: SourceContext) -> bool:
@@ -146,7 +146,9 @@ class Folder:
         cursors = {key: {"version": version} for key, version in versions.items()}
         if any(lane.begun or lane.tables != cursors for lane in lanes.values()):
             return True
-        return any(_unread_files(reversed(names), lanes, watcher))
+        if any(_unread_files(reversed(names), lanes, watcher)):
+            return True
+        return any(_gone_from(lane, watcher) for lane in lanes.values())  # a run must forget them
 
     def watcher(self) -> Watcher:
         """A watcher that has seen no file yet."""
@@ -156,6 +158,11 @@ class Folder:
     def _check_exists(self, *, is_first_run: bool) -> None:
         if self.path.startswith("iceberg:"):
             open_version("Iceberg", self.path)
+        elif self.display.endswith(ICEBERG_METADATA):
+            raise InputError(
+                f"{self.display} is one version of a table: to follow the table, pass "
+                "iceberg:CATALOG.NAMESPACE.TABLE"
+            )
         elif not self.is_remote:
             if not os.path.isdir(self.path):
                 raise InputError(f"{self.path}: not a folder")
@@ -214,11 +221,16 @@ class _Reading:
             yield FolderItem.of(any_lane.item(NO_ROWS), END_OF_TIME, listed_us=listed_us)
         return bool(backlog)
 
-    def tidy(self, *, sweeps: bool) -> Iterator[Item]:
-        """Shorten the positions, which every checkpoint of an idle job repeats, and report them.
+    def finish(self) -> Iterator[Item]:
+        """End a scheduled run, which may never read enough files for the usual clean-ups."""
+        for lane in self._lanes.values():
+            lane.forget(_gone_from(lane, self._watcher))
+        yield from self.tidy()
+        if self._segments and self._segments.written:
+            self._segments.sweep(self._lanes)
 
-        A run that ``sweeps`` is ending, and may never write enough segments for a regular sweep.
-        """
+    def tidy(self) -> Iterator[Item]:
+        """Shorten the positions, which every checkpoint of an idle job repeats, and report them."""
         if self._segments is None:
             return
         for lane in self._lanes.values():
@@ -228,8 +240,6 @@ class _Reading:
                 self._compact(lane, LISTED_WHEN_IDLE_MAX)
             if lane.has_unreported_changes:
                 yield lane.item(NO_ROWS)
-        if sweeps and self._segments.written:
-            self._segments.sweep(self._lanes)
 
     def _backlog(self) -> list[UnreadFile]:
         """This worker's unread files: any that are partly read, then the oldest first."""
@@ -311,6 +321,10 @@ def _text_keys(names: Iterable[str]) -> tuple[str, ...]:
             if value is not None:
                 values.setdefault(key, []).append((name, ((key, value),)))
     return tuple(key for key in values if columns_of(values[key]).types == [pa.string()])
+
+
+def _gone_from(lane: Lane, watcher: Watcher) -> set[str]:
+    return {name for name in lane.done if not watcher.exists(name)}
 
 
 def _unread_files(
