@@ -206,20 +206,22 @@ class _Reading:
         return time.monotonic() >= self._due_at
 
     def poll(self) -> Generator[Item, None, bool]:
-        """Yield the rows that are new, and return whether there were new files."""
+        """Yield the rows that are new, and return whether there were new files or commits."""
         if not self._lanes:
             return False
         listed_us = time.time_ns() // 1000
         backlog = self._backlog()
         compact = partial(self._compact, listed_max=LISTED_MAX)
         yield from BacklogReader(self._opener, self._times, compact).items(backlog)
+        has_moved = bool(backlog)
         for follower in self._followers.values():
             for lane in follower.advance():
+                has_moved = True
                 yield lane.item(NO_ROWS)
         if self._times is not None:
             any_lane = next(iter(self._lanes.values()))
             yield FolderItem.of(any_lane.item(NO_ROWS), END_OF_TIME, listed_us=listed_us)
-        return bool(backlog)
+        return has_moved
 
     def finish(self) -> Iterator[Item]:
         """End a scheduled run, which may never read enough files for the usual clean-ups."""
