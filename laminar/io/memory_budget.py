@@ -44,6 +44,10 @@ COLUMN_BYTES: Final = 64 << 10
 """Batches of wide tables grow, budget permitting, until each column has this many bytes: the
 per-column overhead equals that of copying several kilobytes."""
 
+LEAF_BYTES_MIN: Final = 2 << 10
+"""A batch is not sliced below this size for each leaf column, because Arrow's bookkeeping for a
+shorter array takes about as much memory as its values, and far more time."""
+
 MANY_PARTITIONS: Final = 32
 """From this count on, batches are larger: each partition has a fixed cost per batch."""
 

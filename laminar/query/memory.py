@@ -8,7 +8,8 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.io.memory_budget import MIB
+from laminar.io.memory_budget import LEAF_BYTES_MIN, MIB
+from laminar.io.nested import leaf_count
 from laminar.shuffle.arrow.codec import size_of
 
 MERGED_RUNS_MAX: Final = 8
@@ -89,6 +90,7 @@ def divided(batch: pa.RecordBatch, size_bytes: int) -> Iterator[pa.RecordBatch]:
     if (size := size_of(batch)) <= 2 * size_bytes:
         yield batch
         return
+    size_bytes = max(size_bytes, LEAF_BYTES_MIN // 2 * leaf_count(batch.schema))
     rows = max(1, len(batch) * size_bytes // size)
     for start in range(0, len(batch), rows):
         # A copy, because string views of a slice would still refer to all of the text.

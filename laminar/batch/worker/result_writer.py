@@ -17,13 +17,20 @@ from laminar.errors import FunctionError, JobError, OutputError
 from laminar.io.hive import file_schema
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
+from laminar.io.nested import leaf_count
 from laminar.io.read.plan import Layout
 from laminar.io.schema import conform, physical_schema, selected, unpack_schema, without
 from laminar.io.target import File
 from laminar.io.write.derived import derive
 from laminar.io.write.part_files import PartFiles
 from laminar.io.write.partition_output import PartitionOutput, Written
-from laminar.io.write.writers import SAMPLE_ROWS, Encoding, WriterBudget, dictionary_columns
+from laminar.io.write.writers import (
+    COLUMN_CHUNK_BYTES_MIN,
+    SAMPLE_ROWS,
+    Encoding,
+    WriterBudget,
+    dictionary_columns,
+)
 from laminar.shuffle.arrow.codec import size_of
 
 ROW_GROUP_BYTES_MAX: Final = 32 * MIB
@@ -110,10 +117,14 @@ class ResultWriter:
             except pa.ArrowException as error:
                 raise OutputError(f"the result of partition {partition}: {error}") from error
             size += size_of(held[-1])
-            if size >= self._group_bytes:
+            if size >= self._group_bytes and size >= self._group_bytes_min(physical):
                 yield pa.Table.from_batches(held)
                 held, size = [], 0
         yield pa.Table.from_batches(held, physical)
+
+    def _group_bytes_min(self, schema: pa.Schema) -> int:
+        """With thousands of columns, the footer of small row groups outgrows their rows."""
+        return min(self._budget.holding_bytes, COLUMN_CHUNK_BYTES_MIN * leaf_count(schema))
 
 
 def _held_schemas(packed: str, derived: tuple[str, ...]) -> tuple[pa.Schema, pa.Schema]:

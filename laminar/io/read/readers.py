@@ -16,7 +16,7 @@ from laminar.errors import ColumnTypeError, InputError
 from laminar.io import hive
 from laminar.io.dialects.pandas import range_index
 from laminar.io.input_options import InputOptions
-from laminar.io.memory_budget import Budget
+from laminar.io.memory_budget import LEAF_BYTES_MIN, Budget
 from laminar.io.nested import is_text, leaf_count
 from laminar.io.read.access.input_file import InputFile, check_unchanged, confirm_reads, whole_file
 from laminar.io.read.access.read_ahead import ReadAhead
@@ -41,9 +41,6 @@ from laminar.shuffle.buffer.mapped import MappedFile
 
 TEXT_BLOCK_BYTES_MAX: Final = 4 << 20
 COMBINED_BYTES_MAX: Final = 8 << 20
-LEAF_BYTES_MIN: Final = 2 << 10
-"""A batch is not sliced below this size for each leaf column, because Arrow's bookkeeping for a
-shorter array takes about as much memory as its values, and far more time."""
 
 
 class Reader:

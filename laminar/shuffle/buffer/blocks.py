@@ -248,6 +248,8 @@ def encode(
     batches: Iterable[pa.RecordBatch], concatenator: Concatenator, block_bytes: int
 ) -> Iterator[Block]:
     """``batches`` as the blocks of one run, in buffers of their own."""
+    if concatenator.grain_bytes > BLOCK_BYTES:  # thousands of fields: a block would be metadata
+        block_bytes = max(block_bytes, 2 * concatenator.grain_bytes)
     headers: dict[tuple[int, int], int] = {}
     count = header = 0
     previous: pa.RecordBatch | None = None

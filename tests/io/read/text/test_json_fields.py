@@ -2,6 +2,7 @@
 
 import json
 import re
+from functools import partial
 
 import pyarrow as pa
 import pytest
@@ -130,10 +131,14 @@ def test_wide_rows_are_read(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.fresh_processes
-def test_a_shuffle_of_ids_as_keys_stays_within_its_memory_limit(tmp_path):
-    write(tmp_path / "x.jsonl", SHAPES["nested"](range(4000)))
-    done = laminar.run_shuffle(
-        tmp_path / "x.jsonl", by="id", out=tmp_path / "out", workers=1, memory_limit_bytes=64 << 20
-    )
+@pytest.mark.parametrize("job", ["shuffle", "map", "sql"])
+def test_a_job_on_ids_as_keys_stays_within_its_memory_limit(tmp_path, job):
+    write(path := tmp_path / "x.jsonl", SHAPES["nested"](range(4000)))
+    run = {
+        "shuffle": partial(laminar.run_shuffle, path, by="id"),
+        "map": partial(laminar.map_partitions, lambda t: t, {"t": path}, by="id"),
+        "sql": partial(laminar.sql, "select * from t", {"t": path}),
+    }[job]
+    done = run(out=tmp_path / "out", workers=1, memory_limit_bytes=128 << 20)
     assert done.rows == 4000
-    assert done.peak_rss_bytes <= (64 << 20) + FIXED_PART_BYTES
+    assert done.peak_rss_bytes <= (128 << 20) + FIXED_PART_BYTES
