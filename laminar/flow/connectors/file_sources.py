@@ -24,7 +24,7 @@ from laminar.flow.connectors.piece_reader import (
     recorded,
 )
 from laminar.flow.connectors.source_context import FIRST_RUN, Outputs
-from laminar.flow.connectors.sources import Item, Source
+from laminar.flow.connectors.sources import FixedSource, Item, Source
 from laminar.flow.connectors.watching.source import Folder
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.location import is_uri
@@ -44,7 +44,7 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Files:
+class Files(FixedSource):
     """Files that do not change while the job runs."""
 
     inputs: tuple[str, ...]
@@ -101,11 +101,6 @@ class Files:
             for batch in reader.read(piece, done):
                 done += batch.num_rows
                 yield lane, [number, done], batch
-
-
-def is_fixed(source: Source) -> bool:
-    """Whether the end of a source is final, because its input must not change between runs."""
-    return isinstance(source, Files)
 
 
 def files(

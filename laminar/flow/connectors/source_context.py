@@ -7,11 +7,11 @@ source delegates.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 import pyarrow as pa
 
@@ -19,6 +19,7 @@ from laminar.checkpoint.inspection import records
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import AlreadyExistsError
+from laminar.flow.connectors.sources import EventTimes
 from laminar.io.read.plan import Rules
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
@@ -82,15 +83,6 @@ def sources_prefix(job: str) -> str:
     return f"{job}/sources/"
 
 
-class EventTimes(NamedTuple):
-    """How a job finds the event time in the rows of a source."""
-
-    columns: tuple[str, ...]
-    """The source's columns that hold it; empty if a function may compute or change it."""
-    earliest: Callable[[pa.RecordBatch], int]
-    """The earliest event time of a batch, in microseconds."""
-
-
 @dataclass(frozen=True, slots=True)
 class SourceContext:
     """Where one worker reads a source during one epoch. Its methods block."""
@@ -130,3 +122,11 @@ class SourceContext:
 
 READING: Final[ContextVar[SourceContext | None]] = ContextVar("reading", default=None)
 """Set while a job reads a source."""
+
+
+@runtime_checkable
+class MeasurableSource(Protocol):
+    """Optional for a source that can tell without reading whether it has new input."""
+
+    def has_unread(self, positions: Mapping[str, Json], context: SourceContext) -> bool:
+        """Whether the source had input after ``positions``, of all splits, when it was planned."""

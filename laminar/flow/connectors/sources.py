@@ -11,7 +11,6 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, cast, runtime_checkab
 import pyarrow as pa
 
 from laminar.errors import ConfigError
-from laminar.flow.connectors.source_context import SourceContext
 from laminar.partition.gather import filter_rows
 from laminar.shuffle.arrow.codec import ArrowData, single_batch
 from laminar.state.snapshot import Json
@@ -124,12 +123,25 @@ class AcknowledgingSource(Protocol):
         """``positions`` are durable. Runs in a thread of the supervisor, for some checkpoints."""
 
 
-@runtime_checkable
-class MeasurableSource(Protocol):
-    """Optional for a :class:`Source` that can tell without reading whether it has new input."""
+class FixedSource:
+    """Marks a source whose input must not change between runs, so that its end is final."""
 
-    def has_unread(self, positions: Mapping[str, Json], context: SourceContext) -> bool:
-        """Whether the source had input after ``positions``, of all splits, when it was planned."""
+    __slots__ = ()
+
+
+class WatchedSource:
+    """Marks a source that yields a :class:`FolderItem` when it is given :class:`EventTimes`."""
+
+    __slots__ = ()
+
+
+class EventTimes(NamedTuple):
+    """How a job finds the event time in the rows of a source."""
+
+    columns: tuple[str, ...]
+    """The source's columns that hold it; empty if a function may compute or change it."""
+    earliest: Callable[[pa.RecordBatch], int]
+    """The earliest event time of a batch, in microseconds."""
 
 
 def decoded_rows(batch: pa.RecordBatch) -> pa.RecordBatch:

@@ -13,9 +13,8 @@ from laminar.checkpoint.records import Checkpoint, Record
 from laminar.checkpoint.retention import clean
 from laminar.config import JobConfig
 from laminar.errors import AlreadyExistsError, StoreError
-from laminar.flow.connectors.file_sources import is_fixed
-from laminar.flow.connectors.source_context import SourceContext
-from laminar.flow.connectors.sources import MeasurableSource
+from laminar.flow.connectors.source_context import MeasurableSource, SourceContext
+from laminar.flow.connectors.sources import FixedSource
 from laminar.flow.control.plan_record import read_record
 from laminar.flow.execution_plan import Plan, SourceStage
 from laminar.flow.runtime.source_positions import positions_of
@@ -27,8 +26,8 @@ _log = logging.getLogger(__name__)
 class PlannedLog(StoreLog):
     """The log of a run whose input was listed when ``newest`` was the last record.
 
-    If another run has gone on since, its checkpoints may be ahead of that listing. Files that only
-    it has seen would count as moved away, and be read twice.
+    If another run has made progress since, its checkpoints may be ahead of that listing. Files that
+    only it has seen would count as moved away, and be read twice.
     """
 
     def __init__(self, store: Store, job: str, newest: int) -> None:
@@ -64,9 +63,9 @@ def has_nothing_to_do(plan: Plan, store: Store, job: str, checkpoint: Checkpoint
     """Whether workers would only restore the state and save it again."""
     if not plan.is_committed or _depends_on_wall_clock(plan):
         return False
-    for stage in plan.sources:
-        if not is_fixed(stage.source) and has_unread(stage, store, job, checkpoint) is not False:
-            return False
+    growing = [stage for stage in plan.sources if not isinstance(stage.source, FixedSource)]
+    if any(has_unread(stage, store, job, checkpoint) is not False for stage in growing):
+        return False
     change = read_record(store, job).superseded
     return change is None or change.checkpoint < checkpoint.id
 

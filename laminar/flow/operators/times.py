@@ -18,6 +18,9 @@ END_OF_TIME: Final = 2**63 - 1
 FINITE_US: Final = 2**62
 """Times beyond this stand for infinity, and adding a duration to them would overflow."""
 
+NO_TIME: Final = FINITE_US
+"""The lower bound for rows that have no timestamp, and so hold nothing back."""
+
 TICKS_PER_SECOND: Final = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 
 
@@ -87,6 +90,14 @@ def latest_of(batch: pa.RecordBatch, name: str) -> int:
         latest = array_of(integers(times).max(keepdims=True)).view(times.type)
         batch = pa.record_batch([latest], [name])
     return int(times_of(batch, name).max())
+
+
+def earliest_of(batch: pa.RecordBatch | None, name: str) -> int:
+    """The earliest timestamp of a column, ignoring nulls."""
+    if batch is None:
+        return NO_TIME
+    times = times_of(batch, name)
+    return int(times.min(initial=NO_TIME, where=times != BEGIN_OF_TIME))
 
 
 def timestamps(micros: Ints, timezone: str | None = None) -> Any:

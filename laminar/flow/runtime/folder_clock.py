@@ -11,13 +11,10 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.flow.connectors.source_context import EventTimes
-from laminar.flow.connectors.sources import FolderItem
-from laminar.flow.connectors.watching.source import Folder
-from laminar.flow.connectors.watching.time_index import earliest_in
+from laminar.flow.connectors.sources import EventTimes, FolderItem, WatchedSource
 from laminar.flow.execution_plan import Branch, Plan, SourceStage
 from laminar.flow.operators.row_functions import Evaluation
-from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, later
+from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, earliest_of, later
 from laminar.flow.runtime.watermarks import Clock, Phase, Report
 from laminar.flow.steps import Map
 
@@ -27,7 +24,7 @@ SHARE: Final = ""
 
 def folder_branches(plan: Plan, stage: SourceStage) -> list[Branch]:
     """The outputs of a watched folder whose event-time watermarks an operator uses."""
-    if not isinstance(stage.source, Folder):
+    if not isinstance(stage.source, WatchedSource):
         return []
     groups = plan.time_groups()
     return [
@@ -51,7 +48,7 @@ def event_times_of(branches: Collection[Branch]) -> EventTimes | None:
     def earliest(batch: pa.RecordBatch) -> int:
         evaluation = Evaluation(batch)
         return min(
-            earliest_in(evaluation.after(steps if is_computed else ()), column)
+            earliest_of(evaluation.after(steps if is_computed else ()), column)
             for steps, column in chains
         )
 

@@ -10,8 +10,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.flow.connectors.file_sources import is_fixed
-from laminar.flow.connectors.sources import Backlog, GrowingSource, Item
+from laminar.flow.connectors.sources import Backlog, FixedSource, GrowingSource, Item
 from laminar.flow.execution_plan import Branch, Plan, SourceStage
 from laminar.flow.operators.row_functions import Evaluation
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
@@ -86,7 +85,7 @@ class SourceReader:
         self.sent: dict[str, int] = {}
         """The latest watermark of each link."""
         self.ended = False
-        self.stops_early = plan.available_now and not is_fixed(stage.source)
+        self.stops_early = plan.available_now and not isinstance(stage.source, FixedSource)
         """Whether the end of this run's input is not the end of the stream."""
         self.is_caught_up = False
         self._phases: dict[str, Phase] = {}

@@ -15,18 +15,16 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.flow.connectors.source_context import EventTimes
-from laminar.flow.connectors.sources import FolderItem, Item
+from laminar.flow.connectors.sources import EventTimes, FolderItem, Item
 from laminar.flow.connectors.watching.file_opener import FileOpener, OpenFile
 from laminar.flow.connectors.watching.lanes import Lane, UnreadFile
 from laminar.flow.connectors.watching.time_index import (
-    NO_TIME,
     TimeIndex,
     index_of_statistics,
     logged_earliest,
     suffix_minima,
 )
-from laminar.flow.operators.times import BEGIN_OF_TIME
+from laminar.flow.operators.times import BEGIN_OF_TIME, NO_TIME
 from laminar.redaction import without_secrets
 
 HELD_BYTES_MAX: Final = 16 << 20

@@ -23,7 +23,7 @@ from laminar.flow.connectors.source_context import (
     Outputs,
     SourceContext,
 )
-from laminar.flow.connectors.sources import FolderItem, Item, Source
+from laminar.flow.connectors.sources import FolderItem, Item, Source, WatchedSource
 from laminar.flow.connectors.watching.backlog import NO_ROWS, BacklogReader
 from laminar.flow.connectors.watching.file_opener import FileOpener, moved_away
 from laminar.flow.connectors.watching.file_typing import FileTyping
@@ -75,7 +75,7 @@ class Available(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Folder:
+class Folder(WatchedSource):
     """A folder or a prefix to which complete files are added; or a table."""
 
     path: str
@@ -138,7 +138,7 @@ class Folder:
             yield None
 
     def has_unread(self, positions: Mapping[str, Json], context: SourceContext) -> bool:
-        """See :class:`~laminar.flow.connectors.sources.MeasurableSource`."""
+        """See :class:`~laminar.flow.connectors.source_context.MeasurableSource`."""
         if self.available is None:
             return True
         watcher, names, versions = self.available

@@ -5,20 +5,16 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
-from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from laminar.flow.operators.times import BEGIN_OF_TIME, FINITE_US, times_of
+from laminar.flow.operators.times import NO_TIME, times_of
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.parquet.facts import group_ranges
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.where.bounds import Known, bounds_of
 from laminar.state.snapshot import Json
-
-NO_TIME: Final = FINITE_US
-"""The bound for rows that have no timestamp, and so hold nothing back."""
 
 
 class TimeIndex:
@@ -40,14 +36,6 @@ class TimeIndex:
 def suffix_minima(times: Sequence[int]) -> list[int]:
     """The minimum of ``times[start:]`` for each start, up to and including the end."""
     return list(accumulate(reversed(times), min, initial=NO_TIME))[::-1]
-
-
-def earliest_in(batch: pa.RecordBatch | None, column: str) -> int:
-    """The earliest timestamp of a column, ignoring nulls."""
-    if batch is None:
-        return NO_TIME
-    times = times_of(batch, column)
-    return int(times.min(initial=NO_TIME, where=times != BEGIN_OF_TIME))
 
 
 def logged_earliest(file: SourceFile, columns: Sequence[str]) -> int | None:
