@@ -70,6 +70,7 @@ TOPICS = {
     Topic("streams", "Streams"): {
         "nexmark": "Stream processing",
         "streaming.long": "Stream processing on long inputs",
+        "streaming.scheduled": "Scheduled runs",
         "kafka": "Kafka",
         "outage": "Stream recovery",
         "state": "Keyed state",
