@@ -7,17 +7,23 @@ compared directly: :func:`positions` alone defines the order.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from functools import lru_cache
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import InputError
+from laminar.io.nested import leaf_count
 from laminar.io.schema import physical_type
 from laminar.io.sort_key import SortKey
 from laminar.partition.gather import Positions, array_of, gather_rows, no_rows
 from laminar.shuffle.arrow.codec import concat
+
+ARRAYS_MAX: Final = 32_768
+"""A merge keeps at most so many arrays of runs, and as many of blocks. Arrow's bookkeeping takes up
+to 1 KiB for each, which for thousands of fields is more than their values."""
 
 
 def check_sortable(schema: pa.Schema, keys: Sequence[SortKey]) -> None:
@@ -87,25 +93,36 @@ def merged(
     block per run stays buffered, and blocks are sized so that these fill half of the memory.
     ``release`` is called whenever the data read from the runs is no longer needed.
     """
-    rows = sum(run.num_rows for run in runs)
-    row_bytes = max(1.0, sum(run.get_total_buffer_size() for run in runs) / rows)
+    tables_max = max(2, ARRAYS_MAX // leaf_count(runs[0].schema))
+    run_at = lru_cache(tables_max)(runs.__getitem__)
+    numbers = range(len(runs))
+    sizes = [(run.num_rows, run.get_total_buffer_size()) for run in map(run_at, numbers)]
+    row_bytes = max(1.0, sum(size for _, size in sizes) / sum(rows for rows, _ in sizes))
     block_rows = max(1, int(memory_bytes / row_bytes) // (2 * len(runs)))
-    blocks = [(run, start) for run in runs for start in range(0, run.num_rows, block_rows)]
-    firsts = [first for run in runs for first in _firsts(run, keys, block_rows, release)]
+    blocks = [
+        (number, start)
+        for number, (rows, _) in enumerate(sizes)
+        for start in range(0, rows, block_rows)
+    ]
+    firsts = [
+        first for run in map(run_at, numbers) for first in _firsts(run, keys, block_rows, release)
+    ]
     order = positions(concat(firsts), keys).tolist()
     held: list[pa.RecordBatch] = []
     held_rows = 0
-    for place, number in enumerate(order, start=1):
-        run, start = blocks[number]
-        held.append(_copied(run.slice(start, block_rows)))
+    for place, block in enumerate(order, start=1):
+        if len(held) >= tables_max:
+            held = [concat(held)]
+        number, start = blocks[block]
+        held.append(_copied(run_at(number).slice(start, block_rows)))
         held_rows += held[-1].num_rows
         release()
         if place == len(order):
             yield from in_order(concat(held), keys, held_rows)
         elif held_rows >= 2 * len(runs) * block_rows:
-            run, start = blocks[order[place]]
+            number, start = blocks[order[place]]
             # The bound goes last, so that the stable sort puts equal rows before it.
-            pool = concat([*held, *run.slice(start, 1).to_batches()])
+            pool = concat([*held, *run_at(number).slice(start, 1).to_batches()])
             found = positions(pool, keys)
             end = int(np.flatnonzero(found == held_rows)[0])
             ready, held = gather_rows(pool, found[:end]), [gather_rows(pool, found[end + 1 :])]

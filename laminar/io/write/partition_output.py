@@ -120,7 +120,7 @@ class PartitionOutput:
         spill.close()
         if self._keys:
             memory_bytes = self._budget.row_group_bytes // 2
-            yield from merged(list(tables), self._keys, memory_bytes, mapped.release)
+            yield from merged(tables, self._keys, memory_bytes, mapped.release)
             return
         for table in tables:
             yield from table.to_batches()

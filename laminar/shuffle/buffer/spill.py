@@ -7,7 +7,7 @@ import mmap
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
@@ -73,11 +73,28 @@ class Spill:
             with suppress(OSError, ValueError):  # only a hint; another thread may have closed it
                 os.posix_fadvise(self._file.fileno(), 0, PREFETCH_BYTES, os.POSIX_FADV_WILLNEED)
 
-    def read(self) -> tuple[MappedFile, Iterator[pa.Table]]:
+    def read(self) -> tuple[MappedFile, SpilledTables]:
         """Return the mapping, for releasing pages already read, and all tables in order."""
         mapped = MappedFile(self._file)
-        parts = (mapped.buffer.slice(start, end - start) for start, end in pairwise(self._ends))
-        return mapped, (pa.ipc.open_stream(part).read_all() for part in parts)
+        parts = [mapped.buffer.slice(start, end - start) for start, end in pairwise(self._ends)]
+        return mapped, SpilledTables(parts)
+
+
+class SpilledTables(Sequence[pa.Table]):
+    """The tables of a spill. Each access builds the arrays of a table again, but copies no rows."""
+
+    def __init__(self, parts: Sequence[pa.Buffer]) -> None:
+        self._parts = parts
+
+    def __len__(self) -> int:
+        return len(self._parts)
+
+    def __getitem__(self, index: Any) -> Any:
+        return pa.ipc.open_stream(self._parts[index]).read_all()
+
+    def __iter__(self) -> Iterator[pa.Table]:
+        # The inherited method would take an ``ArrowIndexError`` for the end.
+        return (self[index] for index in range(len(self)))
 
 
 class DiskCompression:

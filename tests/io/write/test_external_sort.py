@@ -3,6 +3,7 @@
 import datetime
 import decimal
 import math
+import weakref
 
 import duckdb
 import numpy as np
@@ -13,6 +14,7 @@ from hypothesis import strategies as st
 
 from laminar.errors import ConfigError, InputError
 from laminar.io.sort_key import SortKey
+from laminar.io.write import external_sort
 from laminar.io.write.external_sort import check_sortable, in_order, merged
 
 
@@ -101,6 +103,23 @@ def test_merged_batches_are_bounded_for_disjoint_and_overlapping_runs():
         assert max(batch.num_rows for batch in batches) <= 2_000
         assert sum(batch.num_rows for batch in batches) / len(batches) > 500
         assert pa.Table.from_batches(batches)["x"].to_pylist() == list(range(rows))
+
+
+def test_a_merge_of_many_runs_keeps_few_of_them_open(monkeypatch):
+    class Runs:
+        def __len__(self):
+            return len(parts)
+
+        def __getitem__(self, number):
+            run = pa.table({"x": np.sort(parts[number])})
+            opened.append(weakref.ref(run))
+            assert sum(table() is not None for table in opened) <= 6
+            return run
+
+    monkeypatch.setattr(external_sort, "ARRAYS_MAX", 4)
+    parts, opened = np.split(np.random.default_rng(1).permutation(3000), 30), []
+    batches = merged(Runs(), [SortKey("x")], 8 * 600, lambda: None)
+    assert pa.Table.from_batches(batches)["x"].to_pylist() == list(range(3000))
 
 
 def test_types_without_an_order_are_refused():
