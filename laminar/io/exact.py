@@ -21,6 +21,7 @@ SAFE_DIGITS: Final = 15
 
 NUMBER: Final = r"-?((0|[1-9]\d*)(\.\d*)?|\.\d+)([eE][-+]?\d{1,3})?"
 _FLOAT: Final = rf"^({NUMBER}|(?i:-?(nan|inf|infinity)))$"
+_A_NUMBER: Final = "a plain number, which has no leading zero or plus sign"
 _SHORT_DECIMAL: Final = r"^-?(0|[1-9]\d{0,17})(\.\d{1,18})?$"
 _TEXT_BYTES_MAX: Final = 400
 
@@ -91,7 +92,7 @@ def text_as(text: Any, kind: Any) -> Any:
         return text_as(text, pa.decimal128(38, 0)).cast(kind)
     if not pc.match_substring_regex(text, _SHORT_DECIMAL).false_count:
         return text.cast(pa.decimal128(38, 18)).cast(kind)
-    _require(text, pc.match_substring_regex(text, f"^{NUMBER}$"), "a number")
+    _require(text, pc.match_substring_regex(text, f"^{NUMBER}$"), _A_NUMBER)
     return pa.array([it and _decimal(it, kind) for it in text.to_pylist()], kind)
 
 
@@ -101,7 +102,7 @@ def doubles(text: Any) -> Any:
     digits = plain_digits(text)
     if digits is not None and digits.longest <= SAFE_DIGITS:
         return text.cast(pa.float64())
-    _require(text, compute.match_substring_regex(text, _FLOAT), "a number")
+    _require(text, compute.match_substring_regex(text, _FLOAT), _A_NUMBER)
     values = text.cast(pa.float64())
     doubtful = compute.match_substring_regex(text, rf"[\d.]{{{SAFE_DIGITS + 1}}}|[eE][-+]?\d{{3}}")
     doubtful = compute.and_(doubtful, compute.not_equal(values.cast(pa.string()), text))
