@@ -126,6 +126,66 @@ def test_expired_iceberg_appends_are_still_emitted(request, tmp_path):
         stream.poll()
 
 
+@seeds(6, 150)
+def test_an_iceberg_stream_has_the_rows_of_the_table_or_stops_after_a_rollback(
+    request, tmp_path, seed
+):
+    """Each commit has one row, so that row counts cannot tell two histories apart."""
+    random, table = Random(seed), tables.create("iceberg", request, SCHEMA)
+    content = {}
+
+    def grow(commits):
+        for _ in range(commits):
+            before = content.get(table.table.metadata.current_snapshot_id, [])
+            table.append(rows(len(content)))
+            content[table.table.metadata.current_snapshot_id] = [*before, len(content)]
+        return content[table.table.metadata.current_snapshot_id]
+
+    def switch(snapshot):
+        table.table.manage_snapshots().set_current_snapshot(snapshot_id=snapshot).commit()
+
+    grow(3)
+    switch(random.choice(list(content)))
+    read = grow(1)
+    stream = Stream(flow.folder(table.name), tmp_path / "state")
+    assert stream.ids() == read
+    switch(list(content)[-1 - seed % 3])
+    current = grow(1 + seed // 3 % 2)
+    if random.random() < 0.8:
+        table.expire()
+    stream.restart(2)
+    if set(read) <= set(current):
+        assert read + stream.ids() == current
+    else:
+        with pytest.raises(InputError, match="cannot tell the new rows"):
+            stream.poll()
+
+
+@pytest.mark.parametrize("skips", [True, False])
+def test_the_rows_that_a_delta_restore_brings_back_are_emitted_once(
+    request, tmp_path, skips, caplog
+):
+    (table := tables.create("delta", request, SCHEMA, by=["p"])).append(rows(0, 1))
+    stream = Stream(flow.folder(table.name, skip_changes=skips), tmp_path / "state")
+    emitted = stream.ids() if skips else []
+    table.delete("p = 1")
+    emitted += stream.ids()
+    DeltaTable(table.name).restore(1)
+    table.append(rows(2))
+    assert emitted + stream.ids() == [0, 1, 2]
+    assert "version 3 (RESTORE), which brings back deleted rows" in caplog.text
+
+
+def test_a_new_field_in_a_watched_folder_is_reported(tmp_path, caplog):
+    (folder := tmp_path / "in").mkdir()
+    stream = Stream(flow.folder(folder), tmp_path / "state")
+    for number, nested in enumerate([{"a": 1}, {"a": 1}, {"a": 1, "b": 2}, {"b": 2}]):
+        (folder / f"{number}.jsonl").write_text(json.dumps({"id": number, "s": nested}))
+        assert stream.ids() == [number]
+        assert caplog.text.count("earlier files lack") == (number >= 2)
+    assert "2.jsonl: earlier files lack the field 's.b'" in caplog.text
+
+
 def test_a_replaced_delta_table_stops_a_stream(request, tmp_path):
     tables.create("delta", request, SCHEMA).append(rows(0))
     stream = Stream(flow.folder(tmp_path / "t"), tmp_path / "state")

@@ -29,6 +29,7 @@ from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text.csv_types import DATE_ORDERS
+from laminar.io.read.text.json_fields import paths_of
 from laminar.io.read.text.records import EmptyFileError
 from laminar.io.schema import selected, without
 
@@ -73,6 +74,7 @@ class FileTyping:
         Raises :class:`~laminar.errors.InputError`, which may be an ``EmptyFileError``.
         """
         table = self.outputs.table.names if self.outputs.table else ()
+        new_fields: tuple[str, ...] = ()
         while True:
             facts = self._fitted(name, file)
             check_columns(self.columns, facts.schema, file.name)
@@ -80,12 +82,15 @@ class FileTyping:
             if file.schema is not None:
                 return Typed(facts, own, notes_of([facts], own))
             if extended(self.kept.schema, own, table) == self.kept.schema:
-                return self._conformed(facts, own)
+                typed = self._conformed(facts, own)
+                return typed._replace(notes=(*typed.notes, *new_fields))
             if waiting is None:
                 return None
             if not self.kept.refresh():
                 others = self._common(file, waiting()) if file.rules.since_0_4 else own
-                self.kept.propose(extended(extended(self.kept.schema, others, table), own, table))
+                before = self.kept.schema
+                self.kept.propose(extended(extended(before, others, table), own, table))
+                new_fields = _new_field_notes(before, self.kept.schema)
 
     def _fitted(self, name: str, file: SourceFile) -> FileFacts:
         report = self.options.bad_rows and below(self.options.bad_rows, f"{name}.jsonl")
@@ -173,6 +178,19 @@ class FileTyping:
         others = [it for it in own if it.name not in {field.name for field in fields}]
         schema = pa.schema([*fields, *others]).with_metadata(own.metadata) if converts else own
         return Typed(facts, schema, tuple(notes))
+
+
+def _new_field_notes(before: pa.Schema, after: pa.Schema) -> tuple[str, ...]:
+    """A note on added fields, which most readers of the output would omit in silence."""
+    added = sorted(paths_of(after) - paths_of(before))
+    if not before or not added:
+        return ()
+    more = f" and {len(added) - 1:,} more" if len(added) > 1 else ""
+    note = (
+        f"earlier files lack the field {'.'.join(added[0])!r}{more}: read the output with "
+        "union_by_name, or keep new columns out with columns=[…]"
+    )
+    return (note,)
 
 
 def _text_notes(facts: FileFacts, own: pa.Schema, options: InputOptions) -> Iterator[str]:

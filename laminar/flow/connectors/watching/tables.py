@@ -142,7 +142,8 @@ class TableFollower:
             commits.insert(0, Commit(cursor["version"], (), snapshot))
         for commit in commits:
             self._check(commit, warns="0" in own)
-            if commit.change and not any(last_read.values()):
+            is_skipped = self._skip_changes and bool(commit.change or commit.restore)
+            if is_skipped and not any(last_read.values()):
                 continue
             files = {self._name(file): file for file in self._call(commit.added)}
             if not all(name in files for name in filter(None, last_read.values())):
@@ -151,7 +152,7 @@ class TableFollower:
                 lane = lane_of(name)
                 if last_read.get(lane) == name:
                     del last_read[lane]
-                elif lane in own and not last_read.get(lane) and not commit.change:
+                elif lane in own and not last_read.get(lane) and not is_skipped:
                     yield (commit.order, number), UnreadFile(own[lane], name, file.size_bytes, file)
         if any(last_read.values()):
             raise self._lost("files that were being read are no longer in its log")
@@ -163,9 +164,14 @@ class TableFollower:
                 f"{self}: {commit.change} updates or deletes rows, but a stream can only follow "
                 f"appends: pass skip_changes=True to ignore such commits, or {START_OVER}"
             )
-        if commit.change and warns:
+        if not warns:
+            return
+        if commit.change:
             _log.warning("%s: skipped %s, which updates or deletes rows", self, commit.change)
-        if commit.doubt and warns and self._skip_changes:
+        if commit.restore:
+            verb = "skipped" if self._skip_changes else "emitting"
+            _log.warning("%s: %s %s, which brings back deleted rows", self, verb, commit.restore)
+        if commit.doubt and self._skip_changes:
             _log.warning("%s: %s", self, commit.doubt)
 
     def _name(self, file: SourceFile) -> str:

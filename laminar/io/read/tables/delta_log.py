@@ -75,10 +75,11 @@ class DeltaLog:
                 is_change |= "remove" in action
                 added.update([file["path"]] if "add" in action else [])
         names = {file_name(self._table, path) for path in added}
-        change = f"version {number}{f' ({operation})' * bool(operation)}" * is_change
-        return Commit(
-            [self.latest[0], number], (number,), partial(self._files, number, names), change
-        )
+        label = f"version {number} ({operation})" if operation else f"version {number}"
+        commit = Commit([self.latest[0], number], (number,), partial(self._files, number, names))
+        if is_change:
+            return commit._replace(change=label)
+        return commit._replace(restore=label) if operation == "RESTORE" and added else commit
 
     def _files(self, number: int, names: Collection[str] | None) -> list[SourceFile]:
         if names is not None and not names:

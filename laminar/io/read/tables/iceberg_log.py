@@ -1,7 +1,8 @@
 """The commits of an Iceberg table: the ancestors of its current snapshot.
 
-A version is the table's id, and a snapshot's id, sequence number and row count. The last two tell
-whether snapshots that have expired since only appended rows.
+A version is the table's id, and a snapshot's id, sequence number, row count and number of added
+files; release 0.4 stored no such number. Once the snapshot has expired, the last three tell whether
+a later one descends from it, and whether the rows that were read are unchanged.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from laminar.io.read.tables.iceberg_transactions import judged_by_transaction
 from laminar.io.read.tables.versions import Commit, HistoryError, Version
 
 _REMOVALS = ("deleted-data-files", "added-delete-files")
+_ROLLED_BACK = "it was rolled back to before rows that were read"
 
 
 class IcebergLog:
@@ -53,11 +55,9 @@ class IcebergLog:
         self._check(after)
         commits, snapshots = [], self._following(after)
         for snapshot in snapshots:
-            is_next = snapshot.parent_snapshot_id == after[1] and after[1] is not None
-            is_next |= snapshot.sequence_number == after[2] + 1
             version = self._version(snapshot)
             order = snapshot.sequence_number or 0, snapshot.timestamp_ms
-            if is_next or self._is_first(after, snapshot):
+            if self._is_next(after, snapshot) or self._is_first(after, snapshot):
                 commits.append(Commit(version, order, *self._effect(snapshot)))
             else:
                 added = self._surviving(after, snapshot)[1]
@@ -79,7 +79,9 @@ class IcebergLog:
         if snapshot is None:
             return [table, None, 0, 0]
         rows = snapshot.summary and snapshot.summary["total-records"]
-        return [table, snapshot.snapshot_id, snapshot.sequence_number or 0, rows and int(rows)]
+        added_files = int((snapshot.summary and snapshot.summary["added-data-files"]) or 0)
+        number = snapshot.sequence_number or 0
+        return [table, snapshot.snapshot_id, number, rows and int(rows), added_files]
 
     def _check(self, version: Version) -> None:
         if version[0] != self.latest[0]:
@@ -90,7 +92,7 @@ class IcebergLog:
         found, snapshot = [], self._head
         while snapshot is not None and snapshot.snapshot_id != version[1]:
             if version[2] and snapshot.sequence_number <= version[2]:
-                raise HistoryError("it was rolled back to before rows that were read")
+                raise HistoryError(_ROLLED_BACK)
             found.append(snapshot)
             if version[1] is not None and snapshot.parent_snapshot_id == version[1]:
                 return found[::-1]
@@ -98,7 +100,7 @@ class IcebergLog:
             snapshot = parent or self._before(snapshot, version)
         is_unreached = snapshot is None and version[1] is not None
         if is_unreached and (not found or version[1] in self._snapshots):
-            raise HistoryError("it was rolled back to before rows that were read")
+            raise HistoryError(_ROLLED_BACK)
         return found[::-1]
 
     def _before(self, snapshot: Any, version: Version) -> Any:
@@ -106,6 +108,16 @@ class IcebergLog:
         numbers = range(version[2], snapshot.sequence_number or 0)
         earlier = (it for it in self._snapshots.values() if (it.sequence_number or 0) in numbers)
         return max(earlier, key=lambda it: it.sequence_number, default=None)
+
+    def _is_next(self, version: Version, snapshot: Any) -> bool:
+        """Whether ``snapshot`` is a child of ``version``. An expiry may erase the parent's id."""
+        if version[1] is not None and snapshot.parent_snapshot_id == version[1]:
+            return True
+        if snapshot.sequence_number != version[2] + 1:
+            return False
+        if not _descends_from(version, [*self._entries(snapshot), *self._own(snapshot)]):
+            raise HistoryError(_ROLLED_BACK)
+        return True
 
     def _is_first(self, version: Version, snapshot: Any) -> bool:
         """Format 1 has no sequence numbers."""
@@ -120,14 +132,16 @@ class IcebergLog:
         old: list[Any] = []
         new: list[Any] = []
         for entry in self._entries(snapshot):
-            number = entry.file_sequence_number or entry.sequence_number or 0
-            (old if number <= version[2] and version[1] is not None else new).append(entry)
+            is_old = version[1] is not None and _sequence_number(entry) <= version[2]
+            (old if is_old else new).append(entry)
         rows = sum(it.data_file.record_count for it in old if _is_data(it))
         is_known = version[1] is None or bool(version[2])
         if not (
             is_known and rows == version[3] and (version[1] is None or all(map(_is_data, new)))
         ):
             raise HistoryError("snapshots that were not read yet have expired")
+        if not _descends_from(version, old):
+            raise HistoryError(_ROLLED_BACK)
         return old, new
 
     def _effect(self, snapshot: Any) -> tuple[Any, str]:
@@ -167,6 +181,19 @@ class IcebergLog:
         return [
             it for it in files if not self._part or canonical_name(it.name).startswith(self._part)
         ]
+
+
+def _descends_from(version: Version, entries: Iterable[Any]) -> bool:
+    """False if ``version`` added files, and none of them is among ``entries``."""
+    _, snapshot_id, number, _, *added_files = version
+    return not any(added_files) or any(
+        entry.snapshot_id == snapshot_id or _sequence_number(entry) == number for entry in entries
+    )
+
+
+def _sequence_number(entry: Any) -> int:
+    """The sequence number of the snapshot that added the entry's file."""
+    return int(entry.file_sequence_number or entry.sequence_number or 0)
 
 
 def _is_data(entry: Any) -> bool:

@@ -41,6 +41,8 @@ class Commit(NamedTuple):
     """Names the commit if it updates or deletes rows."""
     doubt: str = ""
     """A warning if the commit counts as an append, but may be part of a change."""
+    restore: str = ""
+    """Names the commit if it only brings back rows that an earlier commit removed."""
 
 
 class TableLog(Protocol):
