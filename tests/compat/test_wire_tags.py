@@ -12,7 +12,7 @@ from laminar.repartition.scheduler import Readmit, TakeCheckpoint
 def test_agent_messages_keep_their_tags():
     tags = {kind.__struct_config__.tag for kind in get_args(hosting.Order | hosting.Event)}
     expected = "LinkCheck Greeting Start Input EndOfInput Kill Started Output Complaint Exit"
-    assert tags == set(expected.split())
+    assert tags == {*expected.split(), "Running"}  # since worker protocol 5
 
 
 def test_every_worker_message_has_one_tag():
