@@ -14,9 +14,6 @@ import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
-from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, Self, TypeAlias
 
@@ -26,6 +23,7 @@ from anyio.abc import ByteReceiveStream, Process
 import laminar
 from laminar.errors import WorkerError
 from laminar.hosting.activity import ActivityProbe
+from laminar.hosting.arrow_build import has_jemalloc
 from laminar.hosting.host import LineSplitter, WorkerProcess
 from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
 from laminar.net.address import reaches_beyond_loopback
@@ -178,17 +176,7 @@ def environment() -> dict[str, str]:
 
 def library_settings() -> dict[str, str]:
     """Of Arrow's allocators, jemalloc requests the fewest fresh pages; ARM wheels lack it."""
-    return ENVIRONMENT | ({"ARROW_DEFAULT_MEMORY_POOL": "jemalloc"} if _has_jemalloc() else {})
-
-
-@cache
-def _has_jemalloc() -> bool:
-    """By the headers of pyarrow, since importing it would already choose the allocator."""
-    if "pyarrow" in sys.modules:
-        return "jemalloc" in import_module("pyarrow").supported_memory_backends()
-    package = find_spec("pyarrow")
-    header = Path((package and package.origin) or "").parent / "include/arrow/util/config.h"
-    return header.is_file() and b"#define ARROW_JEMALLOC\n" in header.read_bytes()
+    return ENVIRONMENT | ({"ARROW_DEFAULT_MEMORY_POOL": "jemalloc"} if has_jemalloc() else {})
 
 
 async def _forward(process: Process, stream: ByteReceiveStream | None, to: Piecewise) -> None:

@@ -54,7 +54,7 @@ async def test_a_grandchild_that_keeps_the_pipe_does_not_hide_the_exit(size, pau
 def requests_jemalloc(monkeypatch):
     monkeypatch.delenv("ARROW_DEFAULT_MEMORY_POOL", raising=False)
     with monkeypatch.context() as patch:
-        patch.setattr(local, "_has_jemalloc", cache(local._has_jemalloc.__wrapped__))
+        patch.setattr(local, "has_jemalloc", cache(local.has_jemalloc.__wrapped__))
         return local.environment().get("ARROW_DEFAULT_MEMORY_POOL") == "jemalloc"
 
 

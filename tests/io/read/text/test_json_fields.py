@@ -133,6 +133,8 @@ def test_wide_rows_are_read(tmp_path):
 @pytest.mark.fresh_processes
 @pytest.mark.parametrize("job", ["shuffle", "map", "sql"])
 def test_a_job_on_ids_as_keys_stays_within_its_memory_limit(tmp_path, job):
+    if job == "sql":
+        pytest.importorskip("datafusion", reason="NOT TESTED: pip install datafusion")
     write(path := tmp_path / "x.jsonl", SHAPES["nested"](range(4000)))
     run = {
         "shuffle": partial(laminar.run_shuffle, path, by="id"),
