@@ -120,6 +120,7 @@ from laminar.wire.messages import Message as Message
 from laminar.wire.messages import Watermark as Watermark
 
 __version__: str
+from laminar.arrow.buffer.partition_buffer import BufferPool as BufferPool
 from laminar.blocking import BlockingShuffle as BlockingShuffle
 from laminar.blocking.retained import BlockingShuffleReader as BlockingShuffleReader
 from laminar.errors import NoCreditError as NoCreditError
@@ -128,7 +129,6 @@ from laminar.errors import PartitionerMismatchError as PartitionerMismatchError
 from laminar.errors import SpillError as SpillError
 from laminar.metadata.store import ABSENT as ABSENT
 from laminar.model import VNode as VNode
-from laminar.shuffle.buffer.partition_buffer import BufferPool as BufferPool
 from laminar.shuffle.partitioned import PartitionedShuffle as PartitionedShuffle
 from laminar.shuffle.retained.handle import ShuffleOutput as ShuffleOutput
 from laminar.shuffle.retained.reader import ShuffleReader as ShuffleReader

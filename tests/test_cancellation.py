@@ -19,10 +19,10 @@ import trio
 from anyio.lowlevel import checkpoint
 
 import laminar
+from laminar.arrow.codec import BatchEncoder
 from laminar.checkpoint.exchange import JobExchange
 from laminar.config import ShuffleConfig
 from laminar.partition.keyless_partitioners import SinglePartitioner
-from laminar.shuffle.arrow.codec import BatchEncoder
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.session import InboundSession

@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager, contextmanager
 import anyio
 import pyarrow as pa
 
+from laminar.arrow.codec import BatchEncoder
 from laminar.config import ShuffleConfig
 from laminar.errors import StreamBrokenError, StreamError
 from laminar.model import CheckpointBarrier
@@ -22,7 +23,6 @@ from laminar.net.address import parse_addr
 from laminar.net.stream import receive_exactly
 from laminar.net.tcp import TcpNetwork, TcpStream
 from laminar.security.keyring import key_id
-from laminar.shuffle.arrow.codec import BatchEncoder
 from laminar.wire import control
 from laminar.wire.frames import PREFACE, FrameDecoder, Kind, encode_frame, encode_preface
 from laminar.wire.messages import Hello

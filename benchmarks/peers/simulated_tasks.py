@@ -16,6 +16,7 @@ import anyio
 import numpy as np
 
 from benchmarks.child import Link
+from laminar.arrow.buffer.segments import narrowed
 from laminar.batch import protocol
 from laminar.batch.driver.pool import open_pool
 from laminar.batch.driver.running import run_program
@@ -34,7 +35,6 @@ from laminar.model import NodeId
 from laminar.query.job import SqlJob
 from laminar.query.planning import plan_query
 from laminar.query.program import QueryProgram
-from laminar.shuffle.buffer.segments import narrowed
 from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
 
 THREADS = 4

@@ -17,9 +17,9 @@ import pyarrow as pa
 from fuzz.cursor import ByteCursor
 from fuzz.guidance import note
 from fuzz.invariants import expect
+from laminar.arrow.codec import BatchDecoder, BatchEncoder, size_of
 from laminar.errors import BatchTooLargeError, ProtocolError
 from laminar.partition.gather import gather
-from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder, size_of
 
 ENTRY = struct.Struct("<BH")
 LIMIT_BYTES = 1 << 20

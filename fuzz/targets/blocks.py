@@ -15,11 +15,11 @@ from fuzz.cursor import ByteCursor
 from fuzz.guidance import note
 from fuzz.invariants import expect
 from fuzz.targets.arrow import ENTRY, LIMIT_BYTES, _columns, _use
+from laminar.arrow.buffer.blocks import Block, BlockDecoder, BlockSlice, encode
+from laminar.arrow.buffer.segments import joined, sized
+from laminar.arrow.compression.codec import Level, compress, decompress, original_size
+from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ProtocolError
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.buffer.blocks import Block, BlockDecoder, BlockSlice, encode
-from laminar.shuffle.buffer.segments import joined, sized
-from laminar.shuffle.compression.codec import Level, compress, decompress, original_size
 
 HEADER, COMPRESSED = 0x80, 0x40
 BATCHES = {name: pa.record_batch([column], ["x"]) for name, column in _columns().items()}

@@ -13,10 +13,8 @@ import pyarrow as pa
 from fuzz.cursor import ByteCursor
 from fuzz.guidance import note
 from fuzz.invariants import expect
-from laminar.errors import ProtocolError
-from laminar.shuffle.arrow.codec import stream_buffers
-from laminar.shuffle.compression.bodies import CompressedBody
-from laminar.shuffle.compression.codec import (
+from laminar.arrow.codec import stream_buffers
+from laminar.arrow.compression.codec import (
     BUFFER_BYTES_MIN,
     HEADER,
     LANE,
@@ -25,7 +23,9 @@ from laminar.shuffle.compression.codec import (
     compress,
     decompress,
 )
-from laminar.shuffle.compression.layout import buffer_widths
+from laminar.arrow.compression.layout import buffer_widths
+from laminar.errors import ProtocolError
+from laminar.shuffle.compression.bodies import CompressedBody
 
 LIMIT_BYTES = 1 << 18
 KINDS = (pa.int16(), pa.int32(), pa.int64(), pa.decimal128(38), pa.decimal256(76))

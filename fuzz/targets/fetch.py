@@ -18,8 +18,8 @@ import pyarrow as pa
 from fuzz.cursor import ByteCursor
 from fuzz.invariants import expect
 from fuzz.targets.arrow import ENTRY
+from laminar.arrow.buffer.blocks import BlockDecoder, BlockSlice
 from laminar.errors import ProtocolError
-from laminar.shuffle.buffer.blocks import BlockDecoder, BlockSlice
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import messages
 from laminar.shuffle.retained.messages import Message, PartRequest, Reassembler, Request

@@ -15,11 +15,11 @@ import pyarrow as pa
 
 from fuzz.cursor import ByteCursor
 from fuzz.invariants import expect
+from laminar.arrow.codec import BatchEncoder
+from laminar.arrow.compression.codec import Level, compress
 from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError
 from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId, Epoch, Incarnation, NodeId
-from laminar.shuffle.arrow.codec import BatchEncoder
-from laminar.shuffle.compression.codec import Level, compress
 from laminar.shuffle.inbound.session import InboundChannel, InboundSession
 from laminar.wire import control
 from laminar.wire.frames import HEADER, HEADER_BYTES, SEQUENCED_MAX, Flag, Frame, Kind

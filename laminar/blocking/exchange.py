@@ -11,11 +11,11 @@ from typing import Any, Self
 
 import pyarrow as pa
 
+from laminar.arrow.codec import ArrowData, batches_to_send
 from laminar.blocking.portal import BlockingIterator, LoopThread, blocking
 from laminar.errors import ChannelEndedError, ClosedError, RemoteError, UnknownPeerError
 from laminar.model import CheckpointBarrier
 from laminar.shuffle.aligner import Aligned
-from laminar.shuffle.arrow.codec import ArrowData, batches_to_send
 from laminar.shuffle.exchange import Exchange
 
 _log = logging.getLogger("laminar.blocking")

@@ -19,6 +19,7 @@ import anyio
 import pyarrow as pa
 from anyio.from_thread import start_blocking_portal
 
+from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.blocking.exchange import BlockingExchange
 from laminar.blocking.portal import NOT_OPEN, BlockingIterator, LoopThread, blocking, follow
 from laminar.blocking.retained import BlockingShuffleReader
@@ -32,8 +33,7 @@ from laminar.node.node import Node
 from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.buffer.collector import Placing, Rows
-from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
+from laminar.shuffle.collector import Placing, Rows
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, listed_handles
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs

@@ -12,9 +12,9 @@ from weakref import WeakSet
 
 import pyarrow as pa
 
+from laminar.arrow.readers import RepeatableReader, remembered
 from laminar.blocking.portal import LoopThread, Reply
 from laminar.errors import ClosedError, ConfigError, LaminarError
-from laminar.shuffle.arrow.readers import RepeatableReader, remembered
 from laminar.shuffle.retained.read_plan import Delivery
 from laminar.shuffle.retained.reader import ShuffleReader
 

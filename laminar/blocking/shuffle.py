@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from laminar.blocking.portal import LoopThread, blocking
 from laminar.partition.numbered_partitioner import PartitionNumbers
-from laminar.shuffle.buffer.collector import Rows
+from laminar.shuffle.collector import Rows
 from laminar.shuffle.partitioned import PartitionedShuffle
 
 

@@ -16,12 +16,12 @@ import anyio
 import pyarrow as pa
 from anyio.lowlevel import checkpoint
 
+from laminar.arrow.codec import ArrowData, concat
 from laminar.checkpoint.in_flight import RowsInFlight, Run
 from laminar.checkpoint.participant_driver import ParticipantDriver
 from laminar.errors import ClosedError, ConfigError
 from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId
 from laminar.shuffle.aligner import Aligned
-from laminar.shuffle.arrow.codec import ArrowData, concat
 from laminar.shuffle.exchange import Exchange
 from laminar.state.snapshot import Captured, Json
 from laminar.wire.messages import Barrier, Data

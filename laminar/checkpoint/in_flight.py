@@ -12,7 +12,7 @@ from weakref import ref
 
 import pyarrow as pa
 
-from laminar.shuffle.arrow.codec import concat, has_dictionaries, size_of
+from laminar.arrow.codec import concat, has_dictionaries, size_of
 from laminar.state.chunks import HIGHEST, Block, read_chunks, write_blocks
 from laminar.state.snapshot import ChunkRef, StateParts
 from laminar.storage.store import Store

@@ -9,6 +9,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import empty_batch
 from laminar.batch.options import Name
 from laminar.batch.planner.result_layout import result_layout
 from laminar.batch.report.monitor import Monitor
@@ -25,7 +26,6 @@ from laminar.query import planning
 from laminar.query.corrections.binding import syntax
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.statements import Statement, all_of, listing
-from laminar.shuffle.arrow.codec import empty_batch
 
 _DROPPED_KINDS: Final = {
     "Table": ("table", "input"),

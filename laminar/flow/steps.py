@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.arrow.codec import ArrowData
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import Source
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
-from laminar.shuffle.arrow.codec import ArrowData
 
 if TYPE_CHECKING:
     from laminar.state.keyed_state import KeyedState

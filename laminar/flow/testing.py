@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 import pyarrow as pa
 
+from laminar.arrow.codec import ArrowData, single_batch
 from laminar.config import JobConfig
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sinks import Sink
@@ -22,7 +23,6 @@ from laminar.flow.runtime.stage_core import Emitted, StageCore, restore_stages
 from laminar.flow.runtime.stage_states import AnyState, State
 from laminar.flow.stream import Duration, Job, micros
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.shuffle.arrow.codec import ArrowData, single_batch
 from laminar.state.snapshot import Json
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

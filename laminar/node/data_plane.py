@@ -8,6 +8,8 @@ from typing import TypeVar
 
 import pyarrow as pa
 
+from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
+from laminar.arrow.codec import ArrowData
 from laminar.errors import (
     ClosedError,
 )
@@ -15,9 +17,7 @@ from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.arrow.codec import ArrowData
-from laminar.shuffle.buffer.collector import Placing, Rows
-from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
+from laminar.shuffle.collector import Placing, Rows
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.partitioned import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver

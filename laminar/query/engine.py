@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import empty_batch
 from laminar.batch.worker.calls import raised_by_user
 from laminar.errors import ConfigError, ExtremeValueError, LaminarError, QueryError
 from laminar.extras import install_command
@@ -24,7 +25,6 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Plan, Read
 from laminar.query.plan.protobuf import Message
 from laminar.query.script import Session
-from laminar.shuffle.arrow.codec import empty_batch
 
 MAJOR_VERSION: Final = 55
 """The plan format and the semantics of operators change between major versions."""

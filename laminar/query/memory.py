@@ -8,9 +8,9 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import size_of
 from laminar.io.memory_budget import LEAF_BYTES_MIN, MIB
 from laminar.io.nested import leaf_count
-from laminar.shuffle.arrow.codec import size_of
 
 MERGED_RUNS_MAX: Final = 8
 """The spilled runs that a task merges at a time; each takes four batches. By default DataFusion

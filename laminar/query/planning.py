@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.inputs import partitioning
 from laminar.batch.planner.replacing import replacement_notes
@@ -43,7 +44,6 @@ from laminar.query.plan.fields import Kind
 from laminar.query.plan.in_place import marked, scanned_key
 from laminar.query.plan.operators import Exchange, NotDistributableError, Operator, Plan
 from laminar.query.plan.stages import StagePlanner
-from laminar.shuffle.arrow.codec import empty_batch
 
 PARTITIONS_MIN: Final = 16
 """Small partitions are merged, so spare ones cost little, and serve workers that come later."""

@@ -13,6 +13,7 @@ from typing import Self
 import anyio
 import pyarrow as pa
 
+from laminar.arrow.codec import ArrowData, batches_to_send
 from laminar.errors import (
     ChannelClosedError,
     ClosedError,
@@ -25,7 +26,6 @@ from laminar.partition.fingerprint import Agreement, Fingerprint
 from laminar.partition.partitioner import Partitioner, Parts
 from laminar.shuffle.aligner import Aligned, BarrierAligner
 from laminar.shuffle.alignment_stall import AlignmentStall
-from laminar.shuffle.arrow.codec import ArrowData, batches_to_send
 from laminar.shuffle.completeness import Completeness
 from laminar.shuffle.exchange_input import ExchangeInput
 from laminar.shuffle.exchange_output import ExchangeOutput

@@ -9,6 +9,7 @@ from functools import partial
 
 import anyio
 
+from laminar.arrow.known_schema import SchemaWatch
 from laminar.errors import (
     ConfigError,
     PeerLostError,
@@ -17,7 +18,6 @@ from laminar.errors import (
 from laminar.model import NodeId
 from laminar.partition.fingerprint import Fingerprint
 from laminar.shuffle.aligner import Aligned, BarrierAligner
-from laminar.shuffle.arrow.known_schema import SchemaWatch
 from laminar.shuffle.completeness import Completeness
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Item, label, origin_of

@@ -8,6 +8,10 @@ from functools import partial
 import anyio
 import pyarrow as pa
 
+from laminar.arrow.compaction import PINNED_TIMES_MAX, unpin
+from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.ipc_limits import check_carried
+from laminar.arrow.known_schema import KnownSchema, SchemaWatch
 from laminar.errors import (
     Backpressure,
     ChannelClosedError,
@@ -20,10 +24,6 @@ from laminar.model import NodeId
 from laminar.net.descriptors import reserve_descriptors
 from laminar.partition.fingerprint import Agreement
 from laminar.partition.partitioner import Partitioner
-from laminar.shuffle.arrow.compaction import PINNED_TIMES_MAX, unpin
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.arrow.ipc_limits import check_carried
-from laminar.shuffle.arrow.known_schema import KnownSchema, SchemaWatch
 from laminar.shuffle.fan_out import collect, raise_failures
 from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStream

@@ -6,10 +6,10 @@ from typing import Protocol
 
 import anyio
 
+from laminar.arrow.codec import size_of
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelClosedError, ChannelEndedError, ClosedError
 from laminar.model import NodeId
-from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.outbound.waiting import SendStall
 from laminar.wire.messages import ChannelMessage, Data, End
 

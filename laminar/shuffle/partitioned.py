@@ -17,6 +17,18 @@ import anyio
 import pyarrow as pa
 from anyio.lowlevel import checkpoint
 
+from laminar.arrow.buffer.partition_buffer import (
+    BufferPool,
+    PartitionBuffer,
+    SpillFolders,
+    check_no_spill_dir,
+)
+from laminar.arrow.codec import (
+    empty_batch,
+    size_of,
+)
+from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.config.sizes import parse_size
 from laminar.errors import (
     NAMED_MAX,
@@ -34,19 +46,7 @@ from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.partitioner import Partitioner, Parts
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.aligner import Aligned
-from laminar.shuffle.arrow.codec import (
-    empty_batch,
-    size_of,
-)
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.arrow.fixed_schema import check_schema_argument, without_row_labels
-from laminar.shuffle.buffer.collector import Collector, Rows
-from laminar.shuffle.buffer.partition_buffer import (
-    BufferPool,
-    PartitionBuffer,
-    SpillFolders,
-    check_no_spill_dir,
-)
+from laminar.shuffle.collector import Collector, Rows
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.failure_class import classified
 from laminar.shuffle.offload import advance, in_thread, offload

@@ -16,6 +16,7 @@ import anyio
 import pyarrow as pa
 from anyio.abc import TaskGroup
 
+from laminar.arrow.codec import copied, single_batch
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config import ShuffleConfig
 from laminar.deprecation import deprecated
@@ -37,7 +38,6 @@ from laminar.net.tasks import leave
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork
 from laminar.security.keyring import Keyring
-from laminar.shuffle.arrow.codec import copied, single_batch
 from laminar.shuffle.fan_out import collect, raise_failures
 from laminar.shuffle.outbound.broadcast import Sendable, check_message
 from laminar.shuffle.outbound.budget import SendBudget

@@ -16,11 +16,11 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.codec import BatchDecoder, BatchEncoder
 from laminar.config import Compression
 from laminar.errors import CorruptObjectError, ProtocolError
 from laminar.partition.gather import gather_rows
 from laminar.partition.hashing import hash_columns, vnodes_of
-from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder
 from laminar.state.columns import Frozen
 from laminar.state.snapshot import CHUNK_FORMAT, ChunkRef
 from laminar.storage.store import Data, Store, checksum, verify

@@ -18,12 +18,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
+from laminar.arrow.codec import ArrowData, any_type, single_batch
+from laminar.arrow.ipc_limits import check_carried
 from laminar.errors import ConfigError, SchemaError
 from laminar.partition.gather import decoded, gather
 from laminar.partition.hashing import check_key_type, hash_columns, vnodes_of
 from laminar.partition.partitioner import column_index, key_names
-from laminar.shuffle.arrow.codec import ArrowData, any_type, single_batch
-from laminar.shuffle.arrow.ipc_limits import check_carried
 from laminar.state.chunks import WRITE_BYTES, Delta, RestoredDelta, least_rows, read_chunks
 from laminar.state.columns import view_type
 from laminar.state.index import Hashes, HashIndex, Same, Slots

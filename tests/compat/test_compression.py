@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from laminar import Data, ShuffleReceiver, ShuffleSender
-from laminar.shuffle.compression.codec import Level
-from laminar.shuffle.compression.rule import CompressionRule
+from laminar.arrow.compression.codec import Level
+from laminar.arrow.compression.rule import CompressionRule
 from tests.compat.releases import PEER_RELEASES
 from tests.compat.test_data_plane import KEY, with_release_peer
 from tests.wiring import QUICK, eventually, limited, numbered

@@ -15,6 +15,9 @@ from fuzz.replay import inputs, mutants
 from fuzz.targets import NAMES, target
 from fuzz.targets.arrow import ENTRY, LIMIT_BYTES
 from fuzz.targets.control import PAIRS
+from laminar.arrow.buffer.blocks import BlockDecoder
+from laminar.arrow.codec import BatchDecoder
+from laminar.arrow.compression import codec as compression
 from laminar.cluster.gossip import core as gossip_core
 from laminar.cluster.gossip.codec import decode
 from laminar.cluster.gossip.core import GossipCore
@@ -25,9 +28,6 @@ from laminar.errors import ProtocolError
 from laminar.security.datagram_seal import DatagramSealer
 from laminar.security.replay_window import ReplayWindow
 from laminar.shuffle import window
-from laminar.shuffle.arrow.codec import BatchDecoder
-from laminar.shuffle.buffer.blocks import BlockDecoder
-from laminar.shuffle.compression import codec as compression
 from laminar.shuffle.inbound import session
 from laminar.shuffle.retained.read_plan import ReadPlan
 from laminar.wire import control, frames

@@ -6,10 +6,10 @@ import anyio
 import pyarrow as pa
 import pytest
 
+from laminar.arrow.codec import size_of
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelEndedError
 from laminar.model import CheckpointBarrier
-from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.loopback import LocalLane
 from laminar.wire.messages import Barrier, Data, End, Watermark
 

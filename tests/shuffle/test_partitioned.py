@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 import laminar
-from laminar.shuffle.buffer import spill
+from laminar.arrow.buffer import spill
 from tests.node.clusters import cluster
 from tests.wiring import eventually, limited, numbered
 

@@ -14,10 +14,10 @@ from unittest.mock import patch
 import anyio
 import pyarrow as pa
 
+from laminar.arrow.buffer import blocks
 from laminar.config import ShuffleConfig
 from laminar.errors import LaminarError, OutputLostError
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
-from laminar.shuffle.buffer import blocks
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.faults import Faults

@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.buffer.segments import Numbers
 from laminar.batch.exchange.merge_plan import Ranging
 from laminar.partition.gather import array_of
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.numbered_partitioner import COLUMN, numbers_of
-from laminar.shuffle.buffer.segments import Numbers
 
 
 class RangedRows:

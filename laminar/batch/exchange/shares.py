@@ -12,8 +12,8 @@ from typing import NamedTuple, TypeAlias
 
 import numpy as np
 
+from laminar.arrow.buffer.segments import Numbers, narrowed
 from laminar.batch.scheduling.stages import Input
-from laminar.shuffle.buffer.segments import Numbers, narrowed
 from laminar.shuffle.retained.handle import ShuffleOutput
 
 

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.buffer.partition_buffer import BufferPool
+from laminar.arrow.buffer.segments import Step, narrowed
 from laminar.batch.exchange.ranged_rows import RangedRows
 from laminar.batch.exchange.shares import Portion, handles_of
 from laminar.batch.protocol import (
@@ -33,8 +35,6 @@ from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.calls import Call, FinishedCalls, is_raised_by_user, stack_of
 from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.errors import ClosedError, OutputLostError
-from laminar.shuffle.buffer.partition_buffer import BufferPool
-from laminar.shuffle.buffer.segments import Step, narrowed
 from laminar.shuffle.retained.handle import Layout, Partitions, ShuffleOutput
 from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
 from laminar.shuffle.retained.read_plan import ALL_ROWS

@@ -17,6 +17,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.arrow.buffer.partition_buffer import BufferPool
 from laminar.batch import protocol
 from laminar.batch.protocol import Copied, Failed, Finished, Flushing, Output, Report
 from laminar.batch.scheduling.holders import COPIES_MAX
@@ -31,7 +32,6 @@ from laminar.errors import LaminarError, OutputError, SpillError
 from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.sources import reason
 from laminar.node.node import Node
-from laminar.shuffle.buffer.partition_buffer import BufferPool
 from laminar.storage.cloud.retries import no_retries_once
 from laminar.task_clock import in_phase
 

@@ -7,15 +7,15 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from laminar.arrow.buffer.merging import bounded, windows
+from laminar.arrow.buffer.segments import Step
+from laminar.arrow.concatenation import Concatenator
 from laminar.batch.exchange.merge_plan import Ranging
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.attempt import Attempt
 from laminar.partition.numbered_partitioner import numbers_of
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.buffer.merging import bounded, windows
-from laminar.shuffle.buffer.segments import Step
 from laminar.shuffle.retained.handle import ShuffleOutput
 
 

@@ -7,8 +7,8 @@ from typing import Final
 
 import numpy as np
 
+from laminar.arrow.buffer.segments import Numbers
 from laminar.batch.summary import packed
-from laminar.shuffle.buffer.segments import Numbers
 from laminar.shuffle.retained.handle import ShuffleOutput
 
 COUNTS_PER_S_MAX: Final = 200_000

@@ -10,6 +10,7 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import size_of
 from laminar.batch.planner.result_layout import result_layout
 from laminar.batch.results import TaskFiles
 from laminar.batch.spec import JobSpec
@@ -31,7 +32,6 @@ from laminar.io.write.writers import (
     WriterBudget,
     dictionary_columns,
 )
-from laminar.shuffle.arrow.codec import size_of
 
 ROW_GROUP_BYTES_MAX: Final = 32 * MIB
 

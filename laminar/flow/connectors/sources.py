@@ -10,9 +10,9 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, cast, runtime_checkab
 
 import pyarrow as pa
 
+from laminar.arrow.codec import ArrowData, single_batch
 from laminar.errors import ConfigError
 from laminar.partition.gather import filter_rows
-from laminar.shuffle.arrow.codec import ArrowData, single_batch
 from laminar.state.snapshot import Json
 
 Item: TypeAlias = tuple[str, Json, pa.RecordBatch]

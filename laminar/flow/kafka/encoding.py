@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.arrow.codec import concat
 from laminar.errors import OutputError
 from laminar.flow.kafka.conversion import convert, in_field, unwrap
 from laminar.flow.kafka.dead_letters import (
@@ -22,7 +23,6 @@ from laminar.flow.kafka.dead_letters import (
 )
 from laminar.flow.kafka.formats import Encoder, Format
 from laminar.flow.kafka.json_format import JsonFormat
-from laminar.shuffle.arrow.codec import concat
 
 FRAMING_BYTES: Final = 100
 """Upper bound for the headers of a record batch (61 bytes) and of one record (36)."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.codec import batches_of
 from laminar.flow.operators.base import Batches, Operator, States
 from laminar.flow.operators.expiry import Expiry
 from laminar.flow.operators.grouping import (
@@ -20,7 +21,6 @@ from laminar.flow.operators.reducers import DeduplicateReducer, reducer_of
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.flow.steps import Fold
 from laminar.partition.gather import gather_rows
-from laminar.shuffle.arrow.codec import batches_of
 
 
 class Running(Operator):

@@ -14,11 +14,11 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.arrow.codec import concat, single_batch
 from laminar.partition.equality import equal_values
 from laminar.partition.gather import array_of, gather, gather_rows, ranges, valid_rows
 from laminar.partition.hashing import check_key_type, hash_array
 from laminar.partition.partitioner import column_index
-from laminar.shuffle.arrow.codec import concat, single_batch
 from laminar.state.keyed_state import kept_type, kept_values
 
 Ints: TypeAlias = npt.NDArray[np.int64]

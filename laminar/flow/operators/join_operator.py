@@ -10,6 +10,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.codec import concat
 from laminar.errors import ConfigError, SchemaError
 from laminar.flow.operators.base import Batches, Operator, States
 from laminar.flow.operators.grouping import (
@@ -25,7 +26,6 @@ from laminar.flow.operators.grouping import (
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, FINITE_US, times_of
 from laminar.flow.steps import Join
 from laminar.partition.gather import array_of, gather_rows, valid_rows
-from laminar.shuffle.arrow.codec import concat
 
 LEFT: Final = 0
 MATCHED: Final = "#matched"

@@ -7,6 +7,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.codec import concat
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.base import Batches, States, remove, rows_before
 from laminar.flow.operators.evolution import conformed
@@ -26,7 +27,6 @@ from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, timestamps
 from laminar.flow.operators.windows import PENDING_ROWS_MAX, ROWS, Windows
 from laminar.flow.steps import WINDOW, Fold, Window
 from laminar.partition.gather import array_of, gather_rows
-from laminar.shuffle.arrow.codec import concat
 
 PENDING_BATCHES_MAX: Final = 256
 

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias, assert_never
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.codec import ArrowData, concat
 from laminar.errors import ConfigError
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.base import Batches, States, remove
@@ -38,7 +39,6 @@ from laminar.flow.operators.ranking import Ranking
 from laminar.flow.steps import Custom, Deduplicate, Fold
 from laminar.partition.gather import array_of, gather_rows, valid_rows
 from laminar.partition.partitioner import column_index
-from laminar.shuffle.arrow.codec import ArrowData, concat
 from laminar.state.keyed_state import KeyedState, kept_values
 
 VALUE: Final = "#value"

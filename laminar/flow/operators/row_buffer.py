@@ -16,6 +16,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.arrow.codec import concat, has_dictionaries
+from laminar.arrow.compaction import unpin
 from laminar.errors import SchemaError
 from laminar.flow.operators.evolution import Layout
 from laminar.flow.operators.grouping import (
@@ -35,8 +37,6 @@ from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, Instants, t
 from laminar.partition.equality import equal_values
 from laminar.partition.gather import gather_rows
 from laminar.partition.hashing import GOLDEN, check_key_type, hash_array
-from laminar.shuffle.arrow.codec import concat, has_dictionaries
-from laminar.shuffle.arrow.compaction import unpin
 from laminar.state.index import Hashes
 from laminar.state.keyed_state import is_interchangeable
 from laminar.state.row_log import RowLog, Segment

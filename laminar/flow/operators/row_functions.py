@@ -9,11 +9,11 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.arrow.codec import single_batch
 from laminar.flow.operators.grouping import with_column
 from laminar.flow.operators.times import timestamps
 from laminar.flow.steps import Filter, Map, Stateless
 from laminar.partition.gather import filter_rows
-from laminar.shuffle.arrow.codec import single_batch
 
 
 class Evaluation:

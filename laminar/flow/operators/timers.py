@@ -14,6 +14,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.codec import batches_of
 from laminar.errors import ConfigError
 from laminar.flow.operators.base import Batches, States, remove, rows_before
 from laminar.flow.operators.expiry import Lifetimes
@@ -31,7 +32,6 @@ from laminar.flow.operators.grouping import (
 from laminar.flow.operators.times import END_OF_TIME, shifted, times_of
 from laminar.flow.steps import Fold, Timer
 from laminar.partition.gather import gather_rows, ranges, valid_rows
-from laminar.shuffle.arrow.codec import batches_of
 
 CALLS_WARNING: Final = 2000
 """With more calls than this for one batch, their overhead limits the job."""

@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.arrow.codec import concat
 from laminar.errors import ConfigError
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.base import Batches, Operator, States, remove, rows_before
@@ -33,7 +34,6 @@ from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, times_of, t
 from laminar.flow.operators.zones import HOUR_US, by_rule
 from laminar.flow.steps import WINDOW, Fold, Window
 from laminar.partition.gather import array_of, gather_rows, valid_rows
-from laminar.shuffle.arrow.codec import concat
 
 ROWS: Final = "#rows"
 """The number of input rows in a partial aggregate, needed to count it if it is late."""

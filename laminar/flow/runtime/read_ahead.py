@@ -16,8 +16,8 @@ from typing import Final, Self
 
 import pyarrow as pa
 
+from laminar.arrow.codec import concat
 from laminar.flow.connectors.sources import Backlog, FolderItem, Item
-from laminar.shuffle.arrow.codec import concat
 
 ROWS_MAX: Final = 131_072
 """Bounds the queue and a concatenated batch. A larger batch is queued alone."""

@@ -10,6 +10,8 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
+from laminar.arrow.buffer.mapped import MappedFile
+from laminar.arrow.decompression_limit import inflated_sizes
 from laminar.errors import ConfigError, InputError, ProtocolError
 from laminar.io.dialects import categories
 from laminar.io.dialects.pandas import range_index
@@ -28,8 +30,6 @@ from laminar.io.read.text.bad_rows import BadRows
 from laminar.io.read.text.records import TextFile
 from laminar.io.read.text.text_samples import inspect_csv, inspect_json
 from laminar.io.schema import without
-from laminar.shuffle.arrow.decompression_limit import inflated_sizes
-from laminar.shuffle.buffer.mapped import MappedFile
 
 SAMPLE_BYTES: Final = 1 << 20
 """The types of a text file are inferred from a block of this size."""

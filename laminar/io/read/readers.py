@@ -12,6 +12,8 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.buffer.mapped import MappedFile
+from laminar.arrow.codec import concat, has_dictionaries, size_of
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io import hive
 from laminar.io.dialects.pandas import range_index
@@ -36,8 +38,6 @@ from laminar.io.read.text.long_records import long_record_guard
 from laminar.io.read.text.records import TextFile
 from laminar.io.read.where.row_filter import RowFilter
 from laminar.io.schema import arranged, conform, selected, without
-from laminar.shuffle.arrow.codec import concat, has_dictionaries, size_of
-from laminar.shuffle.buffer.mapped import MappedFile
 
 TEXT_BLOCK_BYTES_MAX: Final = 4 << 20
 COMBINED_BYTES_MAX: Final = 8 << 20

@@ -14,12 +14,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.arrow.codec import concat
 from laminar.errors import InputError
 from laminar.io.nested import leaf_count
 from laminar.io.schema import physical_type
 from laminar.io.sort_key import SortKey
 from laminar.partition.gather import Positions, array_of, gather_rows, no_rows
-from laminar.shuffle.arrow.codec import concat
 
 ARRAYS_MAX: Final = 32_768
 """A merge keeps at most so many arrays of runs, and as many of blocks. Arrow's bookkeeping takes up

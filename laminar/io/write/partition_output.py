@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
+from laminar.arrow.buffer.spill import Spill
 from laminar.errors import OutputError
 from laminar.io.hive import folders
 from laminar.io.naming import numbered
@@ -27,7 +28,6 @@ from laminar.io.write.writers import (
     cannot_write,
     open_partition,
 )
-from laminar.shuffle.buffer.spill import Spill
 
 FILES_MAX: Final = 100_000
 """The limit per partition. More indicate a mistake, such as partitioning by a unique column."""

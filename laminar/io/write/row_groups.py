@@ -13,9 +13,9 @@ from typing import Final, TypeAlias
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.buffer.row_buffer import Run, is_flat, merged
+from laminar.arrow.codec import concat
 from laminar.partition.gather import ranges, row_gatherer
-from laminar.shuffle.arrow.codec import concat
-from laminar.shuffle.buffer.row_buffer import Run, is_flat, merged
 
 Bundle: TypeAlias = dict[int, list[Run]]
 """Partitions that are assembled together, with their runs."""

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from laminar.arrow.codec import concat, size_of
 from laminar.io.hive import file_schema, folders
 from laminar.io.schema import conform, physical_schema, without
 from laminar.io.sort_key import SortKey
@@ -27,7 +28,6 @@ from laminar.io.write.writers import (
     parquet_writer,
     unified,
 )
-from laminar.shuffle.arrow.codec import concat, size_of
 
 ROW_GROUP_ROWS: Final = 1 << 20
 BUFFER_BYTES: Final = 64 << 20

@@ -9,13 +9,13 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.pandas_index import with_named_index
 from laminar.errors import InputError, OutputError
 from laminar.io.dialects.pandas import range_index
 from laminar.io.read.sources import reason
 from laminar.io.read.used_readers import check_unused, tracked_reader
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.temporary_folder import temporary_folder, temporary_place
-from laminar.shuffle.arrow.pandas_index import with_named_index
 
 BATCH_BYTES: Final = 4 << 20
 FILE_BYTES_MIN: Final = 16 << 20

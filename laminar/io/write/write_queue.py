@@ -14,9 +14,9 @@ from anyio import CapacityLimiter
 from anyio.abc import TaskGroup
 from anyio.streams.memory import MemoryObjectReceiveStream
 
+from laminar.arrow.buffer.row_buffer import Run
 from laminar.io.write.partition_output import PartitionOutput, Written
 from laminar.io.write.row_groups import Bundle, assemble, bundles
-from laminar.shuffle.buffer.row_buffer import Run
 
 T = TypeVar("T")
 

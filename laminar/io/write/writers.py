@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from laminar.arrow.buffer.spill import Spill
 from laminar.errors import OutputError
 from laminar.io.allocators import release_freed_memory
 from laminar.io.dialects.logical_types import is_ordered, name_of
@@ -29,7 +30,6 @@ from laminar.io.sort_key import SortKey
 from laminar.io.write import long_values
 from laminar.io.write.parquet_writer import ParquetWriter, WriterSetup, column_paths
 from laminar.io.write.part_files import PartFile
-from laminar.shuffle.buffer.spill import Spill
 
 SAMPLE_ROWS: Final = 32_768
 """The maximum number of leading rows sampled to choose the dictionary-encoded columns."""

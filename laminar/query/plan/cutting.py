@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
+from laminar.arrow.codec import has_dictionaries
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
 from laminar.query.plan import building, expressions, properties, scans
@@ -29,7 +30,6 @@ from laminar.query.plan.operators import (
     Operator,
     Plan,
 )
-from laminar.shuffle.arrow.codec import has_dictionaries
 
 BY_PROBE_ROW: Final = (
     JoinType.INNER,

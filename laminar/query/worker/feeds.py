@@ -16,6 +16,8 @@ from typing import Final, NamedTuple, Protocol
 
 import pyarrow as pa
 
+from laminar.arrow.buffer.segments import joined, sized
+from laminar.arrow.concatenation import Concatenator
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.attempt import Attempt
@@ -27,8 +29,6 @@ from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query.engine import Engine, with_types
 from laminar.query.inputs.tables import Table, write_arrow
 from laminar.query.memory import divided
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.buffer.segments import joined, sized
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote
 

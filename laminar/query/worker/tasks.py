@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
+from laminar.arrow.codec import empty_batch
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.protocol import Output
 from laminar.batch.publisher import Destination
@@ -39,7 +40,6 @@ from laminar.query.worker.freed_memory import ScanMemory
 from laminar.query.worker.loaded_plans import Loaded, LoadedPlans, Need
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
 from laminar.query.worker.single_task import run_script
-from laminar.shuffle.arrow.codec import empty_batch
 from laminar.shuffle.retained.options import WriteHints
 from laminar.task_clock import in_phase
 

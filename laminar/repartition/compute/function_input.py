@@ -11,6 +11,11 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.buffer.partition_buffer import BufferPool
+from laminar.arrow.buffer.segments import Segment, Step, segments_of, slices
+from laminar.arrow.codec import size_of
+from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.readers import RepeatableReader
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.scheduling.stages import Input
@@ -26,11 +31,6 @@ from laminar.io.schema import conform, physical_schema, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.repartition.compute.plan import InputPlan, with_select
-from laminar.shuffle.arrow.codec import size_of
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.arrow.readers import RepeatableReader
-from laminar.shuffle.buffer.partition_buffer import BufferPool
-from laminar.shuffle.buffer.segments import Segment, Step, segments_of, slices
 from laminar.shuffle.retained.handle import ShuffleOutput
 
 SAMPLED_ROWS: Final = 50_000

@@ -7,11 +7,11 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import empty_batch
+from laminar.arrow.pandas_index import with_named_index
+from laminar.arrow.readers import RepeatableReader
 from laminar.errors import FunctionError
 from laminar.repartition.compute.function import user_code
-from laminar.shuffle.arrow.codec import empty_batch
-from laminar.shuffle.arrow.pandas_index import with_named_index
-from laminar.shuffle.arrow.readers import RepeatableReader
 
 RESULT_BATCH_ROWS: Final = 16_384
 """DuckDB's default batches are so large that each is allocated from fresh pages."""

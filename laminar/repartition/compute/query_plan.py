@@ -10,6 +10,7 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
+from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.result_layout import check_result_types, result_layout
 from laminar.batch.spec import JobSpec
 from laminar.errors import ConfigError, JobError
@@ -26,7 +27,6 @@ from laminar.repartition.map_sql.plan import QueryPlan
 from laminar.repartition.map_sql.relations import Column, Origin, positional
 from laminar.repartition.map_sql.syntax import Parser
 from laminar.repartition.map_sql.used_columns import used_columns
-from laminar.shuffle.arrow.codec import empty_batch
 
 
 def needed_columns(

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 import pyarrow as pa
 from xxhash import xxh3_128_digest
 
+from laminar.arrow.codec import size_of
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import Output
 from laminar.batch.publisher import Destination
@@ -28,7 +29,6 @@ from laminar.repartition.compute.function import PackedFunction, Query
 from laminar.repartition.compute.function_input import Argument, FunctionInput, Share
 from laminar.repartition.compute.function_results import result_batches
 from laminar.repartition.compute.plan import ComputePlan, EarlierPlan, InputPlan
-from laminar.shuffle.arrow.codec import size_of
 from laminar.shuffle.retained.options import WriteHints
 from laminar.storage.cloud.names import is_remote
 from laminar.storage.cloud.retries import mark_reached

@@ -10,13 +10,13 @@ from typing import Any, Final, Self
 import duckdb
 import pyarrow as pa
 
+from laminar.arrow.codec import empty_batch, size_of
 from laminar.errors import FunctionError, InputError
 from laminar.io.read.where.sql import identifier, literal
 from laminar.io.schema import conform, unpack_schema
 from laminar.partition.gather import no_rows
 from laminar.repartition.map_sql.column_types import readable, restored
 from laminar.repartition.map_sql.plan import QueryPlan
-from laminar.shuffle.arrow.codec import empty_batch, size_of
 
 BATCH_ROWS: Final = 16_384
 """DuckDB's default batches are so large that each is allocated from fresh pages."""

@@ -10,9 +10,9 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.arrow.buffer.row_buffer import COLUMN_OVERHEAD_BYTES, is_flat
+from laminar.arrow.codec import concat
 from laminar.io.memory_budget import MANY_PARTITIONS
-from laminar.shuffle.arrow.codec import concat
-from laminar.shuffle.buffer.row_buffer import COLUMN_OVERHEAD_BYTES, is_flat
 
 RUN_ROWS: Final = 1024
 """With this many rows per partition, the fixed cost no longer justifies a copy."""

@@ -11,6 +11,7 @@ import anyio.to_thread
 import pyarrow as pa
 from anyio.abc import TaskGroup
 
+from laminar.arrow.buffer.row_buffer import Holding, Run, sample
 from laminar.batch.worker.result_writer import durable_files, encoding_of
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
@@ -21,7 +22,6 @@ from laminar.io.write.write_queue import Flusher, Outputs
 from laminar.io.write.writers import SAMPLE_ROWS, WriterBudget, dictionary_columns
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment
-from laminar.shuffle.buffer.row_buffer import Holding, Run, sample
 
 ROW_GROUP_ROWS: Final = 122_880
 ROW_GROUP_BYTES_MIN: Final = 8 * MIB

@@ -9,6 +9,7 @@ from typing import TypeAlias
 
 import pyarrow as pa
 
+from laminar.arrow.codec import size_of
 from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
@@ -21,7 +22,6 @@ from laminar.repartition.worker.deliveries import (
     local_rows,
 )
 from laminar.repartition.worker.router import Router, Routes
-from laminar.shuffle.arrow.codec import size_of
 from laminar.task_clock import TaskClock
 
 ReadSplit: TypeAlias = Callable[..., Iterator[pa.RecordBatch]]

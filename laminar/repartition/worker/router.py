@@ -10,14 +10,14 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from laminar.arrow.buffer.row_buffer import is_flat
+from laminar.arrow.codec import concat
 from laminar.partition.gather import Positions, gather_rows, ranges, row_gatherer
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import VNodes
 from laminar.partition.row_numbers import stable_order
 from laminar.repartition.placement import shares
 from laminar.repartition.scheduler import Read
-from laminar.shuffle.arrow.codec import concat
-from laminar.shuffle.buffer.row_buffer import is_flat
 
 TURN_ROWS: Final = 4096
 """A spread partition is distributed round-robin in chunks of this many rows."""

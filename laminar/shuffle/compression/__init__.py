@@ -1,1 +1,4 @@
-"""Adaptive compression of Arrow IPC bytes; see ``docs/design/compression.md``."""
+"""Compression on a connection: frame bodies, and the measured rate of the link.
+
+The codec is in :mod:`laminar.arrow.compression`.
+"""

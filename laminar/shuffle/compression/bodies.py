@@ -7,15 +7,15 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 
 import pyarrow as pa
 
-from laminar.errors import ProtocolError
-from laminar.shuffle.compression.codec import (
+from laminar.arrow.compression.codec import (
     Compressed,
     Level,
     compress,
     decompress,
     original_size,
 )
-from laminar.shuffle.compression.layout import buffer_widths
+from laminar.arrow.compression.layout import buffer_widths
+from laminar.errors import ProtocolError
 
 
 class CompressibleBody:

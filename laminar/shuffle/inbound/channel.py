@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from laminar.arrow.codec import BatchDecoder
+from laminar.arrow.known_schema import SchemaWatch
 from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError, SchemaError
 from laminar.model import Incarnation, NodeId
-from laminar.shuffle.arrow.codec import BatchDecoder
-from laminar.shuffle.arrow.known_schema import SchemaWatch
 from laminar.shuffle.compression.bodies import CompressedBody
 from laminar.shuffle.statistics import ChannelStatistics
 from laminar.shuffle.window import ReceiveWindow

@@ -13,8 +13,8 @@ from typing import NamedTuple, TypeAlias
 
 import pyarrow as pa
 
+from laminar.arrow.codec import BatchEncoder, EncodedBatch, size_of, split_rows
 from laminar.config import ShuffleConfig
-from laminar.shuffle.arrow.codec import BatchEncoder, EncodedBatch, size_of, split_rows
 from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.shuffle.outbound.budget import detached, has_slices
 from laminar.wire.messages import ChannelMessage

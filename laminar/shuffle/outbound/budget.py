@@ -13,8 +13,8 @@ from typing import Final, TypeAlias
 
 import pyarrow as pa
 
+from laminar.arrow.compaction import roots_of
 from laminar.config import ShuffleConfig
-from laminar.shuffle.arrow.compaction import roots_of
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.window import SendBuffer
 

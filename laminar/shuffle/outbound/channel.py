@@ -11,9 +11,7 @@ from typing import assert_never
 
 import pyarrow as pa
 
-from laminar.config import ShuffleConfig
-from laminar.errors import ChannelEndedError, LaminarError
-from laminar.shuffle.arrow.codec import (
+from laminar.arrow.codec import (
     BatchEncoder,
     EncodedBatch,
     Piece,
@@ -25,9 +23,11 @@ from laminar.shuffle.arrow.codec import (
     size_of,
     split_rows,
 )
-from laminar.shuffle.arrow.compaction import SLACK_BYTES
-from laminar.shuffle.arrow.ipc_limits import check_carried
-from laminar.shuffle.arrow.known_schema import KnownSchema, SchemaWatch
+from laminar.arrow.compaction import SLACK_BYTES
+from laminar.arrow.ipc_limits import check_carried
+from laminar.arrow.known_schema import KnownSchema, SchemaWatch
+from laminar.config import ShuffleConfig
+from laminar.errors import ChannelEndedError, LaminarError
 from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.shuffle.outbound.broadcast import Position, SharedPiece
 from laminar.shuffle.outbound.budget import ChannelAccount, SendBudget, has_slices
@@ -247,7 +247,7 @@ class OutboundChannel:
     def push_batch(self, batch: pa.RecordBatch, size: int, vnode: int | None = None) -> None:
         """Queue a batch that fits a frame and for which there is room.
 
-        ``size`` is its :func:`~laminar.shuffle.arrow.codec.size_of`.
+        ``size`` is its :func:`~laminar.arrow.codec.size_of`.
         """
         if self.ended:
             self._check_open()

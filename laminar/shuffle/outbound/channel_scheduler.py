@@ -11,10 +11,10 @@ from itertools import groupby
 from math import inf
 from typing import NamedTuple, TypeAlias, cast
 
+from laminar.arrow.compression.codec import Compressed, Level
+from laminar.arrow.compression.rule import CompressionRule
 from laminar.errors import ProtocolError
 from laminar.shuffle.compression.bodies import CompressibleBody
-from laminar.shuffle.compression.codec import Compressed, Level
-from laminar.shuffle.compression.rule import CompressionRule
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.window import SendBuffer, SentFrame
 from laminar.wire import control

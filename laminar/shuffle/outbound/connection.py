@@ -16,6 +16,7 @@ from weakref import WeakKeyDictionary
 
 import anyio
 
+from laminar.arrow.codec import batches_to_send
 from laminar.config import ShuffleConfig
 from laminar.errors import (
     ChannelClosedError,
@@ -29,7 +30,6 @@ from laminar.errors import (
 )
 from laminar.model import Incarnation, NodeId
 from laminar.net.stream import ByteStream, Network
-from laminar.shuffle.arrow.codec import batches_to_send
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.connector import Connector

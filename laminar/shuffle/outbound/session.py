@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from enum import Enum
 
+from laminar.arrow.codec import Piece
 from laminar.config import ShuffleConfig
 from laminar.errors import (
     HandshakeRefusedError,
@@ -29,7 +30,6 @@ from laminar.errors import (
 )
 from laminar.model import Incarnation, NodeId, node_uri
 from laminar.security.keyring import Keyring
-from laminar.shuffle.arrow.codec import Piece
 from laminar.shuffle.network_memory import UNLIMITED
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedPiece, check_message
 from laminar.shuffle.outbound.budget import SendBudget

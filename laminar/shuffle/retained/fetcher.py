@@ -18,10 +18,10 @@ from weakref import WeakSet
 
 import anyio
 
+from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import ClosedError, LaminarError, ProtocolError, RemoteError
 from laminar.model import NodeId
 from laminar.net.descriptors import reserve_descriptors
-from laminar.shuffle.buffer.segments import Numbers
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.retained.channels import channel_to, next_frame, schedule

@@ -11,11 +11,11 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.buffer.segments import Numbers, narrowed
+from laminar.arrow.fixed_schema import FixedSchema
 from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError, SchemaError
 from laminar.model import NodeId
 from laminar.partition.fingerprint import agree
-from laminar.shuffle.arrow.fixed_schema import FixedSchema
-from laminar.shuffle.buffer.segments import Numbers, narrowed
 from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.origins import Origins
 

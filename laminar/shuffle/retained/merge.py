@@ -8,16 +8,16 @@ from itertools import pairwise
 import numpy as np
 import pyarrow as pa
 
-from laminar.errors import ConfigError, SpillError
-from laminar.model import NodeId
-from laminar.shuffle.buffer.blocks import Run
-from laminar.shuffle.buffer.merging import (
+from laminar.arrow.buffer.blocks import Run
+from laminar.arrow.buffer.merging import (
     MergeMemory,
     UnreadableRunError,
     chain_starts,
     merge_steps,
 )
-from laminar.shuffle.buffer.segments import Numbers
+from laminar.arrow.buffer.segments import Numbers
+from laminar.errors import ConfigError, SpillError
+from laminar.model import NodeId
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.output import Output, run_bytes
 from laminar.shuffle.retained.read_plan import lost_error

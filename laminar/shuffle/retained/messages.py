@@ -16,10 +16,10 @@ from typing import Annotated, Final, NamedTuple, TypeAlias
 import pyarrow as pa
 from msgspec import Meta, Struct
 
+from laminar.arrow.buffer.blocks import ALIGNMENT, END_OF_STREAM, Block, BlockSlice
+from laminar.arrow.compression.layout import Chunks
+from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ProtocolError
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.buffer.blocks import ALIGNMENT, END_OF_STREAM, Block, BlockSlice
-from laminar.shuffle.compression.layout import Chunks
 from laminar.wire import control
 from laminar.wire.frames import Body
 from laminar.wire.messages import Positive, Unsigned

@@ -7,16 +7,16 @@ from typing import NamedTuple, Self
 
 import pyarrow as pa
 
+from laminar.arrow.buffer.blocks import stored
+from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
+from laminar.arrow.buffer.segments import Numbers
+from laminar.arrow.fixed_schema import check_schema_argument
 from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.hashing import VNODES_MAX
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.arrow.fixed_schema import check_schema_argument
-from laminar.shuffle.buffer.blocks import stored
-from laminar.shuffle.buffer.collector import Placing
-from laminar.shuffle.buffer.partition_buffer import BufferPool, SpillFolders
-from laminar.shuffle.buffer.segments import Numbers
+from laminar.shuffle.collector import Placing
 from laminar.shuffle.retained.handle import (
     Partitions,
     ShuffleOutput,

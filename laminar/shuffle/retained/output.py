@@ -12,16 +12,16 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.buffer.blocks import Run
+from laminar.arrow.buffer.merging import chain_starts
+from laminar.arrow.buffer.partition_buffer import BufferPool, PartitionBuffer
+from laminar.arrow.buffer.segments import Numbers, Step, narrowed, segments_of
+from laminar.arrow.buffer.usage import Usage
+from laminar.arrow.codec import empty_batch
+from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.errors import ClosedError, SchemaError
 from laminar.model import NodeId
-from laminar.shuffle.arrow.codec import empty_batch
-from laminar.shuffle.arrow.fixed_schema import check_schema_argument, without_row_labels
-from laminar.shuffle.buffer.blocks import Run
-from laminar.shuffle.buffer.collector import Collector, Placing, Rows
-from laminar.shuffle.buffer.merging import chain_starts
-from laminar.shuffle.buffer.partition_buffer import BufferPool, PartitionBuffer
-from laminar.shuffle.buffer.segments import Numbers, Step, narrowed, segments_of
-from laminar.shuffle.buffer.usage import Usage
+from laminar.shuffle.collector import Collector, Placing, Rows
 from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
 from laminar.shuffle.retained.messages import PartRequest, Selection
 from laminar.shuffle.retained.options import WriteHints

@@ -14,9 +14,9 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from laminar.arrow.buffer.blocks import BlockSlice
+from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import NAMED_MAX, OutputLostError
-from laminar.shuffle.buffer.blocks import BlockSlice
-from laminar.shuffle.buffer.segments import Numbers
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.messages import PARTITIONS_MAX, PARTS_MAX, PartRequest, Selection
 

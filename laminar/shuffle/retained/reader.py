@@ -10,12 +10,12 @@ from typing import Final, Self
 import anyio
 import pyarrow as pa
 
+from laminar.arrow.buffer.blocks import BlockDecoder, BlockSlice
+from laminar.arrow.buffer.segments import joined
+from laminar.arrow.codec import Piece
+from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ClosedError, ProtocolError, SpillError
 from laminar.model import NodeId
-from laminar.shuffle.arrow.codec import Piece
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.buffer.blocks import BlockDecoder, BlockSlice
-from laminar.shuffle.buffer.segments import joined
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.fetcher import Fetcher, Read
 from laminar.shuffle.retained.handle import ShuffleOutput

@@ -16,9 +16,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from laminar.errors import ProtocolError, SpillError
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.buffer.blocks import (
+from laminar.arrow.buffer.blocks import (
     ALIGNMENT,
     END_OF_STREAM,
     Block,
@@ -28,6 +26,8 @@ from laminar.shuffle.buffer.blocks import (
     in_memory,
     select,
 )
+from laminar.arrow.concatenation import Concatenator
+from laminar.errors import ProtocolError, SpillError
 from laminar.shuffle.retained.messages import (
     REASON_LENGTH_MAX,
     SLICES_MAX,

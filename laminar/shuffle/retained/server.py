@@ -15,10 +15,10 @@ import anyio
 import pyarrow as pa
 from anyio.lowlevel import checkpoint
 
+from laminar.arrow.compression.codec import Level
 from laminar.errors import ClosedError, ProtocolError, RemoteError
 from laminar.model import NodeId
 from laminar.shuffle.compression.bodies import CompressibleBody
-from laminar.shuffle.compression.codec import Level
 from laminar.shuffle.inbound.channel import InboundChannel
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Arrived

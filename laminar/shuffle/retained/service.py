@@ -14,12 +14,12 @@ import anyio
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.codec import ArrowData, empty_batch
+from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ConfigError
 from laminar.model import NodeId, node_id
 from laminar.net.tasks import leave
-from laminar.shuffle.arrow.codec import ArrowData, empty_batch
-from laminar.shuffle.arrow.concatenation import Concatenator
-from laminar.shuffle.buffer.collector import Rows
+from laminar.shuffle.collector import Rows
 from laminar.shuffle.offload import advance, in_thread
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins

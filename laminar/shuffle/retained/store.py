@@ -13,18 +13,18 @@ from pathlib import Path
 from threading import Lock
 from weakref import WeakValueDictionary
 
-from laminar.config.sizes import parse_size
-from laminar.errors import ClosedError, ConfigError
-from laminar.model import NodeId
-from laminar.shuffle.buffer.blocks import Run
-from laminar.shuffle.buffer.partition_buffer import (
+from laminar.arrow.buffer.blocks import Run
+from laminar.arrow.buffer.partition_buffer import (
     BufferPool,
     PartitionBuffer,
     SpillFolders,
     check_no_spill_dir,
     folders_of,
 )
-from laminar.shuffle.buffer.usage import Usage
+from laminar.arrow.buffer.usage import Usage
+from laminar.config.sizes import parse_size
+from laminar.errors import ClosedError, ConfigError
+from laminar.model import NodeId
 from laminar.shuffle.retained.handle import Location
 from laminar.shuffle.retained.messages import PartRequest, Selection
 from laminar.shuffle.retained.output import Output

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
+from laminar.arrow.codec import concat
 from laminar.flow.runtime.watermarks import Report, decode_reports, encode_reports
-from laminar.shuffle.arrow.codec import concat
 
 
 @pytest.mark.parametrize("queued", [1, 2, 3, 40])

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from laminar.arrow.codec import size_of
 from laminar.batch.planner.planning import arrange
 from laminar.batch.worker.process_memory import rss_bytes
 from laminar.errors import ColumnTypeError, InputError
@@ -18,7 +19,6 @@ from laminar.io.read.discovery import find_sources
 from laminar.io.read.footers import inspect
 from laminar.io.read.readers import Reader
 from laminar.io.schema import physical_schema
-from laminar.shuffle.arrow.codec import size_of
 
 SMALL = Budget(
     batch_bytes=20_000,

@@ -2,9 +2,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from laminar.arrow.buffer.row_buffer import Holding
 from laminar.io.write import row_groups
 from laminar.partition.hash_partitioner import runs
-from laminar.shuffle.buffer.row_buffer import Holding
 
 
 def held(partitions, rows, arrange, nested=False):

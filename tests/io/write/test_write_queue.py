@@ -6,10 +6,10 @@ import pyarrow as pa
 import pytest
 from anyio.lowlevel import checkpoint
 
+from laminar.arrow.buffer.row_buffer import Run
 from laminar.error_groups import root_cause
 from laminar.errors import OutputError
 from laminar.io.write.write_queue import PREFETCHED_OUTPUTS, Flusher
-from laminar.shuffle.buffer.row_buffer import Run
 
 
 class RecordingFile:

@@ -13,6 +13,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import HashPartitioner, LaminarError, map_partitions
+from laminar.arrow.readers import RepeatableReader
 from laminar.batch.inputs import reading_inputs
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings
@@ -28,7 +29,6 @@ from laminar.repartition.compute.key_types import aligned
 from laminar.repartition.compute.keys import with_keys
 from laminar.repartition.compute.planning import default_partitions, plan_compute
 from laminar.repartition.compute.program import FunctionProgram
-from laminar.shuffle.arrow.readers import RepeatableReader
 from tests.repartition.compute.queries import ALL, KEYS, expected, found, write_inputs
 
 

@@ -9,12 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar import ShuffleReceiver, ShuffleSender
+from laminar.arrow.codec import BatchDecoder, BatchEncoder
 from laminar.batch.sizing import PARTITIONS_MAX
 from laminar.repartition.scheduler import Read
 from laminar.repartition.worker.deliveries import ReadEnd, decode, encode_ends, encode_rows
 from laminar.repartition.worker.fabric import Fabric, node_name
 from laminar.repartition.worker.router import Part
-from laminar.shuffle.arrow.codec import BatchDecoder, BatchEncoder
 from tests.wiring import TEST_LIMIT_S
 
 RUNS = st.lists(st.tuples(st.integers(0, PARTITIONS_MAX), st.integers(1, 5)), min_size=1)

@@ -9,10 +9,10 @@ import pyarrow as pa
 import pytest
 
 from laminar import BroadcastPartitioner, Data, End, ProtocolError, ShuffleReceiver, ShuffleSender
-from laminar.shuffle.arrow.codec import BatchEncoder
+from laminar.arrow.codec import BatchEncoder
+from laminar.arrow.compression.codec import HEADER, LANE, SEGMENT, Level, compress
+from laminar.arrow.compression.rule import CompressionRule
 from laminar.shuffle.compression import bodies
-from laminar.shuffle.compression.codec import HEADER, LANE, SEGMENT, Level, compress
-from laminar.shuffle.compression.rule import CompressionRule
 from laminar.testing.certificates import Authority
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate

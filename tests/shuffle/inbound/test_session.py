@@ -5,10 +5,10 @@ from collections import deque
 import pyarrow as pa
 import pytest
 
+from laminar.arrow.codec import BatchEncoder
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelClosedError, ProtocolError
 from laminar.model import CheckpointBarrier
-from laminar.shuffle.arrow.codec import BatchEncoder
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.wire import control
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Frame, Kind

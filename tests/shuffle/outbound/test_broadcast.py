@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from laminar.arrow import codec
+from laminar.arrow.codec import BatchDecoder, size_of
 from laminar.config import ShuffleConfig
 from laminar.errors import BatchTooLargeError
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
-from laminar.shuffle.arrow import codec
-from laminar.shuffle.arrow.codec import BatchDecoder, size_of
 from laminar.shuffle.exchange import Exchange
 from laminar.shuffle.outbound.broadcast import SharedStream
 from laminar.shuffle.outbound.session import OutboundSession

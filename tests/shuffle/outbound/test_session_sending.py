@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from laminar.arrow.codec import BatchDecoder, size_of
 from laminar.errors import BatchTooLargeError, ConfigError, ProtocolError
 from laminar.model import CheckpointBarrier
-from laminar.shuffle.arrow.codec import BatchDecoder, size_of
 from laminar.shuffle.outbound.channel_scheduler import TURN_BYTES
 from laminar.shuffle.outbound.session import join_small
 from laminar.wire import control

@@ -8,8 +8,8 @@ import pyarrow as pa
 import pytest
 
 import laminar
-from laminar.shuffle.buffer import partition_buffer
-from laminar.shuffle.buffer.spill import BlockFile
+from laminar.arrow.buffer import partition_buffer
+from laminar.arrow.buffer.spill import BlockFile
 from tests.shuffle.retained.nodes import members, table
 
 ROWS = 40_000

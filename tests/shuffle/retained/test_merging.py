@@ -13,8 +13,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import laminar
-from laminar.shuffle.buffer import blocks, merging, partition_buffer
-from laminar.shuffle.buffer.spill import BlockFile
+from laminar.arrow.buffer import blocks, merging, partition_buffer
+from laminar.arrow.buffer.spill import BlockFile
 from laminar.shuffle.retained import output as stored_output
 from laminar.shuffle.retained.options import ReadOptions
 from tests.arrow_memory import reachable_bytes

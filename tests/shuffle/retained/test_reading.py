@@ -15,7 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import laminar
-from laminar.shuffle.buffer import blocks, collector
+from laminar.arrow.buffer import blocks
+from laminar.shuffle import collector
 from laminar.shuffle.retained import output as stored_output
 from tests.node.clusters import cluster
 from tests.shuffle.retained.nodes import GOSSIP, members, table

@@ -7,7 +7,7 @@ import pytest
 
 from laminar import Barrier, CheckpointBarrier, ShuffleReceiver, ShuffleSender
 from laminar.admin.metrics import METRICS
-from laminar.shuffle.arrow.codec import BatchDecoder
+from laminar.arrow.codec import BatchDecoder
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.certificates import Authority

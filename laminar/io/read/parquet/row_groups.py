@@ -9,6 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from laminar.arrow.buffer.spill import Spill
 from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.access.read_ahead import ReadAhead
@@ -18,7 +19,6 @@ from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.read.plan import Split
 from laminar.io.read.tables.scan import Scanner, stored_names
 from laminar.partition.gather import is_view
-from laminar.shuffle.buffer.spill import Spill
 
 READ_BUFFER_BYTES_MIN, READ_BUFFER_BYTES_MAX = 16 << 10, 256 << 10
 """Column chunks are read through a buffer instead of whole; all columns share the largest."""

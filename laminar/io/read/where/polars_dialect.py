@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import any_type
 from laminar.io.read.where.sql import SqlError, identifier
-from laminar.shuffle.arrow.codec import any_type
 
 NANOSECOND_YEARS: Final = range(1678, 2262)
 

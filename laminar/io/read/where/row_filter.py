@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import any_type
 from laminar.errors import ConfigError, InputError
 from laminar.io.read.where.bounds import Known
 from laminar.io.read.where.polars_dialect import (
@@ -34,7 +35,6 @@ from laminar.io.read.where.sql import (
 )
 from laminar.io.schema import as_decimal128, check_columns, physical_type
 from laminar.partition.gather import filter_rows
-from laminar.shuffle.arrow.codec import any_type
 
 _IMPURE_SYNTAX: Final = {"SUBQUERY": "select", "WINDOW": "over", "STAR": "columns"}
 _CLOCK: Final = re.compile(

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.codec import empty_batch
 from laminar.query.corrections.algebra.expressions import (
     COMPARISONS,
     Column,
@@ -20,7 +21,6 @@ from laminar.query.corrections.algebra.expressions import (
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.engine import Engine, reason_of
 from laminar.query.inputs.tables import Table
-from laminar.shuffle.arrow.codec import empty_batch
 
 _CONDITIONS: Final = (*COMPARISONS, "AND", "OR", "NOT", "IN", "IS NULL", "IS NOT NULL", "BOOLEAN")
 _KNOWN: Final[dict[str, pa.DataType]] = {

@@ -1,0 +1,148 @@
+"""Merges runs by partition, a window of neighbouring partitions at a time.
+
+Invariant: each partition has the rows of the first run, then those of the second, and so on. Every
+run is read once, from its start to its end. Memory holds one window, and for each run that the
+window has reached but not passed, the blocks that were read ahead.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from laminar.arrow.buffer.blocks import BlockDecoder, BlockSlice, Run
+from laminar.arrow.buffer.segments import Numbers, Step
+from laminar.arrow.concatenation import Concatenator
+from laminar.errors import ProtocolError, SpillError
+
+READ_BYTES_MIN: Final = 256 << 10
+READ_BYTES_MAX: Final = 4 << 20
+"""The bounds of what is read from a run at a time."""
+
+
+class UnreadableRunError(Exception):
+    """The run at ``position`` among the inputs of a merge is damaged, or was dropped."""
+
+    def __init__(self, position: int, cause: Exception) -> None:
+        super().__init__(str(cause))
+        self.position = position
+
+
+class MergeMemory(NamedTuple):
+    """How much a merge reads ahead of all its runs, and how much it sorts at once."""
+
+    ahead_bytes: int
+    window_bytes: int
+
+    @property
+    def fan_in(self) -> int:
+        """How many runs one pass may read at the same time."""
+        return max(2, self.ahead_bytes // READ_BYTES_MIN)
+
+
+def chain_starts(runs: Sequence[Run]) -> list[int]:
+    """The positions of the runs that do not continue the partitions of their predecessor.
+
+    A merge reads only one run of such a chain at a time. A merged output is a single chain.
+    """
+    return [
+        position
+        for position, run in enumerate(runs)
+        if position == 0 or run.index.partitions[0] < runs[position - 1].index.partitions[-1]
+    ]
+
+
+def windows(sizes: Numbers, window_bytes: int) -> Iterator[range]:
+    """Cover ``sizes`` with ranges that have up to ``window_bytes``, or one larger partition."""
+    ends = np.append(0, np.cumsum(sizes, dtype=np.int64))
+    first = 0
+    while first < len(sizes):
+        stop = max(first + 1, int(ends.searchsorted(ends[first] + window_bytes, "right")) - 1)
+        yield range(first, stop)
+        first = stop
+
+
+def merge_steps(
+    runs: Sequence[Run], concatenator: Concatenator, memory: MergeMemory
+) -> Iterator[Step]:
+    """The rows of ``runs`` in steps of ascending partitions. Raises ``UnreadableRunError``."""
+    if not runs:
+        return
+    firsts, lasts = np.array([run.index.partitions[[0, -1]] for run in runs], np.int64).T
+    sizes = np.zeros(lasts.max() + 1, np.int64)
+    for run in runs:
+        sizes[run.index.partitions] += run.partition_bytes()
+    read_bytes = min(READ_BYTES_MAX, memory.ahead_bytes // len(chain_starts(runs)))
+    cursors = [
+        _Cursor(run, position, concatenator, read_bytes) for position, run in enumerate(runs)
+    ]
+    for window in windows(sizes, memory.window_bytes):
+        reached = np.flatnonzero((firsts < window.stop) & (lasts >= window.start)).tolist()
+        batches = (batch for position in reached for batch in cursors[position].take(window))
+        if len(window) == 1:
+            for group in bounded(batches, concatenator, memory.window_bytes):
+                yield Step(group, np.full(sum(map(len, group)), window.start, np.uint32))
+        elif reached:
+            numbers = [runs[at].index.numbers(window.start, window.stop) for at in reached]
+            yield Step(list(batches), np.concatenate(numbers))
+
+
+def bounded(
+    batches: Iterator[pa.RecordBatch], concatenator: Concatenator, group_bytes: int
+) -> Iterator[list[pa.RecordBatch]]:
+    """Group consecutive batches; a group ends with the batch that reaches ``group_bytes``."""
+    group, size = [], 0
+    for batch in batches:
+        group.append(batch)
+        size += concatenator.size_of(batch) + sum(concatenator.dictionary_buffers(batch).values())
+        if size >= group_bytes:
+            yield group
+            group, size = [], 0
+    if group:
+        yield group
+
+
+class _Cursor:
+    """The position of a merge in one run."""
+
+    def __init__(
+        self, run: Run, position: int, concatenator: Concatenator, read_bytes: int
+    ) -> None:
+        self._index, self._position = run.index, position
+        self._concatenator, self._read_bytes = concatenator, read_bytes
+        self._unread = run.slices(0, int(run.index.starts[-1]))
+        self._ahead: deque[pa.RecordBatch] = deque()
+
+    def take(self, window: range) -> Iterator[pa.RecordBatch]:
+        """The run's rows in ``window``, which must follow the previous window."""
+        start, stop = self._index.span(window.start, window.stop)
+        missing = stop - start
+        while missing:
+            if not self._ahead:
+                self._read()
+            batch = self._ahead.popleft()
+            if len(batch) > missing:
+                self._ahead.appendleft(batch.slice(missing))
+                batch = batch.slice(0, missing)
+            missing -= len(batch)
+            yield batch
+
+    def _read(self) -> None:
+        slices: list[BlockSlice] = []
+        size = 0
+        for found in self._unread:
+            if found.header and not (slices and slices[-1].block.header == found.block.header):
+                size += found.header.size_bytes
+            slices.append(found)
+            size += found.block.size_bytes
+            if size >= self._read_bytes:
+                break
+        decoder = BlockDecoder(self._concatenator.schema)
+        try:
+            self._ahead += decoder.decode_all(slices, self._concatenator)
+        except (ProtocolError, SpillError) as error:
+            raise UnreadableRunError(self._position, error) from error

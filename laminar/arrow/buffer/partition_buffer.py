@@ -1,0 +1,406 @@
+"""Rows by partition: in memory while they fit, spilled as blocks beyond that.
+
+Invariant: between calls, the buffers of a pool together hold at most its memory limit, and a
+partition has its rows in order of arrival. A spill that fails loses no rows: only the buffer that
+needed the room fails.
+
+Rows arrive as segments, which are merged and encoded into runs of blocks when they are spilled or
+sealed. Spill files have no directory entry, so the kernel frees them however the process ends. All
+methods are thread-safe and may block on the disk: call them in a worker thread.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
+from pathlib import Path
+from threading import RLock
+from typing import Final, Self, TypeAlias
+
+import numpy as np
+import pyarrow as pa
+
+from laminar.arrow.buffer import blocks
+from laminar.arrow.buffer.blocks import Block, BlockDecoder, Run, select, with_schema
+from laminar.arrow.buffer.row_buffer import COLUMN_OVERHEAD_BYTES
+from laminar.arrow.buffer.segments import (
+    Numbers,
+    PartitionIndex,
+    Segment,
+    joined,
+    merge_blocks,
+    merged,
+    segment_of,
+    sized,
+    slices,
+    totals,
+)
+from laminar.arrow.buffer.spill_area import Extent, SpillArea
+from laminar.arrow.buffer.usage import Usage
+from laminar.arrow.codec import Piece, size_of
+from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.fixed_schema import FixedSchema
+from laminar.arrow.ipc_limits import check_carried
+from laminar.arrow.readers import reader_of
+from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
+from laminar.partition.gather import gather_rows, ranges
+
+Folder: TypeAlias = str | os.PathLike[str]
+SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
+
+BATCH_BYTES: Final = 2 << 20
+"""The rows of a partition are concatenated up to this size when they are read."""
+
+MERGE_BYTES: Final = 32 << 20
+MERGED_SEGMENTS_MIN: Final = 4
+"""So many bytes of new segments are merged into one, if each has few rows per partition."""
+
+SEGMENT_OVERHEAD_BYTES: Final = 1024
+
+SHARED_BYTES_MAX: Final = 128 << 10
+SHARED_BLOCKS: Final = 128
+"""In retained output, the small partitions of a run share about this many blocks, up to that size.
+Smaller blocks would cost more calls than their rows are worth, in writing and in merging."""
+
+SHARED_BLOCKS_PER_READ: Final = 3
+"""Readers of many neighbouring partitions allow larger blocks; each wastes about one."""
+
+
+def folders_of(spill_dir: SpillFolders) -> tuple[Path, ...]:
+    """The folders that ``spill_dir`` names."""
+    if spill_dir is None:
+        spill_dir = tempfile.gettempdir()
+    folders = [spill_dir] if isinstance(spill_dir, str | os.PathLike) else spill_dir
+    try:
+        return tuple(map(Path, folders))
+    except TypeError:
+        raise ConfigError(
+            f"spill_dir must be a folder or a list of folders, got {spill_dir!r}"
+        ) from None
+
+
+def check_no_spill_dir(spill_dir: SpillFolders) -> None:
+    """Raise ``ConfigError`` for a ``spill_dir`` beside a pool, which has folders of its own."""
+    if spill_dir is not None:
+        raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
+
+
+class BufferPool:
+    """A memory budget and spill folders, shared by any number of partition buffers.
+
+    Above the limit, the buffer that holds the most is spilled. ``spill_dir`` is one folder or a
+    list of them, by default the system's temporary directory. They take turns, and a full or
+    failing one is skipped. :class:`~laminar.errors.SpillError` is raised at once if no file can be
+    created in any. Leaving the ``with`` block closes all buffers.
+    """
+
+    def __init__(self, memory_limit_bytes: int, spill_dir: SpillFolders = None) -> None:
+        if memory_limit_bytes < 0:
+            raise ConfigError(f"the memory limit must not be negative, got {memory_limit_bytes}")
+        self.memory_limit_bytes = memory_limit_bytes
+        self.spilled_bytes = 0
+        """Bytes that its buffers have written to spill files, including those that are closed."""
+        folders = folders_of(spill_dir)
+        self._area = SpillArea(folders)
+        self.spill_dir = folders[0]
+        """The first spill folder."""
+        self._lock = RLock()
+        """Serialises the use of the disks. It is acquired before the lock of a buffer."""
+        self._usage: Usage[PartitionBuffer] = Usage()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def buffer(self, schema: pa.Schema) -> PartitionBuffer:
+        """Create an empty buffer; raises ``SchemaError`` if Arrow IPC cannot store ``schema``."""
+        return PartitionBuffer(self, schema)
+
+    @property
+    def memory_bytes(self) -> int:
+        """Bytes that all buffers hold in memory."""
+        return self._usage.memory_bytes
+
+    def shrink(self, memory_bytes: int) -> None:
+        """Spill until at most ``memory_bytes`` remain in memory.
+
+        Raises ``SpillError`` if the disks are full; all buffers then still have their rows.
+        """
+        while self.memory_bytes > max(0, memory_bytes):
+            with self._lock:
+                largest = self._usage.largest()
+                if largest is not None and self.memory_bytes > memory_bytes:
+                    largest._spill_run()
+
+    def close(self) -> None:
+        """Close all buffers."""
+        for buffer in self._usage.buffers():
+            buffer.close()
+
+
+class PartitionBuffer:
+    """The rows of one input, by partition. Created by :meth:`BufferPool.buffer`.
+
+    If there is no room for added rows, the buffer frees all its rows and every later call raises.
+    """
+
+    def __init__(
+        self, pool: BufferPool, schema: pa.Schema, _retained: Usage[PartitionBuffer] | None = None
+    ) -> None:
+        check_carried(schema)
+        self.schema = schema
+        self.memory_bytes = 0
+        """Bytes held in memory."""
+        self.spilled_bytes = 0
+        """Bytes written to spill files."""
+        self._pool = pool
+        self._fixed = FixedSchema(schema)
+        self._is_retained = _retained is not None
+        self._usages = [pool._usage] if _retained is None else [pool._usage, _retained]
+        self._concatenator = Concatenator(schema, prunes=self._is_retained)
+        self._shared_bytes = self._concatenator.grain_bytes
+        """The size of the blocks that small partitions share."""
+        self._read_share = 0.0
+        """The share of the partitions that a reader takes at once, if that is known."""
+        self._lock = RLock()
+        self._runs: list[Run] = []
+        """The older rows. A run may move to the disk at any time."""
+        self._spilled_runs = 0
+        self._extents: list[Extent] = []
+        self._segments: list[Segment] = []
+        self._segment_bytes = 0
+        self._settled = self._settled_bytes = 0
+        """The segments that are no longer considered for a merge."""
+        self._dictionaries: set[int] = set()
+        self._totals: list[Sequence[Numbers]] = []
+        """Partitions, with their rows and bytes, yet to be summed."""
+        self._counters: list[Counter[int]] | None = None
+        self._error: ClosedError | SpillError | None = None
+        self._add_memory(0)
+
+    def _add_memory(self, size_bytes: int) -> None:
+        self.memory_bytes += size_bytes
+        for usage in self._usages:
+            usage.record(self, self.memory_bytes, self.spilled_bytes)
+
+    @property
+    def rows(self) -> Counter[int]:
+        """Rows added, by partition."""
+        return self._counted()[0]
+
+    @property
+    def size_bytes(self) -> Counter[int]:
+        """Estimated Arrow size by partition, spilled or not."""
+        return self._counted()[1]
+
+    def _counted(self) -> list[Counter[int]]:
+        with self._lock:
+            if self._counters is None and self._totals:
+                partitions, *sums = (each.tolist() for each in self._sum())
+                self._counters = [Counter(dict(zip(partitions, it, strict=True))) for it in sums]
+            return self._counters or [Counter(), Counter()]
+
+    def _sum(self) -> Sequence[Numbers]:
+        self._totals = [totals(*zip(*self._totals, strict=True))]
+        return self._totals[0]
+
+    # -- adding ----------------------------------------------------------------------------
+
+    def add(self, batch: pa.RecordBatch, runs: Iterable[tuple[int, int, int]]) -> None:
+        """Add ``batch``, whose rows are covered by ``runs`` of ``(partition, start, stop)``.
+
+        The batch may be kept, so it should not be a small slice of a large one. Raises
+        ``SchemaError`` for another schema and ``SpillError`` if the disks are full.
+        """
+        self._fixed.check(batch.schema)
+        self._check_open()
+        if not (filled := [run for run in runs if run[2] > run[1]]):
+            return
+        partitions, starts, stops = np.array(filled, np.int64).T
+        if starts[0] or stops[-1] != batch.num_rows or (starts[1:] != stops[:-1]).any():
+            batch = gather_rows(batch, ranges(starts, stops - starts))
+        if (partitions[1:] > partitions[:-1]).all():
+            self._add(Segment(batch, PartitionIndex(partitions, stops - starts), size_of(batch)))
+        else:
+            self._add(segment_of(batch, np.repeat(partitions, stops - starts)))
+
+    def _add_rows(self, batch: pa.RecordBatch, numbers: Numbers, *, borrowed: bool) -> None:
+        """For shuffles: add rows by their partition ``numbers``; ``borrowed`` ones are copied."""
+        self._fixed.check(batch.schema)
+        if batch.num_rows:
+            if self._is_retained:  # its rows are read only from blocks
+                batch = self._concatenator.for_sorting(batch)
+            segment = segment_of(batch, numbers)
+            if borrowed and segment.batch is batch:
+                own = self._concatenator.copy(batch)
+                segment = Segment(own, segment.by_partition, size_of(own))
+            self._add(segment)
+
+    def _add(self, segment: Segment) -> None:
+        with self._lock:
+            self._check_open()
+            self._hold(segment)
+            if not self._is_retained:  # an output's handle has its sizes
+                index = segment.by_partition
+                self._totals.append((index.partitions, index.rows, segment.partition_bytes))
+            self._counters = None
+            if len(self._totals) > 16:
+                self._sum()
+            fresh_bytes = self._segment_bytes - self._settled_bytes
+            if fresh_bytes >= min(MERGE_BYTES, self._pool.memory_limit_bytes // 4):
+                self._settle()
+        self._make_room()
+
+    def _hold(self, segment: Segment) -> None:
+        size = segment.size_bytes + segment.by_partition.size_bytes + SEGMENT_OVERHEAD_BYTES
+        size += COLUMN_OVERHEAD_BYTES * len(self.schema)
+        # A dictionary is charged once, however many batches share it.
+        found = self._concatenator.dictionary_buffers(segment.batch)
+        size += sum(each for address, each in found.items() if address not in self._dictionaries)
+        self._dictionaries.update(found)
+        self._segments.append(segment)
+        self._segment_bytes += size
+        self._add_memory(size)
+
+    def _settle(self) -> None:
+        """Merge the new segments if reading them by partition would cost more than that."""
+        fresh = self._segments[self._settled :]
+        pieces = sum(len(segment.by_partition.partitions) + 4 for segment in fresh)
+        small = sum(it.size_bytes for it in fresh) < pieces * self._concatenator.grain_bytes
+        worthwhile = small and len(fresh) >= MERGED_SEGMENTS_MIN
+        if worthwhile and (one := merged(fresh, -sys.maxsize, sys.maxsize, self._concatenator)):
+            kept = self._segments[: self._settled]
+            self._drop_segments()
+            for segment in (*kept, one):
+                self._hold(segment)
+        self._settled, self._settled_bytes = len(self._segments), self._segment_bytes
+
+    def _drop_segments(self) -> None:
+        self._add_memory(-self._segment_bytes)
+        self._segments, self._dictionaries = [], set()
+        self._segment_bytes = self._settled = self._settled_bytes = 0
+
+    def _make_room(self) -> None:
+        try:
+            try:
+                self._pool.shrink(self._pool.memory_limit_bytes)
+            except SpillError:
+                if self._pool._usage.largest() in (self, None):
+                    raise
+                self.spill()  # the disks may have room for this smaller buffer
+        except SpillError as error:
+            self._close(SpillError(str(error)))
+            raise
+
+    # -- encoding --------------------------------------------------------------------------
+
+    def spill(self) -> None:
+        """Move all resident rows to disk. Raises ``SpillError``, which loses none of them."""
+        with self._pool._lock, self._lock:
+            self._check_open()
+            while self.memory_bytes:
+                self._spill_run()
+
+    def _spill_run(self) -> None:
+        """Write the oldest resident run, or else the segments."""
+        write = self._pool._area.write
+        with self._lock:
+            if self._spilled_runs < len(self._runs):
+                resident = self._runs[self._spilled_runs]
+                run = write(resident.index, resident, self.schema, self._extents)
+                self.spilled_bytes += run.stored_bytes
+                self._add_memory(-resident.memory_bytes)
+                resident.move_to(run)
+            elif self._segments:
+                run = write(*self._encoded(), self.schema, self._extents)
+                self._runs.append(run)
+                self.spilled_bytes += run.stored_bytes
+                self._drop_segments()
+            else:
+                return
+            self._spilled_runs += 1
+            self._pool.spilled_bytes += run.stored_bytes
+
+    def _seal(self, bytes_min: int = 1) -> None:
+        """For retained output: encode the segments in memory, if they have ``bytes_min``."""
+        with self._lock:
+            self._check_open()
+            if self._segment_bytes < bytes_min:
+                return
+            self._runs.append(Run(*self._encoded()))
+            self._drop_segments()
+            self._add_memory(self._runs[-1].memory_bytes)
+        self._make_room()
+
+    def _encoded(self) -> tuple[PartitionIndex, Iterator[Block]]:
+        if self._is_retained:
+            wanted = min(SHARED_BYTES_MAX, self._segment_bytes // SHARED_BLOCKS)
+            per_read = int(self._segment_bytes * self._read_share)
+            for_readers = min(blocks.BLOCK_BYTES // 2, per_read // SHARED_BLOCKS_PER_READ)
+            self._shared_bytes = max(self._shared_bytes, wanted, for_readers)
+        index, batches = merge_blocks(
+            self._segments, self._concatenator, blocks.BLOCK_BYTES, self._shared_bytes
+        )
+        return index, blocks.encode(batches, self._concatenator, blocks.BLOCK_BYTES)
+
+    # -- reading ---------------------------------------------------------------------------
+
+    def reader(self, partition: int) -> pa.RecordBatchReader:
+        """Stream the rows added to ``partition`` so far; valid until the buffer is closed.
+
+        A partition can be read any number of times. An empty one has one batch without rows.
+        """
+        number = int(partition)
+        with self._lock:
+            self._check_open()
+            self._settle()
+            resident = list(slices(self._segments, number, number + 1))
+            rows = self._rows(self._runs.copy(), resident, number)
+        return reader_of(self.schema, rows)
+
+    def _rows(
+        self, runs: list[Run], resident: list[Piece], partition: int
+    ) -> Iterator[pa.RecordBatch]:
+        spilled = joined(
+            sized(self._spilled(runs, partition)), self._concatenator, BATCH_BYTES // 8
+        )
+        for batches in (spilled, joined(resident, self._concatenator, BATCH_BYTES)):
+            for batch in batches:
+                self._check_open()  # misuse must fail on small inputs too
+                yield with_schema(batch, self.schema)
+
+    def _spilled(self, runs: list[Run], partition: int) -> Iterator[pa.RecordBatch]:
+        decoder = BlockDecoder(self.schema)
+        for _, found in select(runs, [(partition, partition + 1)]):
+            self._check_open()
+            try:
+                yield decoder.decode(found)
+            except ProtocolError as error:
+                raise SpillError(
+                    f"{found.block.place} is corrupt: {error.detail}; check that disk, and run "
+                    "the shuffle again"
+                ) from error
+
+    def close(self) -> None:
+        """Free the memory and the disk space. Idempotent."""
+        self._close(ClosedError("the partition buffer is closed; read before closing it"))
+
+    def _close(self, error: ClosedError | SpillError) -> None:
+        with self._pool._lock, self._lock:
+            if self._error is None:
+                self._error = error
+                self._drop_segments()
+                for usage in self._usages:
+                    usage.remove(self)
+                self._runs, self.memory_bytes = [], 0
+                self._pool._area.release(self._extents)
+
+    def _check_open(self) -> None:
+        if self._error is not None:
+            raise copy(self._error)  # or it would collect the frames of all callers

@@ -1,0 +1,142 @@
+"""Concatenates and copies batches of one schema, where that changes no value and no order."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.arrow.codec import any_type, concat, copied, empty_batch, size_of
+from laminar.arrow.compaction import columns_to_trim, trim
+from laminar.arrow.dictionaries import pruned
+from laminar.arrow.views import with_views, without_views
+from laminar.partition.gather import is_view, unused_view_bytes
+
+UNIFIED_BYTES_MAX: Final = 16 << 20
+"""Dictionaries that are larger together are not unified."""
+
+_TEXT_IDS: Final = (pa.string().id, pa.large_string().id)
+
+
+class Concatenator:
+    """Inspects ``schema`` once, for any number of its batches.
+
+    With ``prunes``, large dictionaries may lose the values that a batch does not use.
+    """
+
+    def __init__(
+        self, schema: pa.Schema, unified_bytes_max: int = UNIFIED_BYTES_MAX, *, prunes: bool = False
+    ) -> None:
+        self.schema = schema
+        self.grain_bytes = 2048 + 8 * size_of(empty_batch(schema))
+        """The size below which a batch costs more in metadata and calls than in its rows."""
+        kinds = schema.types
+        self._encoded = [n for n, kind in enumerate(kinds) if any_type(kind, pat.is_dictionary)]
+        self._pruned = self._encoded if prunes else []
+        self._untrimmed = [n for n in columns_to_trim(schema) if not is_view(kinds[n])]
+        self._views = [n for n, kind in enumerate(kinds) if is_view(kind)]
+        self._unifies = all(_may_be_unified(kinds[n]) for n in self._encoded)
+        self._unified_bytes_max = min(unified_bytes_max, UNIFIED_BYTES_MAX)
+        self._is_flat = bool(kinds) and not self._encoded and all(map(_is_flat, kinds))
+
+    @property
+    def has_dictionaries(self) -> bool:
+        """Whether any column, at any depth, is dictionary-encoded."""
+        return bool(self._encoded)
+
+    def size_of(self, batch: pa.RecordBatch) -> int:
+        """About the size of the rows of ``batch``, even if it is a slice of a view array."""
+        size = size_of(batch)
+        for number in self._views:
+            size -= max(0, unused_view_bytes(batch.column(number)))
+        return size
+
+    def copy(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """The rows of ``batch`` in buffers of their own; dictionaries are shared."""
+        if not self._is_flat or not batch.num_rows:
+            return copied(batch)
+        return concat([batch, batch.slice(0, 0)])  # faster than gathering; one alone may be shared
+
+    def for_sorting(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """``batch`` in types that are cheap to sort and slice; :meth:`trim` restores the schema."""
+        return without_views(batch, self._views)
+
+    def trim(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """``batch`` in a form that is serialized with only its own rows."""
+        return trim(with_views(batch, self.schema, self._views), self._untrimmed)
+
+    def prune(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """``batch`` without the unused values of large dictionaries, if pruning is allowed."""
+        return pruned(batch, self._pruned) if self._pruned else batch
+
+    def join(self, batches: list[pa.RecordBatch]) -> list[pa.RecordBatch]:
+        """``batches`` as one batch, or separate if that is impossible or costs too much."""
+        if len(batches) < 2:
+            return batches
+        if self._views and any(batch.schema != batches[0].schema for batch in batches):
+            batches = list(map(self.trim, batches))  # for_sorting() has converted only some
+        if self._encoded and not self.share_dictionaries(batches):
+            batches = list(map(self.prune, batches))
+            if not self._is_worth_unifying(batches):
+                return batches
+        try:
+            return [concat(batches)]
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowCapacityError):
+            return batches  # e.g. dictionaries that together overflow their index type
+
+    def dictionary_buffers(self, batch: pa.RecordBatch) -> dict[int, int]:
+        """The size of each buffer of the dictionaries of ``batch``, by address."""
+        buffers = (one for array in self._dictionaries(batch) for one in array.buffers() if one)
+        return {buffer.address: buffer.size for buffer in buffers}
+
+    def _dictionaries(self, batch: pa.RecordBatch) -> list[Any]:
+        if self._unifies:  # then no dictionary is nested
+            columns: Iterator[Any] = map(batch.column, self._encoded)
+            return [column.dictionary for column in columns]
+        return [found for n in self._encoded for found in _dictionaries_in(batch.column(n))]
+
+    def share_dictionaries(self, batches: list[pa.RecordBatch]) -> bool:
+        """Whether all ``batches`` have identical dictionaries."""
+        first, others = self._dictionaries(batches[0]), map(self._dictionaries, batches[1:])
+        return all(all(map(_is_identical, first, other)) for other in others)
+
+    def _is_worth_unifying(self, batches: list[pa.RecordBatch]) -> bool:
+        """Unifying reads every dictionary, however few of its values the rows use."""
+        dictionaries = (array for batch in batches for array in self._dictionaries(batch))
+        size = sum(array.get_total_buffer_size() for array in dictionaries)
+        worthwhile = 16 * sum(size_of(batch) + self.grain_bytes for batch in batches)
+        return self._unifies and size <= min(self._unified_bytes_max, worthwhile)
+
+
+def _is_flat(kind: pa.DataType) -> bool:
+    return not (pat.is_nested(kind) or isinstance(kind, pa.BaseExtensionType) or is_view(kind))
+
+
+def _may_be_unified(kind: Any) -> bool:
+    """Unifying may reorder values, and takes -0.0 for 0.0."""
+    if not pat.is_dictionary(kind) or kind.ordered:
+        return False
+    return not (kind.value_type.num_fields or pat.is_floating(kind.value_type))
+
+
+def _is_identical(left: Any, right: Any) -> bool:
+    if (len(left), left.offset) != (len(right), right.offset) or left.type.num_fields:
+        return False
+    if left.type.id in _TEXT_IDS:  # equal text has equal bytes, which does not hold for floats
+        return bool(left.equals(right))
+    return [it or b"" for it in left.buffers()] == [it or b"" for it in right.buffers()]
+
+
+def _dictionaries_in(array: Any) -> Iterator[Any]:
+    kind = array.type
+    if isinstance(kind, pa.BaseExtensionType):
+        yield from _dictionaries_in(array.storage)
+    elif pat.is_dictionary(kind):
+        yield array.dictionary
+    elif pat.is_struct(kind) or pat.is_union(kind):
+        for index in range(kind.num_fields):
+            yield from _dictionaries_in(array.field(index))
+    elif kind.num_fields:
+        yield from _dictionaries_in(array.values)

@@ -1,1 +1,0 @@
-"""Arrow batches as frame bodies: codec, limits, schema comparison."""

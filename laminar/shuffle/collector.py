@@ -1,0 +1,223 @@
+"""Collector: gathers the input of a bounded shuffle into steps, which are partitioned at once.
+
+Partitioning has a cost for each peer, partition and column of every call. A step is large enough
+for that to be small beside the cost of its rows, whatever the size of the caller's batches.
+
+Invariant: steps have each caller's rows in order. Rows that wait for a step are a copy, unless they
+are immutable and keep little other memory alive. Thread-safe.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from threading import Lock
+from typing import Final, TypeAlias, cast
+
+import pyarrow as pa
+
+from laminar.arrow.buffer.segments import Numbers
+from laminar.arrow.codec import (
+    ArrowData,
+    SupportsArrowArray,
+    SupportsArrowStream,
+    batches_of,
+    is_pyarrow,
+    split_rows,
+)
+from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.fixed_schema import FixedSchema
+from laminar.arrow.pandas_index import without_undeclared_index
+from laminar.errors import ConfigError
+from laminar.partition.numbered_partitioner import PartitionNumbers, checked_numbers
+from laminar.shuffle.routing import Routing
+
+Rows: TypeAlias = ArrowData | Iterable[ArrowData]
+Placing: TypeAlias = "PartitionNumbers | Callable[[pa.RecordBatch], PartitionNumbers]"
+"""The partitions of the rows, or a function that returns them for each batch."""
+
+STEP_BYTES_MIN: Final = 1 << 20
+STEP_BYTES_MAX: Final = 64 << 20
+
+PIECE_BYTES: Final = 4 << 20
+"""A batch up to this size is never cut, and a step may have it under any memory limit."""
+
+PEER_GRAINS: Final = 48
+PARTITION_GRAINS: Final = 2
+"""What a step should have for each peer and each partition, in ``Concatenator.grain_bytes``."""
+
+BATCHES_MAX: Final = 256
+"""So many waiting batches are concatenated, because tiny ones are mostly overhead."""
+
+
+class Collector:
+    """The input of the shuffle ``name`` on one node. ``schema`` defaults to that of the rows.
+
+    A step has ``partition_bytes`` for each partition, if memory allows. ``are_immutable`` promises
+    that the caller never changes the memory of a batch.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        routing: Routing,
+        schema: pa.Schema | None,
+        memory_limit_bytes: int,
+        dictionary_bytes_max: int = sys.maxsize,
+        *,
+        partition_bytes: int = 0,
+        are_immutable: bool = False,
+    ) -> None:
+        self.steps: deque[list[pa.RecordBatch]] = deque()
+        """Complete steps, oldest first; see :meth:`take`."""
+        self._name, self._routing = name, routing
+        self._declared = schema
+        self._schema = None if schema is None else FixedSchema(schema)
+        self._step_bytes = min(STEP_BYTES_MAX, max(PIECE_BYTES, memory_limit_bytes // 4))
+        self._dictionary_bytes_max = dictionary_bytes_max
+        self._partition_bytes, self._are_immutable = partition_bytes, are_immutable
+        self._lock = Lock()
+        self._begun = False
+        self._waiting: list[pa.RecordBatch] = []
+        self._waiting_bytes = self._joined = 0
+        self._dictionaries: dict[int, int] = {}
+        self._concatenator = Concatenator(pa.schema([]))
+
+    def add(self, data: Rows, partition: Placing | None) -> Iterator[bool]:
+        """Read ``data``, and yield after each piece whether the caller must take all steps now.
+
+        The first rows are a step at once, so that their errors are raised where they are inserted.
+        """
+        numbers = None
+        if partition is not None:
+            if not self._routing.takes_numbers:
+                raise ConfigError(f"shuffle {self._name!r} places rows itself: omit partition")
+            if not callable(partition):
+                numbers = checked_numbers(partition, self._routing.count)
+        rows = 0
+        for batches, foreign in _pieces(data, self._declared):
+            borrowed, size, begins = [], 0, False
+            for batch in batches:
+                start, rows = rows, rows + batch.num_rows
+                if callable(partition):
+                    tagged = self._tagged(batch, self._numbers_of(batch, partition), 0)
+                else:
+                    tagged = self._tagged(batch, numbers, start)
+                begins = begins or (not self._begun and self._begin(tagged.schema))
+                for piece, piece_bytes in self._cut(tagged):
+                    borrowed.append(self._concatenator.copy(piece) if foreign else piece)
+                    size += piece_bytes + self._new_dictionary_bytes(piece)
+                    # A step is complete when another piece like this one would not fit.
+                    if self._waiting_bytes + size + piece_bytes > self._step_bytes:
+                        self.flush(borrowed)
+                        borrowed, size, begins = [], 0, False
+                        yield True
+            if begins:
+                self.flush(borrowed)
+            elif borrowed:
+                self._keep(borrowed, size, copied=foreign or all(map(self.may_keep, borrowed)))
+            yield begins
+        if numbers is not None and numbers.ndim and rows != len(numbers):
+            raise _count_error(numbers, f"{rows:,}")
+
+    def may_keep(self, batch: pa.RecordBatch) -> bool:
+        """Whether ``batch`` can be held as it is: it is immutable, and no small slice."""
+        if not self._are_immutable:
+            return False
+        return 3 * batch.get_total_buffer_size() <= 4 * self._concatenator.size_of(batch)
+
+    def flush(self, last: Iterable[pa.RecordBatch] = ()) -> None:
+        """Make the waiting rows, followed by ``last``, a step."""
+        with self._lock:
+            if step := [*self._waiting, *last]:
+                self.steps.append(step)
+            self._waiting, self._waiting_bytes, self._joined = [], 0, 0
+
+    def discard(self) -> None:
+        """Drop the waiting rows of a failed shuffle."""
+        with self._lock:
+            self._waiting, self._waiting_bytes, self._joined = [], 0, 0
+
+    def take(self) -> list[pa.RecordBatch]:
+        """The oldest step, as the partitioner takes it: usually one batch."""
+        step = self.steps.popleft()
+        batches = self._concatenator.join(list(filter(len, step)) or step[:1])
+        return list(map(self._routing.outgoing, batches))
+
+    def _numbers_of(
+        self, batch: pa.RecordBatch, function: Callable[[pa.RecordBatch], PartitionNumbers]
+    ) -> Numbers:
+        numbers = checked_numbers(function(batch) if len(batch) else 0, self._routing.count)
+        if numbers.ndim and len(numbers) != len(batch):
+            raise _count_error(numbers, f"{len(batch):,}")
+        return numbers
+
+    def _tagged(self, batch: pa.RecordBatch, numbers: Numbers | None, at: int) -> pa.RecordBatch:
+        with self._lock:
+            self._schema = self._schema or FixedSchema(batch.schema)
+        self._schema.check(batch.schema)
+        if numbers is not None and numbers.ndim:
+            if at + batch.num_rows > len(numbers):
+                raise _count_error(numbers, "more")
+            numbers = numbers[at : at + batch.num_rows]
+        return self._routing.tagged(batch, numbers)
+
+    def _begin(self, schema: pa.Schema) -> bool:
+        """Size the steps for ``schema``; return whether these are the first rows."""
+        with self._lock:
+            if self._begun:
+                return False
+            self._concatenator = Concatenator(schema, self._dictionary_bytes_max)
+            routing = self._routing
+            peers = min(len(routing.nodes), routing.count)
+            grains = max(PEER_GRAINS * peers, PARTITION_GRAINS * routing.count)
+            wanted = max(
+                grains * self._concatenator.grain_bytes, routing.count * self._partition_bytes
+            )
+            self._step_bytes = max(STEP_BYTES_MIN, min(self._step_bytes, wanted))
+            self._begun = True
+            return True
+
+    def _cut(self, batch: pa.RecordBatch) -> Iterable[tuple[pa.RecordBatch, int]]:
+        bytes_max = max(PIECE_BYTES, self._step_bytes)
+        if (size := self._concatenator.size_of(batch)) <= bytes_max:
+            return ((batch, size),)
+        return split_rows(batch, bytes_max, sys.maxsize)
+
+    def _new_dictionary_bytes(self, batch: pa.RecordBatch) -> int:
+        """The size of its dictionaries that the previous batch did not have."""
+        if not self._concatenator.has_dictionaries:
+            return 0
+        known, found = self._dictionaries, self._concatenator.dictionary_buffers(batch)
+        self._dictionaries = found
+        return sum(size for address, size in found.items() if address not in known)
+
+    def _keep(self, batches: list[pa.RecordBatch], size: int, *, copied: bool) -> None:
+        join, copy = self._concatenator.join, self._concatenator.copy
+        batches = list(filter(len, batches))
+        own = batches if copied else list(map(copy, join(batches)))
+        with self._lock:
+            self._waiting += own
+            self._waiting_bytes += size
+            if len(self._waiting) - self._joined >= BATCHES_MAX:
+                self._waiting[self._joined :] = join(self._waiting[self._joined :])
+                self._joined = len(self._waiting)
+
+
+def _pieces(
+    data: Rows, declared: pa.Schema | None
+) -> Iterator[tuple[Iterable[pa.RecordBatch], bool]]:
+    """Batches between which none of the caller's code runs, and whether they are foreign."""
+    single = isinstance(data, pa.RecordBatch | pa.Table | SupportsArrowStream | SupportsArrowArray)
+    many = not single and isinstance(data, Iterable) and not isinstance(data, str | Mapping)
+    for each in cast("Iterable[ArrowData]", data if many else [data]):
+        if isinstance(each, pa.Table):
+            yield batches_of(each), False
+        else:
+            batches = batches_of(without_undeclared_index(each, declared))
+            yield from (((batch,), not is_pyarrow(each)) for batch in batches)
+
+
+def _count_error(numbers: Numbers, rows: str) -> ConfigError:
+    return ConfigError(f"partition has {len(numbers):,} values, but there are {rows} rows")
