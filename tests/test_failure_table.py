@@ -104,7 +104,7 @@ TESTS = {
     "The driver dies": {
         TASKS: """
             batch/test_driver_loss.py::test_the_workers_exit_and_nothing_is_published
-            repartition/compute/test_map_resume.py::test_a_killed_or_interrupted_driver_is_resumed
+            compute/test_map_resume.py::test_a_killed_or_interrupted_driver_is_resumed
         """,
         SHUFFLE: """
             batch/test_driver_loss.py::test_the_workers_exit_and_nothing_is_published

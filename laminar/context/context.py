@@ -42,6 +42,8 @@ from laminar.batch.report.monitor import Monitor
 from laminar.batch.results import no_result, read_result
 from laminar.batch.spec import NamedInput
 from laminar.batch.summary import OnProgress, Summary
+from laminar.compute.function import PackedFunction, name_of
+from laminar.compute.keys import with_keys
 from laminar.context import keywords
 from laminar.context.catalog import Catalog, Entry, is_mentioned
 from laminar.context.function_inputs import function_inputs
@@ -52,8 +54,6 @@ from laminar.io.input_options import InputOptions
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.script import Parameters, Session
 from laminar.query.statements import Statement, all_of, analyzed_script, checked_statements
-from laminar.repartition.compute.function import PackedFunction, name_of
-from laminar.repartition.compute.keys import with_keys
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
     from laminar.batch.report.server import DashboardServer

@@ -18,11 +18,11 @@ from laminar.batch.report.monitor import Monitor
 from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec, NamedInput
 from laminar.batch.summary import Summary, log_notes
+from laminar.compute.function import WORKER_MODULES, PackedFunction
+from laminar.compute.program import FunctionProgram
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import Workers
 from laminar.hosting.user_modules import module_versions
-from laminar.repartition.compute.function import WORKER_MODULES, PackedFunction
-from laminar.repartition.compute.program import FunctionProgram
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
     from laminar.query.job import QueryPlan, SqlJob

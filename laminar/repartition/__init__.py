@@ -1,7 +1,9 @@
-"""The jobs that repartition files by key: ``laminar shuffle`` and ``map_partitions``.
+"""The pipelined job that repartitions files by key: ``laminar shuffle``.
 
-``run_shuffle`` is the API of the pipelined shuffle. ``coordinator`` assigns splits with the pure
-``scheduler``, and ``worker`` moves the rows; ``protocol`` has their messages. ``compute`` runs a
-function on each partition, as stages of tasks, and ``map_sql`` is the query of ``laminar map``.
-The request, the input planner and the task runtime are in :mod:`laminar.batch`.
+``run_shuffle`` is its Python API. ``coordinator`` assigns splits with the pure ``scheduler``, and
+``worker`` moves the rows; ``protocol`` has their messages. The request and the input planner are in
+:mod:`laminar.batch`.
+
+The job does not run as stages of tasks: rows go straight from readers to writers, which needs no
+scratch disk and less CPU.
 """

@@ -16,9 +16,9 @@ import pytest
 import laminar
 from laminar.batch.exchange.merge_plan import plan_merge
 from laminar.batch.protocol import JobSettings
+from laminar.compute.call_runs import call_runs
 from laminar.hosting.cores import WorkerSize
 from laminar.io.naming import partition_of
-from laminar.repartition.compute.call_runs import call_runs
 from tests.batch.test_losses import IDS, kills, run_map
 from tests.batch.thread_host import ThreadHost
 from tests.query.mechanisms import with_merged_outputs
@@ -108,7 +108,7 @@ def test_a_job_spills_to_all_usable_folders_and_leaves_nothing(numbers, tmp_path
     monkeypatch.setattr("laminar.batch.task_sizes.SCAN_TASK_BYTES", 1)
     monkeypatch.setattr("laminar.query.memory.Memory.buffer_bytes", 0)
     monkeypatch.setattr(
-        "laminar.repartition.compute.program.JobSettings",
+        "laminar.compute.program.JobSettings",
         lambda _, *rest, **more: JobSettings(0, *rest, **more),
     )
     (tmp_path / "file").touch()

@@ -16,12 +16,12 @@ from laminar.batch import protocol, task_sizes
 from laminar.batch.inputs import reading_inputs
 from laminar.batch.spec import JobSpec
 from laminar.batch.worker import results
+from laminar.compute.function import PackedFunction
+from laminar.compute.keys import with_keys
+from laminar.compute.program import FunctionProgram
 from laminar.errors import SpillError
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
-from laminar.repartition.compute.function import PackedFunction
-from laminar.repartition.compute.keys import with_keys
-from laminar.repartition.compute.program import FunctionProgram
 from tests.batch.thread_host import ThreadHost, run_on_threads
 from tests.query.workers import run, without_memory
 

@@ -34,7 +34,7 @@ def preload_forking_command():
     prefork = import_module("laminar.hosting.prefork")
     could_fork = prefork.can_fork(1)
     prefork.PreforkHost(0, "laminar.repartition")
-    import_module("laminar.repartition.compute.program")
+    import_module("laminar.compute.program")
     import_module("laminar.batch.worker.process")
     prefork.can_fork = lambda _: could_fork
 

@@ -15,8 +15,8 @@ from laminar import Data, SinglePartitioner, flow
 from laminar.arrow.codec import single_batch
 from laminar.batch.distributed_input import _stage_partition
 from laminar.batch.inputs import staged
+from laminar.compute.function_results import result_batches
 from laminar.flow.testing import JobTester
-from laminar.repartition.compute.function_results import result_batches
 from laminar.state.keyed_state import KeyedState
 from tests.shuffle.endpoints import cluster
 from tests.shuffle.retained.nodes import member

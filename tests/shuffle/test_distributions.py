@@ -13,9 +13,9 @@ import pyarrow as pa
 import pytest
 
 import laminar
+from laminar.compute.key_types import aligned
 from laminar.errors import ConfigError, PartitionerMismatchError, SchemaError, UnsupportedKeyError
 from laminar.partition.fingerprint import Agreement
-from laminar.repartition.compute.key_types import aligned
 from tests.node.clusters import cluster
 from tests.shuffle.test_partitioned import AB, member, on_both
 

@@ -19,12 +19,12 @@ from laminar.cli.batch_run import run_monitored, run_with_display
 from laminar.cli.commands import shuffle
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
+from laminar.compute.function import WORKER_MODULES, PackedFunction, Query
+from laminar.compute.keys import with_keys
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.prefork import PreforkHost
 from laminar.io.input_options import InputOptions
-from laminar.repartition.compute.function import WORKER_MODULES, PackedFunction, Query
-from laminar.repartition.compute.keys import with_keys
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -45,7 +45,7 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
         # These load Arrow, which must come after the fork.
         from laminar.batch.driver.pool import open_pool
         from laminar.batch.driver.running import run_program
-        from laminar.repartition.compute.program import FunctionProgram
+        from laminar.compute.program import FunctionProgram
 
         async with open_pool(host, spec.size, WORKER_MODULES, options.capacity_timeout_s) as pool:
             program = FunctionProgram.of(

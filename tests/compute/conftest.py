@@ -9,12 +9,12 @@ import pytest
 from laminar.batch.inputs import reading_inputs
 from laminar.batch.protocol import Finished
 from laminar.batch.spec import JobSpec
+from laminar.compute.function import PackedFunction
+from laminar.compute.keys import with_keys
+from laminar.compute.program import FunctionProgram
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import MIB
-from laminar.repartition.compute.function import PackedFunction
-from laminar.repartition.compute.keys import with_keys
-from laminar.repartition.compute.program import FunctionProgram
 from tests.batch.thread_host import ThreadHost, run_on_threads
 
 

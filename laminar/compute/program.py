@@ -23,17 +23,17 @@ from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Snapshot, Summary
 from laminar.batch.user_code import UserCode
+from laminar.compute.call_runs import call_runs
+from laminar.compute.function import PackedFunction
+from laminar.compute.function_input import Share
+from laminar.compute.plan import ComputePlan, InputPlan
+from laminar.compute.results import combined
+from laminar.compute.resume.finished import FinishedPartitions
+from laminar.compute.tasks import Calls, CallWork, PlanWork, ReadWork
 from laminar.errors import JobError
 from laminar.io.commit.tables import open_table
 from laminar.io.naming import partition_of
 from laminar.io.read.plan import Split, estimated_bytes
-from laminar.repartition.compute.call_runs import call_runs
-from laminar.repartition.compute.function import PackedFunction
-from laminar.repartition.compute.function_input import Share
-from laminar.repartition.compute.plan import ComputePlan, InputPlan
-from laminar.repartition.compute.results import combined
-from laminar.repartition.compute.resume.finished import FinishedPartitions
-from laminar.repartition.compute.tasks import Calls, CallWork, PlanWork, ReadWork
 from laminar.storage.cloud.names import is_remote
 from laminar.units import plural
 

@@ -8,9 +8,9 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from laminar.repartition.map_sql.crossings import Inspection
-from laminar.repartition.map_sql.syntax import Parser
-from laminar.repartition.map_sql.used_columns import used_columns
+from laminar.compute.map_sql.crossings import Inspection
+from laminar.compute.map_sql.syntax import Parser
+from laminar.compute.map_sql.used_columns import used_columns
 
 PARTITIONS = 3
 KEYS = {"t": ["k"], "u": ["k"], "b": []}

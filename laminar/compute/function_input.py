@@ -23,6 +23,7 @@ from laminar.batch.spec import JobSpec
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.batch.worker.partitioned_input import verified_keys
+from laminar.compute.plan import InputPlan, with_select
 from laminar.errors import FunctionError, InputError, LaminarError
 from laminar.io.memory_budget import MIB
 from laminar.io.read.plan import Split, runs_of
@@ -30,7 +31,6 @@ from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import conform, physical_schema, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.repartition.compute.plan import InputPlan, with_select
 from laminar.shuffle.retained.handle import ShuffleOutput
 
 SAMPLED_ROWS: Final = 50_000

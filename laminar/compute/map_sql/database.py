@@ -11,12 +11,12 @@ import duckdb
 import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch, size_of
+from laminar.compute.map_sql.column_types import readable, restored
+from laminar.compute.map_sql.plan import QueryPlan
 from laminar.errors import FunctionError, InputError
 from laminar.io.read.where.sql import identifier, literal
 from laminar.io.schema import conform, unpack_schema
 from laminar.partition.gather import no_rows
-from laminar.repartition.map_sql.column_types import readable, restored
-from laminar.repartition.map_sql.plan import QueryPlan
 
 BATCH_ROWS: Final = 16_384
 """DuckDB's default batches are so large that each is allocated from fresh pages."""

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pyarrow as pa
 
+from laminar.compute.map_sql.relations import Column, Relation, Scope, coalesced, positional
+from laminar.compute.map_sql.syntax import arguments, expressions, operands, ordinal
 from laminar.io.read.where.sql import Node
-from laminar.repartition.map_sql.relations import Column, Relation, Scope, coalesced, positional
-from laminar.repartition.map_sql.syntax import arguments, expressions, operands, ordinal
 
 
 def grouping_term(node: Node, scope: Scope, outputs: Sequence[Column]) -> Column:

@@ -15,15 +15,15 @@ from types import CodeType
 from typing import TYPE_CHECKING, Final
 
 from laminar.batch.worker.calls import raised_by_user
+from laminar.compute.resume.function_digest import digest_of
 from laminar.errors import ConfigError, FunctionError, LaminarError
-from laminar.repartition.compute.resume.function_digest import digest_of
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
 WORKER_MODULES: Final = (
-    "laminar.repartition.compute.tasks",
-    "laminar.repartition.compute.planning",
+    "laminar.compute.tasks",
+    "laminar.compute.planning",
 )
 
 
@@ -120,8 +120,8 @@ class Query:
 
     def __call__(self, /, **inputs: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
         """Run the query on one partition, with default settings; a job plans its own."""
-        from laminar.repartition.map_sql.database import Database
-        from laminar.repartition.map_sql.plan import QueryPlan
+        from laminar.compute.map_sql.database import Database
+        from laminar.compute.map_sql.plan import QueryPlan
 
         with Database(QueryPlan()) as database:
             yield from database.run(self.sql, inputs, 1 << 30)

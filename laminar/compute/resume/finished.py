@@ -13,15 +13,15 @@ from laminar.batch.driver.job import Job
 from laminar.batch.publisher import TaskOutput
 from laminar.batch.results import TaskFiles
 from laminar.batch.spec import JobSpec
+from laminar.compute.plan import ComputePlan
+from laminar.compute.results import Agreement
+from laminar.compute.resume.manifest import MapManifest
+from laminar.compute.resume.saver import Saver
 from laminar.errors import FunctionError
 from laminar.io.commit.outputs import MISLED
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
 from laminar.io.target import RESTART_REMEDY
-from laminar.repartition.compute.plan import ComputePlan
-from laminar.repartition.compute.results import Agreement
-from laminar.repartition.compute.resume.manifest import MapManifest
-from laminar.repartition.compute.resume.saver import Saver
 from laminar.units import plural
 
 FLUSH_WAIT_S: Final = 5.0

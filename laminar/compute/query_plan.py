@@ -13,20 +13,20 @@ import pyarrow as pa
 from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.result_layout import check_result_types, result_layout
 from laminar.batch.spec import JobSpec
+from laminar.compute.function import Query, user_code
+from laminar.compute.map_sql.column_types import restored
+from laminar.compute.map_sql.crossings import Inspection
+from laminar.compute.map_sql.database import Database
+from laminar.compute.map_sql.plan import QueryPlan
+from laminar.compute.map_sql.relations import Column, Origin, positional
+from laminar.compute.map_sql.syntax import Parser
+from laminar.compute.map_sql.used_columns import used_columns
 from laminar.errors import ConfigError, JobError
 from laminar.io.nested import map_fields, with_tag
 from laminar.io.read.where.row_filter import time_zone
 from laminar.io.read.where.sql import SqlError
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
-from laminar.repartition.compute.function import Query, user_code
-from laminar.repartition.map_sql.column_types import restored
-from laminar.repartition.map_sql.crossings import Inspection
-from laminar.repartition.map_sql.database import Database
-from laminar.repartition.map_sql.plan import QueryPlan
-from laminar.repartition.map_sql.relations import Column, Origin, positional
-from laminar.repartition.map_sql.syntax import Parser
-from laminar.repartition.map_sql.used_columns import used_columns
 
 
 def needed_columns(

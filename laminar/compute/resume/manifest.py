@@ -13,6 +13,7 @@ import msgspec
 
 from laminar.batch.results import TaskFiles
 from laminar.batch.spec import JobSpec
+from laminar.compute.plan import ComputePlan, EarlierPlan
 from laminar.errors import ResumeError
 from laminar.formats import check_header
 from laminar.io.naming import MAP_MANIFEST_START
@@ -20,7 +21,6 @@ from laminar.io.schema import selected, unpack_schema
 from laminar.io.target import RESTART_REMEDY, File
 from laminar.partition.hash_names import HashName
 from laminar.repartition import manifest as shared
-from laminar.repartition.compute.plan import ComputePlan, EarlierPlan
 
 FORMAT: Final = 1
 

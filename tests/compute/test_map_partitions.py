@@ -17,8 +17,8 @@ import pyarrow as pa
 import pytest
 
 from laminar import FunctionError, HashPartitioner, map_partitions, run_shuffle
-from laminar.repartition.compute.function import Query
-from tests.repartition.compute.queries import ALL, KEYS, QUERIES, expected, found, write_inputs
+from laminar.compute.function import Query
+from tests.compute.queries import ALL, KEYS, QUERIES, expected, found, write_inputs
 
 SMALL_LIMIT = 64 << 20
 

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 import pyarrow as pa
 
+from laminar.compute.map_sql.syntax import arguments
 from laminar.io.read.where.sql import Node
-from laminar.repartition.map_sql.syntax import arguments
 
 _SELECTORS = frozenset(
     {"min", "max", "first", "last", "any_value", "mode", "arg_min", "arg_max", "min_by", "max_by"}

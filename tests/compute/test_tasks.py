@@ -18,18 +18,18 @@ from laminar.batch.inputs import reading_inputs
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings
 from laminar.batch.spec import JobSpec
+from laminar.compute.function import PackedFunction, Query
+from laminar.compute.key_types import aligned
+from laminar.compute.keys import with_keys
+from laminar.compute.planning import default_partitions, plan_compute
+from laminar.compute.program import FunctionProgram
 from laminar.errors import ConfigError, FunctionError, InputError, UnsupportedKeyError
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import MIB
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions
-from laminar.repartition.compute.function import PackedFunction, Query
-from laminar.repartition.compute.key_types import aligned
-from laminar.repartition.compute.keys import with_keys
-from laminar.repartition.compute.planning import default_partitions, plan_compute
-from laminar.repartition.compute.program import FunctionProgram
-from tests.repartition.compute.queries import ALL, KEYS, expected, found, write_inputs
+from tests.compute.queries import ALL, KEYS, expected, found, write_inputs
 
 
 async def test_spilled_inputs_give_the_same_result(compute, tmp_path, monkeypatch):

@@ -14,8 +14,7 @@ from typing import TypeAlias
 
 import pyarrow as pa
 
-from laminar.io.read.where.sql import Node
-from laminar.repartition.map_sql.column_lists import (
+from laminar.compute.map_sql.column_lists import (
     generated_columns,
     grouping_term,
     output_columns,
@@ -24,7 +23,7 @@ from laminar.repartition.map_sql.column_lists import (
     with_names,
     with_using,
 )
-from laminar.repartition.map_sql.relations import (
+from laminar.compute.map_sql.relations import (
     Column,
     Equality,
     Origin,
@@ -36,13 +35,14 @@ from laminar.repartition.map_sql.relations import (
     padded,
     positional,
 )
-from laminar.repartition.map_sql.syntax import (
+from laminar.compute.map_sql.syntax import (
     Parser,
     arguments,
     expressions,
     reads_by_name,
     table_name,
 )
+from laminar.io.read.where.sql import Node
 
 Ctes: TypeAlias = Mapping[str, Callable[[], Relation]]
 

@@ -10,8 +10,8 @@ import pyarrow as pa
 from laminar.arrow.codec import empty_batch
 from laminar.arrow.pandas_index import with_named_index
 from laminar.arrow.readers import RepeatableReader
+from laminar.compute.function import user_code
 from laminar.errors import FunctionError
-from laminar.repartition.compute.function import user_code
 
 RESULT_BATCH_ROWS: Final = 16_384
 """DuckDB's default batches are so large that each is allocated from fresh pages."""

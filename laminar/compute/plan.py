@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from laminar.batch.spec import JobSpec
+from laminar.compute.map_sql.plan import QueryPlan
 from laminar.io.read.plan import Plan
 from laminar.partition.hash_names import HashName
-from laminar.repartition.map_sql.plan import QueryPlan
 
 
 @dataclass(frozen=True, slots=True)

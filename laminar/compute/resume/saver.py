@@ -12,8 +12,8 @@ from typing import Final
 
 from laminar.batch.publisher import TaskOutput
 from laminar.batch.results import TaskFiles
+from laminar.compute.resume.manifest import MapManifest
 from laminar.errors import OutputError
-from laminar.repartition.compute.resume.manifest import MapManifest
 from laminar.storage.cloud.retries import no_retries_once
 
 INTERVAL_S: Final = 1.0

@@ -12,13 +12,13 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import map_partitions
+from laminar.compute.function import Query
+from laminar.compute.function_input import FunctionInput
 from laminar.errors import FunctionError, OutputError
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions
 from laminar.io.schema import unpack_schema
-from laminar.repartition.compute.function import Query
-from laminar.repartition.compute.function_input import FunctionInput
-from tests.repartition.compute.queries import KEYS, expected, found, write_inputs
+from tests.compute.queries import KEYS, expected, found, write_inputs
 
 EVENING = datetime(2026, 3, 31, 22, 30, tzinfo=UTC)
 UUIDS = pa.array([UUID(int=7 << 120).bytes, None, UUID(int=2**128 - 1).bytes], pa.uuid())

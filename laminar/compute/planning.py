@@ -24,13 +24,13 @@ from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.sizing import PARTITIONS_MAX
 from laminar.batch.spec import JobSpec
+from laminar.compute.function import PackedFunction, Query
+from laminar.compute.key_types import aligned
+from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan, with_select
 from laminar.errors import UnsupportedKeyError
 from laminar.io.memory_budget import MIB
 from laminar.io.read.plan import Plan, estimated_bytes
 from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
-from laminar.repartition.compute.function import PackedFunction, Query
-from laminar.repartition.compute.key_types import aligned
-from laminar.repartition.compute.plan import ComputePlan, EarlierPlan, InputPlan, with_select
 
 PARTITIONS_IN_MEMORY: Final = 8
 """This many partitions must fit the memory limit: an engine needs a multiple of its input."""
@@ -68,7 +68,7 @@ def plan_compute(
     function = packed.load()  # fail before the shuffle if it does not load
     needed: dict[str, tuple[str, ...]] = {}
     if isinstance(function, Query):
-        from laminar.repartition.compute import query_plan  # DuckDB is slow to import
+        from laminar.compute import query_plan  # DuckDB is slow to import
 
         needed = query_plan.needed_columns(function, spec, _stored_schemas(specs, plans))
         for name, columns in needed.items():

@@ -20,15 +20,15 @@ from laminar.batch.results import TaskFiles
 from laminar.batch.spec import JobSpec
 from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.results import durable_output, write_files
+from laminar.compute.function import PackedFunction, Query
+from laminar.compute.function_input import Argument, FunctionInput, Share
+from laminar.compute.function_results import result_batches
+from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
 from laminar.errors import SpillError
 from laminar.io.memory_budget import divide
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
 from laminar.partition.hash_names import HashName
-from laminar.repartition.compute.function import PackedFunction, Query
-from laminar.repartition.compute.function_input import Argument, FunctionInput, Share
-from laminar.repartition.compute.function_results import result_batches
-from laminar.repartition.compute.plan import ComputePlan, EarlierPlan, InputPlan
 from laminar.shuffle.retained.options import WriteHints
 from laminar.storage.cloud.names import is_remote
 from laminar.storage.cloud.retries import mark_reached
@@ -50,7 +50,7 @@ class PlanWork:
 
     def run(self, attempt: Attempt, cautious: bool) -> Output:
         """Its value is a :class:`ComputePlan`."""
-        from laminar.repartition.compute.planning import plan_compute  # not on the driver
+        from laminar.compute.planning import plan_compute  # not on the driver
 
         cache = attempt.worker.kept(InputCache, InputCache)
         mark_reached(str(self.spec.out))
@@ -184,7 +184,7 @@ class CallWork:
         function = self.function.load()
         if not isinstance(function, Query) or self.plan.query is None:
             return function, lambda readers: function(**readers), inputs
-        from laminar.repartition.map_sql.database import Database  # DuckDB is slow to import
+        from laminar.compute.map_sql.database import Database  # DuckDB is slow to import
 
         try:
             folder = f"{attempt.worker.folder()}/duckdb-{attempt.job.number}"
