@@ -35,13 +35,13 @@ Package layout; each layer imports only from the layers below it::
                           and superblock
     laminar.security      shared keys and datagram encryption
     laminar.net           streams, datagrams, TLS; the only place that touches a socket
-    laminar.control_groups  the CPU and memory limits of a container
-    laminar.reloading     values that are reloaded when their files change
+    laminar.support.control_groups  the CPU and memory limits of a container
+    laminar.support.reloading     values that are reloaded when their files change
     laminar.config        limits and settings, each with its unit in its name
     laminar.model         core value types: NodeId, Epoch, CheckpointBarrier, ...
-    laminar.extras        the remedy for a missing optional dependency
+    laminar.support.extras        the remedy for a missing optional dependency
     laminar.errors        the exception hierarchy
-    laminar.redaction     removes the credentials of URIs from text
+    laminar.support.redaction     removes the credentials of URIs from text
 
 The names in ``__init__.pyi`` load lazily, which keeps ``import laminar`` fast.
 """
@@ -75,7 +75,9 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     # importlib resolves the names of `import *` itself, whether or not the program uses them.
     if name in _DEPRECATED and not sys._getframe(1).f_locals.get("recursive"):
-        import_module("laminar.deprecation").deprecated(f"laminar.{name}", _DEPRECATED[name])
+        import_module("laminar.support.deprecation").deprecated(
+            f"laminar.{name}", _DEPRECATED[name]
+        )
     value: object = getattr(import_module(_MODULES[name]), name)
     globals()[name] = value
     return value

@@ -65,7 +65,7 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 if TYPE_CHECKING:
     import pyarrow as pa

@@ -28,7 +28,7 @@ from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
-from laminar.watching import Watcher, Watchers
+from laminar.support.watching import Watcher, Watchers
 from laminar.wire import control
 from laminar.wire.frames import Flag, Frame, Kind
 from laminar.wire.messages import Data, Hello, Watermark

@@ -14,7 +14,7 @@ from laminar.admin.overview import Overview
 from laminar.admin.page import live_page
 from laminar.admin.watch_stream import EVENTS, Watchers
 from laminar.errors import ClosedError
-from laminar.watching import Watcher
+from laminar.support.watching import Watcher
 
 INTERVAL_S: Final = 1.0
 """Interval between the overviews sent to each watcher."""

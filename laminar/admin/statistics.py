@@ -11,9 +11,9 @@ from laminar.cluster.gossip.member import Member
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.consensus.statistics import ConsensusStatistics
 from laminar.model import NodeId
-from laminar.reloading import ReloadStatistics
 from laminar.security.datagram_seal import SealStatistics
 from laminar.shuffle.statistics import ReceiverStatistics, RetainedStatistics, SenderStatistics
+from laminar.support.reloading import ReloadStatistics
 
 if TYPE_CHECKING:  # an extra
     from laminar.cluster.etcd.statistics import EtcdStatistics

@@ -35,7 +35,7 @@ from laminar.batch.scheduling.stages import Input, TaskId
 from laminar.batch.summary import WorkerProgress
 from laminar.batch.user_code import UserCode
 from laminar.shuffle.retained.handle import ShuffleOutput
-from laminar.task_times import TaskTimes
+from laminar.support.task_times import TaskTimes
 
 WORKER_MODULE: Final = "laminar.batch"
 

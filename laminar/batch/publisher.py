@@ -14,7 +14,6 @@ from typing import Final
 
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Summary, with_removal
-from laminar.durable import sync_folder
 from laminar.errors import OutputError
 from laminar.io.commit.output import Output, open_output
 from laminar.io.commit.outputs import files_in
@@ -23,6 +22,7 @@ from laminar.io.commit.tables import Table, add_output, open_table
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
 from laminar.io.target import File
+from laminar.support.durable import sync_folder
 
 ATTEMPTS: Final = ".attempts"
 

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from laminar.control_groups import memory_limit_bytes
 from laminar.errors import ConfigError
 from laminar.hosting.cores import (
     THREADS_TYPICAL,
@@ -18,6 +17,7 @@ from laminar.hosting.cores import (
     workers_for,
 )
 from laminar.io.memory_budget import FIXED_PART_BYTES
+from laminar.support.control_groups import memory_limit_bytes
 
 PARTITIONS_MAX: Final = 100_000
 """File names have five digits for the partition."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from laminar.io.commit.replacement import Removal
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 _log = logging.getLogger(__name__)
 

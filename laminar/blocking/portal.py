@@ -29,7 +29,7 @@ import anyio
 from anyio.from_thread import BlockingPortal
 
 from laminar.errors import ClosedError
-from laminar.threads import WAIT_S, call_in
+from laminar.support.threads import WAIT_S, call_in
 from laminar.wire.messages import Data
 
 _T = TypeVar("_T")

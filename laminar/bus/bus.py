@@ -18,7 +18,6 @@ from weakref import WeakValueDictionary
 import anyio
 from anyio.abc import TaskGroup
 
-from laminar.backoff import backoff_s
 from laminar.bus.connection import BusConnection, Ending
 from laminar.bus.messages import encode_message
 from laminar.bus.statistics import BusPeerStatistics, BusStatistics
@@ -36,7 +35,8 @@ from laminar.net.interfaces import source_host
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream
 from laminar.net.tasks import leave
-from laminar.watching import Watchers
+from laminar.support.backoff import backoff_s
+from laminar.support.watching import Watchers
 from laminar.wire import control
 from laminar.wire.acceptor import Accepted
 from laminar.wire.dial_budget import DialBudget

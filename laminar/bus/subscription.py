@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from laminar.bus.queue import BoundedQueue
 from laminar.model import NodeId
-from laminar.watching import Watcher
+from laminar.support.watching import Watcher
 
 Received: TypeAlias = tuple[NodeId, bytes]
 """The sender and the payload of a message."""

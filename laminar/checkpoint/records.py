@@ -12,12 +12,12 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from laminar.deprecation import deprecated
 from laminar.errors import ConfigError, CorruptObjectError
-from laminar.formats import check_header, check_version
 from laminar.model import CheckpointId, Epoch, NodeId
 from laminar.partition.placement import PLACEMENT_VERSION, place
 from laminar.state.snapshot import ChunkRef, Json, StateParts
+from laminar.support.deprecation import deprecated
+from laminar.support.format_versions import check_header, check_version
 
 FORMAT: Final = 1
 _MAGIC: Final = b"laminar job log"

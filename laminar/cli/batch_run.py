@@ -23,7 +23,7 @@ from laminar.cli.signals import EXIT_SIGNAL, until_signal
 from laminar.cli.streams import print_error, settle
 from laminar.cli.text import one_line
 from laminar.errors import ConfigError, LaminarError, ResumeError
-from laminar.units import count
+from laminar.support.units import count
 
 EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1

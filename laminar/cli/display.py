@@ -7,7 +7,7 @@ from typing import Final, TextIO
 from laminar.batch.summary import Snapshot, StageProgress, WorkerProgress
 from laminar.cli.text import stage_line
 from laminar.hosting.progress_writer import ProgressWriter
-from laminar.units import count, duration, plural, rate, size
+from laminar.support.units import count, duration, plural, rate, size
 
 LINE_INTERVAL_S: Final = 2.0
 BAR_WIDTH: Final = 24

@@ -27,7 +27,7 @@ from laminar.cli.options import (
 from laminar.cli.options import map as map_options
 from laminar.cli.streams import open_closed, print_error, settle
 from laminar.errors import ConfigError
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 EXIT_USAGE: Final = 2
 EXIT_INTERRUPTED: Final = 130

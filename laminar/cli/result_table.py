@@ -15,7 +15,7 @@ import pyarrow.types as pat
 
 from laminar.cli.text import printable
 from laminar.errors import ConfigError
-from laminar.units import plural
+from laminar.support.units import plural
 
 MEASURED_ROWS: Final = 1000
 """Columns are as wide as the values of the first rows; later ones are not cut."""

@@ -6,7 +6,7 @@ import os
 import sys
 from typing import TextIO
 
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 
 def open_closed() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from laminar.redaction import without_secrets
-from laminar.units import count, duration, plural, rate, size
+from laminar.support.redaction import without_secrets
+from laminar.support.units import count, duration, plural, rate, size
 
 if TYPE_CHECKING:
     from laminar.batch.summary import StageProgress, Summary

@@ -1,7 +1,7 @@
 """Deprecated alias of :mod:`laminar.security.keyring_file`."""
 
-from laminar.deprecation import deprecated
 from laminar.security.keyring_file import create, load, save
+from laminar.support.deprecation import deprecated
 
 __all__ = ["create", "load", "save"]
 

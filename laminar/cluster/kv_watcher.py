@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 
 from laminar.cluster.kv import KvEvent
 from laminar.model import NodeId
-from laminar.watching import Watcher
+from laminar.support.watching import Watcher
 
 
 class KvWatcher(Watcher[KvEvent]):

@@ -8,10 +8,10 @@ from typing import Final
 from laminar.compat.key_driver import KeyDriver
 from laminar.compat.key_messages import KeyChange, KeyReport, Stage
 from laminar.config import KEY_BYTES_TYPICAL
-from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.security.keyring import Keyring, as_key_id
+from laminar.support.deprecation import deprecated
 
 ADVICE: Final = "edit the key file with `laminar keys add`, `use` and `remove`; nodes reload it"
 _REPORTS_ADVICE: Final = "scan the KV for `node:keys`"

@@ -35,7 +35,7 @@ from laminar.io.commit.tables import open_table
 from laminar.io.naming import partition_of
 from laminar.io.read.plan import Split, estimated_bytes
 from laminar.storage.cloud.names import is_remote
-from laminar.units import plural
+from laminar.support.units import plural
 
 PLANNING: Final = 0
 """The number of the first stage; that of an input is one more than its position."""

@@ -32,7 +32,7 @@ from laminar.partition.hash_names import HashName
 from laminar.shuffle.retained.options import WriteHints
 from laminar.storage.cloud.names import is_remote
 from laminar.storage.cloud.retries import mark_reached
-from laminar.task_clock import in_phase
+from laminar.support.task_clock import in_phase
 
 Call: TypeAlias = Callable[[dict[str, pa.RecordBatchReader]], object]
 

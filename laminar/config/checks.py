@@ -6,8 +6,8 @@ from dataclasses import fields
 from itertools import pairwise
 from typing import TYPE_CHECKING, Literal
 
-from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
+from laminar.support.deprecation import deprecated
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance

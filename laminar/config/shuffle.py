@@ -18,8 +18,8 @@ from laminar.config.checks import (
     check_order,
     check_positive,
 )
-from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
+from laminar.support.deprecation import deprecated
 
 NETWORK_MEMORY_BYTES: Final = 192 * MIB
 

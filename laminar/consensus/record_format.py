@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from laminar.errors import CorruptObjectError
-from laminar.formats import check_version
+from laminar.support.format_versions import check_version
 
 _MARKER: Final = b"\xd4V"
 """Header of a one-byte extension value of type ``V``."""

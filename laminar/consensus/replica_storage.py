@@ -16,11 +16,11 @@ from laminar.consensus.entries import Entry, PersistentState, Snapshot, Write
 from laminar.consensus.membership import CLUSTER_VERSION, ReplicaId, ReplicaSet, node_of, replica_id
 from laminar.consensus.record_format import RecordFormat
 from laminar.errors import ConfigError, CorruptObjectError
-from laminar.formats import check_version
 from laminar.model import NodeId
 from laminar.storage.local.append_log import AppendLog
 from laminar.storage.local.disk import Disk
 from laminar.storage.local.superblock import Superblock
+from laminar.support.format_versions import check_version
 
 FORMAT: Final = RecordFormat("Raft log", 2)
 """Covers the identity, snapshots and entries. Version 2 adds the cluster version to memberships."""

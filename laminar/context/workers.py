@@ -18,7 +18,7 @@ from laminar.batch.sizing import Sizing
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
-from laminar.threads import call_in
+from laminar.support.threads import call_in
 
 T = TypeVar("T")
 

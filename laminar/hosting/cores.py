@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from laminar.config import WORKERS_MAX
-from laminar.control_groups import cpu_limit
+from laminar.support.control_groups import cpu_limit
 
 THREADS_TYPICAL: Final = 4
 """More threads per process save little more CPU time, and make the loss of a worker costlier."""

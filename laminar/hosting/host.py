@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import BinaryIO, Final, Protocol, Self
 
 from laminar.hosting.network import WorkerNetwork
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 STDERR_LINES_KEPT: Final = 50
 STDERR_LINE_BYTES_MAX: Final = 8192

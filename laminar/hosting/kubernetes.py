@@ -13,7 +13,6 @@ import time
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from laminar.control_groups import memory_limit_bytes
 from laminar.errors import ConfigError, PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting import agent
 from laminar.hosting.agent import Ticket, new_agent
@@ -23,6 +22,7 @@ from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
 from laminar.net.link_failure import Symptom
 from laminar.security import keyring_file
+from laminar.support.control_groups import memory_limit_bytes
 
 INDEX: Final = "JOB_COMPLETION_INDEX"
 KEYS_FILE: Final = "LAMINAR_KEYS_FILE"

@@ -11,7 +11,7 @@ from hashlib import sha256
 from typing import Final
 
 from laminar.hosting.capacity import HAND_OVER_MAX_S
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 PORT: Final = 7946
 KEYS: Final = "/etc/laminar"

@@ -6,9 +6,9 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
-from laminar.extras import install_command
 from laminar.hosting.capacity import IMPATIENT, Patience
 from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions
+from laminar.support.extras import install_command
 
 if TYPE_CHECKING:
     from laminar.hosting.cores import Sizer

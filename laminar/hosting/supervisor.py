@@ -19,12 +19,12 @@ from typing import Final, TypeAlias
 import anyio
 from anyio.abc import TaskGroup
 
-from laminar.backoff import backoff_s
 from laminar.errors import WorkerError
 from laminar.hosting.host import Host, WorkerProcess
 from laminar.hosting.link_policy import Endpoint, LinkPolicy, Verdict
 from laminar.hosting.progress_writer import write_above_progress
 from laminar.hosting.worker_output import WorkerOutput
+from laminar.support.backoff import backoff_s
 
 LATE_WORKERS_WAIT_S: Final = 15.0
 """How long the first ready worker waits for the others before the job starts without them."""

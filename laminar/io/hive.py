@@ -27,7 +27,7 @@ from laminar.io.nested import storage
 from laminar.io.read.plan import Rules
 from laminar.io.schema import pack_schema, unpack_schema, without
 from laminar.partition.gather import gather
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 Keys: TypeAlias = tuple[tuple[str, str | None], ...]
 """Columns and values of one file's folders; None is null."""

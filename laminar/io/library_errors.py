@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 REASON_MAX: Final = 500
 

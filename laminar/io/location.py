@@ -7,8 +7,8 @@ import re
 from pathlib import Path
 from urllib.parse import quote
 
-from laminar.redaction import without_secrets
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
+from laminar.support.redaction import without_secrets
 
 _URI = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 

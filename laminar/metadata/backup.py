@@ -20,10 +20,10 @@ from laminar.consensus.entries import PersistentState, Snapshot
 from laminar.consensus.membership import CLUSTER_VERSION, ReplicaSet, replica_id
 from laminar.consensus.replica_storage import FILES, read_replica, replace_replica
 from laminar.errors import ConfigError, CorruptObjectError
-from laminar.formats import check_version
 from laminar.metadata.state import SNAPSHOT_FORMAT, MetadataState, check_formats
 from laminar.model import NodeId
 from laminar.storage.local.disk import FolderDisk
+from laminar.support.format_versions import check_version
 
 _VERSION: Final = 1
 _MAGIC: Final = b"laminar metadata backup "

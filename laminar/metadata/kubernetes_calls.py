@@ -22,7 +22,6 @@ import anyio
 import msgspec
 from anyio.abc import TaskGroup
 
-from laminar.backoff import backoff_s
 from laminar.config import KubernetesConfig, MetadataConfig
 from laminar.consensus.record_format import RecordFormat
 from laminar.errors import ConfigError, LaminarError, MetadataUnavailableError
@@ -33,6 +32,7 @@ from laminar.metadata.messages import Answer, Follow, Get, Renew, Request, Scan
 from laminar.metadata.state import SNAPSHOT_FORMAT, MetadataState
 from laminar.metadata.state_reader import StateReader
 from laminar.net.tasks import leave
+from laminar.support.backoff import backoff_s
 
 BYTES_MAX: Final = 900 * 1024
 """Maximum total size of keys and values; Kubernetes allows 1 MiB."""

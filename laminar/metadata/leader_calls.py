@@ -12,7 +12,6 @@ from typing import Final, Self
 import anyio
 from anyio.abc import TaskGroup
 
-from laminar.backoff import backoff_s
 from laminar.bus.bus import Bus
 from laminar.errors import Backpressure, ClosedError, PeerUnreachableError, ProtocolError
 from laminar.metadata.messages import (
@@ -28,6 +27,7 @@ from laminar.metadata.server import ANSWERS, REQUESTS
 from laminar.metadata.state_reader import FOLLOW_S
 from laminar.model import NodeId
 from laminar.net.tasks import leave
+from laminar.support.backoff import backoff_s
 
 _ATTEMPT_S: Final = 1.0
 """Timeout of one attempt, after which the request is retried."""

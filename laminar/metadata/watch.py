@@ -15,7 +15,7 @@ from anyio.abc import TaskGroup
 
 from laminar.errors import LaminarError
 from laminar.metadata.store import Update
-from laminar.watching import Watcher
+from laminar.support.watching import Watcher
 
 P = TypeVar("P")
 """A position from which a store can resume a watch."""
@@ -39,7 +39,7 @@ class Watch(Watcher[Update], Generic[P]):
         self._pulling: anyio.CancelScope | None = None
 
     def close(self) -> None:
-        """See :class:`~laminar.watching.Watcher`."""
+        """See :class:`~laminar.support.watching.Watcher`."""
         super().close()
         if self._pulling is not None:
             self._pulling.cancel()

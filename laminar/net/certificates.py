@@ -11,7 +11,7 @@ from typing import NoReturn
 
 from laminar.config import TlsConfig
 from laminar.errors import ConfigError
-from laminar.reloading import Reloadable, ReloadStatistics
+from laminar.support.reloading import Reloadable, ReloadStatistics
 
 
 class MemoryTlsConfig(TlsConfig):

@@ -25,7 +25,7 @@ from laminar.errors import (
 )
 from laminar.net.certificates import Certificates, reason_of
 from laminar.net.stream import ByteStream, Listener, Network, SendBuffer, remote_addr, stalled_at
-from laminar.reloading import ReloadStatistics
+from laminar.support.reloading import ReloadStatistics
 
 CHUNK_BYTES: Final = 256 * 1024
 """Bytes encrypted, or received for decryption, at a time; small enough for the CPU cache."""

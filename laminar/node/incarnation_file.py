@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from laminar.durable import replace_file
 from laminar.errors import ConfigError
-from laminar.formats import check_header
 from laminar.model import Incarnation
+from laminar.support.durable import replace_file
+from laminar.support.format_versions import check_header
 
 
 class IncarnationFile:

@@ -10,9 +10,9 @@ import anyio
 from laminar.cluster.kv import ClusterKv
 from laminar.errors import LaminarError, NodeIdTakenError
 from laminar.node.config import NodeConfig
-from laminar.reloading import Reloadable, ReloadStatistics
 from laminar.security import keyring_file
 from laminar.security.keyring import Keyring
+from laminar.support.reloading import Reloadable, ReloadStatistics
 
 KEYS_KEY: Final = "node:keys"
 """The KV key that holds a node's key ids, primary key first."""

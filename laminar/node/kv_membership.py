@@ -16,7 +16,7 @@ from laminar.errors import ClosedError, LaminarError
 from laminar.model import Incarnation, NodeId
 from laminar.net.tasks import leave
 from laminar.node.member_table import MemberTable
-from laminar.watching import Watchers
+from laminar.support.watching import Watchers
 
 
 class KvMembership:

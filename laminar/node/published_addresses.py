@@ -7,8 +7,8 @@ import random
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.config import EtcdConfig
 from laminar.errors import ConfigError
-from laminar.extras import install_command
 from laminar.model import NodeId
+from laminar.support.extras import install_command
 
 
 async def published(config: EtcdConfig) -> dict[NodeId, str]:

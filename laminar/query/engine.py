@@ -16,7 +16,6 @@ import pyarrow as pa
 from laminar.arrow.codec import empty_batch
 from laminar.batch.worker.calls import raised_by_user
 from laminar.errors import ConfigError, ExtremeValueError, LaminarError, QueryError
-from laminar.extras import install_command
 from laminar.io.memory_budget import MIB
 from laminar.io.schema import conform
 from laminar.query.memory import MERGED_RUNS_MAX, Memory
@@ -25,6 +24,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Plan, Read
 from laminar.query.plan.protobuf import Message
 from laminar.query.script import Session
+from laminar.support.extras import install_command
 
 MAJOR_VERSION: Final = 55
 """The plan format and the semantics of operators change between major versions."""

@@ -21,12 +21,12 @@ import msgspec
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.spec import JobSpec, Location
 from laminar.errors import NewerFormatError, ResumeError
-from laminar.formats import check_version
 from laminar.io.naming import MANIFEST
 from laminar.io.read.plan import Division, Plan, Rules, without_inode
 from laminar.io.target import RESTART_REMEDY, File
-from laminar.redaction import without_secrets
 from laminar.repartition.scheduler import Received
+from laminar.support.format_versions import check_version
+from laminar.support.redaction import without_secrets
 
 FORMAT: Final = 6
 

@@ -69,7 +69,7 @@ from laminar.repartition.scheduler import (
     Recall,
     TakeCheckpoint,
 )
-from laminar.task_times import TaskTimes
+from laminar.support.task_times import TaskTimes
 
 FailureKind: TypeAlias = Literal[
     "column type",

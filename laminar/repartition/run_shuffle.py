@@ -34,7 +34,7 @@ from laminar.io.output_options import OutputFormat
 from laminar.io.read.plan import SourceFormat
 from laminar.partition.hash_names import HashName
 from laminar.repartition.coordinator.job import run_job
-from laminar.threads import run_in_thread
+from laminar.support.threads import run_in_thread
 
 if TYPE_CHECKING:
     from laminar.repartition.planner.preview import Preview

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from laminar.config import check_keys
-from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
+from laminar.support.deprecation import deprecated
 
 KEY_ID_BYTES: Final = 8
 

@@ -23,10 +23,10 @@ from pathlib import Path
 from typing import Final
 
 from laminar.config import KEY_BYTES_TYPICAL, KEYRING_FILE_BYTES_MAX, check_keys
-from laminar.durable import sync_folder
 from laminar.errors import ConfigError
-from laminar.formats import check_header
 from laminar.security.keyring import Keyring
+from laminar.support.durable import sync_folder
+from laminar.support.format_versions import check_header
 
 _HEADER: Final = "# The keys of a cluster: the first one encrypts, all decrypt. Keep them secret.\n"
 

@@ -24,7 +24,6 @@ from typing import Final
 
 import anyio
 
-from laminar.backoff import backoff_s
 from laminar.config import ShardsConfig
 from laminar.errors import ConfigError, WorkerError
 from laminar.net.address import SHARD_MAX
@@ -37,6 +36,7 @@ from laminar.node.events import Event
 from laminar.node.shared_port import open_at_one_port
 from laminar.sharding.process import ShardProcess
 from laminar.sharding.shard import Shard, ShardFunction
+from laminar.support.backoff import backoff_s
 
 RESTART_BACKOFF_S: Final = 0.5
 """Initial backoff before the shards restart."""

@@ -29,7 +29,7 @@ from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStream
 from laminar.shuffle.outbound.unsent_parts import Parts, UnsentParts
 from laminar.shuffle.sender import ShuffleSender
-from laminar.time_slice import TimeSlice
+from laminar.support.time_slice import TimeSlice
 from laminar.wire.messages import (
     ChannelMessage,
     Data,

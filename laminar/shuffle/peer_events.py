@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from laminar.model import NodeId
-from laminar.watching import Watchers
+from laminar.support.watching import Watchers
 
 
 class PeerState(Enum):

@@ -17,7 +17,6 @@ from anyio.abc import TaskGroup
 
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config import ShuffleConfig
-from laminar.deprecation import deprecated
 from laminar.errors import (
     ChannelClosedError,
     ClosedError,
@@ -39,7 +38,8 @@ from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.inbound.session_table import Peers
 from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
 from laminar.shuffle.statistics import PeerStatistics, ReceiverStatistics
-from laminar.time_slice import sleep_awake
+from laminar.support.deprecation import deprecated
+from laminar.support.time_slice import sleep_awake
 from laminar.wire import control
 from laminar.wire.acceptor import Accepted, Acceptor
 from laminar.wire.close_frame import LAST_FRAME_TIMEOUT_S

@@ -19,7 +19,6 @@ from anyio.abc import TaskGroup
 from laminar.arrow.codec import copied, single_batch
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config import ShuffleConfig
-from laminar.deprecation import deprecated
 from laminar.errors import (
     Backpressure,
     ChannelClosedError,
@@ -48,7 +47,8 @@ from laminar.shuffle.outbound.link_statistics import statistics_of
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.peer_events import PeerEvent, PeerStates
 from laminar.shuffle.statistics import SenderStatistics
-from laminar.time_slice import TimeSlice
+from laminar.support.deprecation import deprecated
+from laminar.support.time_slice import TimeSlice
 from laminar.wire.authentication import keyring_of
 from laminar.wire.messages import DEFAULT_CHANNEL, Barrier, Data
 

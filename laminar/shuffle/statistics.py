@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from laminar.model import CheckpointId, NodeId
-from laminar.reloading import ReloadStatistics
+from laminar.support.reloading import ReloadStatistics
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-from laminar.control_groups import MEMORY_LIMITS, folders, text_of
 from laminar.errors import StateTooLargeError
+from laminar.support.control_groups import MEMORY_LIMITS, folders, text_of
 
 RESERVE_BYTES: Final = 64 << 20
 """For a worker's batches, and for what its state can gain between two checks."""

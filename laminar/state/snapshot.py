@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
 
-from laminar.formats import check_version
 from laminar.storage.store import Store
+from laminar.support.format_versions import check_version
 
 Json: TypeAlias = Any
 """A JSON-serializable value."""

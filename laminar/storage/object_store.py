@@ -1,7 +1,7 @@
 """Deprecated alias of :mod:`laminar.storage.cloud.object_store`."""
 
-from laminar.deprecation import deprecated
 from laminar.storage.cloud.object_store import ObjectStore
+from laminar.support.deprecation import deprecated
 
 __all__ = ["ObjectStore"]
 

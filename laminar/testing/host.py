@@ -1,6 +1,6 @@
 """Deprecated location of :class:`laminar.testing.network.SimulatedHost`."""
 
-from laminar.deprecation import deprecated
+from laminar.support.deprecation import deprecated
 from laminar.testing.network import SimulatedHost
 
 __all__ = ["SimulatedHost"]

@@ -28,7 +28,7 @@ from typing import Any, Generic, TypeVar
 import anyio
 
 from laminar.errors import ConfigError
-from laminar.extras import install_command
+from laminar.support.extras import install_command
 from laminar.testing.faults import NO_FAULTS, FaultCounts, Faults
 from laminar.testing.network import SimulatedNetwork
 from laminar.testing.trace import Trace

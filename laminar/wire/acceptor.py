@@ -33,8 +33,8 @@ from laminar.net.stream import ByteStream, Listener, Network, remote_host, stall
 from laminar.net.tasks import leave
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork, certified
-from laminar.reloading import ReloadStatistics
 from laminar.security.keyring import Keyring
+from laminar.support.reloading import ReloadStatistics
 from laminar.wire.admission import Admission
 from laminar.wire.authentication import keyring_of
 from laminar.wire.close_frame import close_frame, send_close_frame

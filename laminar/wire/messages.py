@@ -20,9 +20,9 @@ import pyarrow as pa
 from msgspec import Meta, Struct
 
 from laminar.config import KEYS_MAX
-from laminar.deprecation import deprecated
 from laminar.model import NODE_ID_LENGTH_MAX, CheckpointBarrier, Incarnation, NodeId
 from laminar.security.keyring import KEY_ID_BYTES
+from laminar.support.deprecation import deprecated
 
 DEFAULT_CHANNEL = "default"
 

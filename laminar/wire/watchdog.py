@@ -10,7 +10,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import StreamBrokenError, StreamError
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream, stalled_at
-from laminar.time_slice import sleep_awake
+from laminar.support.time_slice import sleep_awake
 from laminar.wire.keepalive import Keepalive, Verdict
 
 

@@ -6,7 +6,6 @@ from laminar.cluster.etcd import EtcdStatistics
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.consensus.statistics import ConsensusStatistics
-from laminar.reloading import ReloadStatistics
 from laminar.security.datagram_seal import SealStatistics
 from laminar.shuffle.statistics import (
     ChannelStatistics,
@@ -17,6 +16,7 @@ from laminar.shuffle.statistics import (
     RetainedStatistics,
     SenderStatistics,
 )
+from laminar.support.reloading import ReloadStatistics
 
 SENT = OutboundChannelStatistics(
     frames=1,

@@ -4,7 +4,7 @@ import pytest
 
 from laminar.batch.summary import Summary
 from laminar.cli.text import one_line, printable, summary_lines, table
-from laminar.units import count, duration, plural, rate, size
+from laminar.support.units import count, duration, plural, rate, size
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 
 from laminar import NewerFormatError, Node, NodeConfig
 from laminar.checkpoint.records import decode_record, encode_record
-from laminar.reloading import Reloadable
 from laminar.security import keyring_file
+from laminar.support.reloading import Reloadable
 from tests.compat import archives, programs
 
 

@@ -9,11 +9,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from laminar.backoff import backoff_s
 from laminar.batch.protocol import RunningCall
 from laminar.batch.scheduling.stages import TaskId
 from laminar.io.memory_budget import FIXED_PART_BYTES
-from laminar.units import duration, size
+from laminar.support.backoff import backoff_s
+from laminar.support.units import duration, size
 
 BACKOFF_S: Final = (1.0, 60.0)
 """The first and the longest pause before a retry."""

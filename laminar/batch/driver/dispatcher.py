@@ -18,8 +18,8 @@ from laminar.batch.scheduling import orders
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.errors import NAMED_MAX, FunctionError
 from laminar.hosting.supervisor import WorkerSupervisor
-from laminar.redaction import without_secrets
 from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.support.redaction import without_secrets
 
 LEFTOVER_MAX_S: Final = 10.0
 """A worker is killed if an attempt has not stopped this long after its job has ended."""

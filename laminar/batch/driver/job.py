@@ -29,8 +29,8 @@ from laminar.batch.summary import OnProgress, Snapshot, StageProgress, Summary
 from laminar.batch.worker.results import cannot_keep
 from laminar.errors import LaminarError, WorkerError
 from laminar.io.location import display_name
-from laminar.redaction import without_secrets
-from laminar.units import duration
+from laminar.support.redaction import without_secrets
+from laminar.support.units import duration
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,6 @@ from laminar.batch.driver.members import Members
 from laminar.batch.hosts import TIMEOUTS
 from laminar.batch.protocol import WORKER_MODULE, decode_report
 from laminar.batch.scheduling.scheduler import CHECK_INTERVAL_S
-from laminar.error_groups import most_relevant
 from laminar.errors import ClosedError
 from laminar.hosting.capacity import Patience
 from laminar.hosting.cores import WorkerSize
@@ -30,6 +29,7 @@ from laminar.hosting.supervisor import (
     supervise,
 )
 from laminar.io.write.temporary_folder import delete_abandoned
+from laminar.support.error_groups import most_relevant
 
 IDLE_INTERVAL_S: Final = 1.0
 SHOW_INTERVAL_S: Final = 0.2

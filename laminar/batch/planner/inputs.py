@@ -27,7 +27,7 @@ from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.storage.cloud.names import is_remote
 from laminar.storage.cloud.request_threads import side_by_side
-from laminar.task_clock import waiting_for_store
+from laminar.support.task_clock import waiting_for_store
 
 Partitioning: TypeAlias = tuple[HashName, int]
 

@@ -59,7 +59,7 @@ from laminar.io.schema import (
 from laminar.io.write.column_names import name_notes
 from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 SPLIT_BYTES_MAX: Final = 64 << 20
 SPLITS_TOGETHER: Final = 8

@@ -14,7 +14,7 @@ from laminar.io.read.plan import Layout, Split
 from laminar.io.read.readers import Reader
 from laminar.io.schema import physical_schema, selected, unpack_schema, without
 from laminar.io.write.derived import derive
-from laminar.task_clock import timed
+from laminar.support.task_clock import timed
 
 
 class SplitReader:

@@ -16,8 +16,8 @@ from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Snapshot, StageProgress, WorkerProgress
 from laminar.errors import NAMED_MAX
 from laminar.io.location import display_name, location
-from laminar.redaction import for_sharing
 from laminar.storage.cloud.names import is_remote
+from laminar.support.redaction import for_sharing
 
 NOTES_PER_END: Final = 10
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from laminar.admin.overview import Overview, StageView
-from laminar.units import duration, plural, size
+from laminar.support.units import duration, plural, size
 
 
 def analysis(overview: Overview) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from laminar.batch.summary import StageProgress
-from laminar.units import duration, plural, size
+from laminar.support.units import duration, plural, size
 
 MAJOR_SHARE: Final = 0.5
 UNEVEN_FACTOR: Final = 2

@@ -16,7 +16,7 @@ from laminar.batch.options import ReportOptions
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import OnProgress, Snapshot, Summary
 from laminar.errors import ConfigError, LaminarError
-from laminar.redaction import secret_values
+from laminar.support.redaction import secret_values
 
 if TYPE_CHECKING:  # a job without a page imports none of its code
     from laminar.admin.overview import Overview, Recorder

@@ -12,7 +12,7 @@ from laminar.batch.report.timeline import Timeline
 from laminar.batch.scheduling.stages import TaskId
 from laminar.batch.summary import StageProgress, TaskAttempt, WorkerProgress
 from laminar.errors import NAMED_MAX
-from laminar.task_times import TaskTimes
+from laminar.support.task_times import TaskTimes
 
 ATTEMPTS_KEPT: Final = 2000
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from laminar.batch.summary import StageProgress
-from laminar.task_times import TaskTimes
+from laminar.support.task_times import TaskTimes
 
 HOT_SHARE: Final = 0.1
 HOT_SAMPLE_MIN: Final = 10

@@ -38,7 +38,7 @@ from laminar.errors import ClosedError, OutputLostError
 from laminar.shuffle.retained.handle import Layout, Partitions, ShuffleOutput
 from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
 from laminar.shuffle.retained.read_plan import ALL_ROWS
-from laminar.task_clock import TaskClock, in_phase, timed
+from laminar.support.task_clock import TaskClock, in_phase, timed
 
 if TYPE_CHECKING:  # the driver imports this module, and has no node
     from laminar.blocking.node import BlockingNode

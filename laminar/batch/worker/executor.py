@@ -27,13 +27,13 @@ from laminar.batch.worker.attempt import Attempt, Flush, JobState, Resources
 from laminar.batch.worker.environment import usable_spill_dirs
 from laminar.batch.worker.partition_rows import PartitionRows
 from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
-from laminar.error_groups import root_cause
 from laminar.errors import LaminarError, OutputError, SpillError
 from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.sources import reason
 from laminar.node.node import Node
 from laminar.storage.cloud.retries import no_retries_once
-from laminar.task_clock import in_phase
+from laminar.support.error_groups import root_cause
+from laminar.support.task_clock import in_phase
 
 RESULTS_AGE_S: Final = 0.25
 """Most tasks end sooner, and need no message for the results of their first calls."""

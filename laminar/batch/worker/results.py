@@ -19,7 +19,7 @@ from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError
 from laminar.io.memory_budget import Budget
 from laminar.io.target import File
-from laminar.task_clock import in_phase, timed
+from laminar.support.task_clock import in_phase, timed
 
 PIECE_BYTES: Final = 45 << 10
 

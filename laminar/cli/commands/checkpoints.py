@@ -17,7 +17,7 @@ from laminar.cli.text import one_line
 from laminar.errors import ConfigError, StoreError
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store
-from laminar.units import duration, plural, size
+from laminar.support.units import duration, plural, size
 
 EXIT_DAMAGED: Final = 1
 

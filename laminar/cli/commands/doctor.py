@@ -20,7 +20,6 @@ from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import exit_code
 from laminar.cli.options.common import node_settings
 from laminar.cli.text import printable
-from laminar.deprecation import deprecated
 from laminar.errors import ConfigError
 from laminar.model import NODE_ID_LENGTH_MAX
 from laminar.net.address import format_addr, listen_addrs, parse_addr
@@ -31,7 +30,8 @@ from laminar.node.diagnosis import Findings, Level, Verdict, diagnose, names
 from laminar.node.doctor import Doctor
 from laminar.node.settings import read_config
 from laminar.node.shared_port import at_port_of
-from laminar.units import plural
+from laminar.support.deprecation import deprecated
+from laminar.support.units import plural
 
 EXIT_WRONG: Final = 1
 

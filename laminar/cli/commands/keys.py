@@ -14,11 +14,11 @@ from laminar.cli.streams import print_error
 from laminar.cli.text import printable
 from laminar.compat.key_methods import ADVICE
 from laminar.config import KEY_BYTES_TYPICAL
-from laminar.deprecation import deprecated
 from laminar.errors import NAMED_MAX, ConfigError, KeyRotationError
 from laminar.security import keyring_file
 from laminar.security.keyring import Keyring, key_id
-from laminar.units import plural
+from laminar.support.deprecation import deprecated
+from laminar.support.units import plural
 
 _THEN: Final = "copy {file} to all nodes, and verify with `laminar kv scan node:keys`"
 

@@ -18,7 +18,7 @@ from laminar.errors import ConfigError
 from laminar.hosting.manifest import PORT, Volume, manifest, options_end
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import parse_ports
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?")
 """A valid DNS label that leaves room for a pod index suffix."""

@@ -13,12 +13,12 @@ from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import EXIT_FAILURE, EXIT_OK, admin_request
 from laminar.cli.streams import print_error
 from laminar.cli.text import one_line
-from laminar.durable import replace_file
 from laminar.errors import AdminRefusedError, ConfigError, NewerFormatError, StoreError
 from laminar.metadata.backup import Recovered, decode_backup, recover, restore
 from laminar.model import node_id
 from laminar.node.settings import read_config
-from laminar.units import plural
+from laminar.support.durable import replace_file
+from laminar.support.units import plural
 
 _BACKUP_ADVICE = {
     404: "backups require Laminar 0.2.0 or newer on the node",

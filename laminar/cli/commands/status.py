@@ -16,7 +16,7 @@ from laminar.cli.text import printable
 from laminar.consensus.membership import CLUSTER_VERSION
 from laminar.consensus.statistics import NO_QUORUM_ADVICE, UPGRADE_ADVICE
 from laminar.errors import AdminRefusedError, MetadataUnavailableError
-from laminar.units import count, size
+from laminar.support.units import count, size
 
 _ELECTION_S: Final = 3.0
 """How long to wait for an election on a voter that knows no leader."""

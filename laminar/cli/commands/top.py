@@ -19,7 +19,7 @@ from laminar.cli.display import bar
 from laminar.cli.text import printable, table
 from laminar.errors import ProtocolError
 from laminar.hosting.progress_writer import Redrawn, fitted
-from laminar.units import count, duration, plural, rate, size
+from laminar.support.units import count, duration, plural, rate, size
 
 STEPS: Final = "▁▂▃▄▅▆▇█"
 STEPS_MAX: Final = 32

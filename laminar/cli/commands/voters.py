@@ -12,7 +12,7 @@ from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import admin_request
 from laminar.cli.streams import print_error
 from laminar.cli.text import printable, table
-from laminar.units import count
+from laminar.support.units import count
 
 HEAD: Final = ("ID", "ROLE", "LAG", "STATE")
 METHODS: Final = {"add": "PUT", "remove": "DELETE"}

@@ -1,6 +1,6 @@
 """A ``ClusterKv`` on etcd 3.4 or newer. Needs the extra ``etcd``."""
 
-from laminar.extras import imports_of
+from laminar.support.extras import imports_of
 
 with imports_of("etcd"):
     from laminar.cluster.etcd.kv import EtcdKv

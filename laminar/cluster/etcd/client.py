@@ -17,7 +17,6 @@ from typing import Final, Self, TypeAlias
 import anyio
 import httpx2
 
-from laminar.backoff import backoff_s
 from laminar.cluster.etcd.messages import TRANSIENT, Json, parse, text
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.config import EtcdConfig
@@ -30,6 +29,7 @@ from laminar.errors import (
     ProtocolError,
 )
 from laminar.net.certificates import trusting
+from laminar.support.backoff import backoff_s
 
 Transport: TypeAlias = Callable[[], httpx2.AsyncBaseTransport]
 """Factory of the HTTP transport for one event loop."""

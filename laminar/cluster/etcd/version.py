@@ -6,7 +6,7 @@ from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.layout import VERSION
 from laminar.cluster.etcd.messages import data_of, objects_of, text
 from laminar.errors import ConfigError
-from laminar.formats import check_version
+from laminar.support.format_versions import check_version
 
 
 async def check_layout(client: EtcdClient, prefix: str) -> None:

@@ -25,7 +25,6 @@ from laminar.cluster.kv import KvEvent
 from laminar.compat.key_driver import KeyDriver
 from laminar.compat.key_methods import KeyMethods
 from laminar.config import DatagramConfig, GossipConfig
-from laminar.deprecation import deprecated
 from laminar.errors import (
     ClosedError,
     ConfigError,
@@ -40,8 +39,9 @@ from laminar.net.tasks import leave
 from laminar.net.udp import UdpNetwork, UdpSocket
 from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer, SealStatistics
 from laminar.security.keyring import Keyring
-from laminar.time_slice import thread_clock
-from laminar.watching import Watchers
+from laminar.support.deprecation import deprecated
+from laminar.support.time_slice import thread_clock
+from laminar.support.watching import Watchers
 
 LOOKUPS_MAX = 4
 """Maximum number of concurrent DNS lookups."""

@@ -22,7 +22,7 @@ from laminar.io.commit.outputs import MISLED
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
 from laminar.io.target import RESTART_REMEDY
-from laminar.units import plural
+from laminar.support.units import plural
 
 FLUSH_WAIT_S: Final = 5.0
 

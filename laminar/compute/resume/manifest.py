@@ -15,12 +15,12 @@ from laminar.batch.results import TaskFiles
 from laminar.batch.spec import JobSpec
 from laminar.compute.plan import ComputePlan, EarlierPlan
 from laminar.errors import ResumeError
-from laminar.formats import check_header
 from laminar.io.naming import MAP_MANIFEST_START
 from laminar.io.schema import selected, unpack_schema
 from laminar.io.target import RESTART_REMEDY, File
 from laminar.partition.hash_names import HashName
 from laminar.repartition import manifest as shared
+from laminar.support.format_versions import check_header
 
 FORMAT: Final = 1
 

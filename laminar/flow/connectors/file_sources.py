@@ -36,9 +36,9 @@ from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import SourceFormat, Split, runs_of
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import Kinds, local_path
-from laminar.redaction import without_secrets
 from laminar.state.snapshot import Json
 from laminar.storage.collapsed_uri import check_not_collapsed
+from laminar.support.redaction import without_secrets
 
 _log = logging.getLogger(__name__)
 

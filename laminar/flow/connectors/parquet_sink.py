@@ -23,7 +23,6 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.sinks import Sink, Transaction
-from laminar.formats import check_version
 from laminar.io.commit.delta_schema import delta_partition
 from laminar.io.dialects.categories import widened
 from laminar.io.dialects.metadata import for_file
@@ -39,6 +38,7 @@ from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore, Segm
 from laminar.io.write.staged_folder import COPY_BYTES_MAX, StagedFolder
 from laminar.state.snapshot import Json
 from laminar.storage.collapsed_uri import check_not_collapsed
+from laminar.support.format_versions import check_version
 
 _log = logging.getLogger(__name__)
 

@@ -14,7 +14,6 @@ import anyio
 
 from laminar.checkpoint.history import is_finished
 from laminar.checkpoint.log import StoreLog
-from laminar.error_groups import root_cause
 from laminar.errors import JobTakenError, StoreError, WorkerError
 from laminar.flow.control.job_claim import JobClaim
 from laminar.flow.control.supervisor import Progress, Supervisor
@@ -23,6 +22,7 @@ from laminar.hosting.network import NetworkOptions
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.storage.store import Store
+from laminar.support.error_groups import root_cause
 
 MODULE: Final = "laminar.flow"
 FINISHED_INTERVAL_S: Final = 2.0

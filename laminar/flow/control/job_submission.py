@@ -13,7 +13,6 @@ import anyio
 from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.config import WORKERS_MAX, JobConfig
-from laminar.error_groups import root_cause
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
@@ -32,7 +31,8 @@ from laminar.hosting.progress_writer import ProgressWriter
 from laminar.node.config import NodeConfig
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
-from laminar.threads import run_in_thread
+from laminar.support.error_groups import root_cause
+from laminar.support.threads import run_in_thread
 
 _T = TypeVar("_T")
 

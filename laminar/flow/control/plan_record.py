@@ -25,9 +25,9 @@ from laminar.flow.control.step_graph import (
     stateful_node,
 )
 from laminar.flow.execution_plan import Plan
-from laminar.formats import check_version
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
+from laminar.support.format_versions import check_version
 
 FORMAT: Final = 6
 """Since format 5, the positions of a watched folder may name objects in the store. Since format 6,

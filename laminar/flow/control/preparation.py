@@ -34,9 +34,9 @@ from laminar.flow.control.traits import target_of
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
 from laminar.io.read.plan import without_inode
-from laminar.redaction import without_secrets
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
+from laminar.support.redaction import without_secrets
 
 AVAILABLE_NOW_OPTION: Final = "available_now=True (--available-now)"
 

@@ -23,7 +23,7 @@ from laminar.flow.connectors.file_sources import Files
 from laminar.flow.connectors.parquet_sink import ParquetFolder, absolute
 from laminar.flow.connectors.watching.source import Folder
 from laminar.io.location import display_name, is_uri
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 DEPTH_MAX: Final = 4
 ITEMS_MAX: Final = 16

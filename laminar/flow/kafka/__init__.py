@@ -3,7 +3,7 @@
 See ``docs/guides/kafka.md``.
 """
 
-from laminar.extras import imports_of
+from laminar.support.extras import imports_of
 
 with imports_of("kafka"):
     from laminar.flow.kafka.avro_format import avro

@@ -16,8 +16,8 @@ from urllib.parse import quote, unquote
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient
 
-from laminar.backoff import backoff_s
 from laminar.errors import ConfigError, JobError
+from laminar.support.backoff import backoff_s
 
 _log = logging.getLogger(__name__)
 

@@ -13,12 +13,12 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from laminar.deprecation import deprecated
 from laminar.flow.kafka.encoding import MessageEncoder
-from laminar.formats import check_version
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store, checksum
+from laminar.support.deprecation import deprecated
+from laminar.support.format_versions import check_version
 
 FORMAT: Final = 2
 """In version 1 a prepared transaction was the name of a file in ``waiting``."""

@@ -31,8 +31,8 @@ from laminar.flow.kafka.clients import (
 from laminar.flow.kafka.formats import Format, check_format
 from laminar.flow.kafka.subscription import Start, Subscription
 from laminar.flow.kafka.topic_reader import Position, TopicReader, describe_topic
-from laminar.formats import check_version
 from laminar.state.snapshot import Json
+from laminar.support.format_versions import check_version
 
 _log = logging.getLogger(__name__)
 

@@ -27,7 +27,6 @@ import pyarrow as pa
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.job import Job
 from laminar.config import JobConfig
-from laminar.error_groups import root_cause
 from laminar.errors import LaminarError, StreamBrokenError
 from laminar.flow.execution_plan import Plan
 from laminar.flow.operators.aggregates import Aggregates
@@ -42,6 +41,7 @@ from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.state.keyed_state import KeyedState
 from laminar.storage.store import Store
+from laminar.support.error_groups import root_cause
 
 REPORT_INTERVAL_S: Final = 0.25
 LINKS_REPORTED_MAX: Final = 4

@@ -34,8 +34,8 @@ from laminar.io.output_options import OutputOptions
 from laminar.io.read.sources import local_path, plain_name
 from laminar.io.target import File
 from laminar.io.write import iceberg_transforms
-from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
+from laminar.support.redaction import without_secrets
 
 FORMAT_VERSION_MAX: Final = 2
 _NAME_MAPPING: Final = "schema.name-mapping.default"

@@ -23,13 +23,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from laminar.durable import replace_file, sync_folder
 from laminar.errors import OutputError
 from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import file_lock, link, rename
 from laminar.io.commit.replacement import Removal
 from laminar.io.naming import LOCK, MANIFEST, UNFINISHED, hidden_name
 from laminar.io.target import File
+from laminar.support.durable import replace_file, sync_folder
 
 
 class Staging:

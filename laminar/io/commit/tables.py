@@ -19,9 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
-from laminar.backoff import backoff_s
 from laminar.errors import ConfigError, LaminarError, OutputError
-from laminar.extras import install_command
 from laminar.io.commit.replacement import LiveFile, Removal
 from laminar.io.library_errors import library_reason
 from laminar.io.naming import IN_A_TABLE
@@ -29,6 +27,8 @@ from laminar.io.output_options import ICEBERG, OutputOptions
 from laminar.io.target import File, Target
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.retries import with_retries
+from laminar.support.backoff import backoff_s
+from laminar.support.extras import install_command
 
 if TYPE_CHECKING:
     import pyarrow as pa

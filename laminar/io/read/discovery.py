@@ -42,7 +42,7 @@ from laminar.io.read.sources import (
 from laminar.io.read.tables import iceberg_versions
 from laminar.io.read.tables.opening import guarded, open_version
 from laminar.io.read.tables.versions import TableKind, TableVersion
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 WILDCARD: Final = re.compile(r"[*?\[]")
 ANY_DEPTH: Final = "**"

@@ -22,7 +22,7 @@ from laminar.io.read.text.json_types import majorities, odd_field
 from laminar.io.read.text.long_records import PROCESS_LOCK, long_record_guard
 from laminar.io.read.text.records import EmptyFileError
 from laminar.storage.cloud.request_threads import all_results
-from laminar.task_clock import waiting_for_store
+from laminar.support.task_clock import waiting_for_store
 
 INSPECTION_THREADS: Final = 8
 REMOTE_THREADS: Final = 16

@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import Final, Literal, TypeAlias
 
 from laminar.io.memory_budget import ReaderNeeds
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 SourceFormat: TypeAlias = Literal["parquet", "arrow", "csv", "json"]
 

@@ -17,11 +17,11 @@ from laminar.errors import InputError
 from laminar.io.hive import Keys, keys_of
 from laminar.io.location import is_uri
 from laminar.io.read.plan import Rules, SourceFormat
-from laminar.redaction import with_escaped_password
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.clients import ALIASES, arrow_filesystem
 from laminar.storage.cloud.failures import by_words
 from laminar.storage.cloud.retries import with_retries
+from laminar.support.redaction import with_escaped_password
 
 T = TypeVar("T")
 

@@ -15,7 +15,6 @@ from typing import IO, Any, Final, Protocol, TypeVar
 
 import pyarrow as pa
 
-from laminar.durable import start_writeback, sync_file, sync_folder
 from laminar.errors import OutputError, ResumeError, StoreError
 from laminar.io.location import display_name
 from laminar.io.read.access.input_file import fingerprint
@@ -24,7 +23,8 @@ from laminar.io.read.sources import reason
 from laminar.io.target import RESTART_REMEDY, File, receipt_of, upload_of
 from laminar.storage.cloud.bucket import Bucket, Upload, part_sizes
 from laminar.storage.cloud.buckets import open_bucket
-from laminar.task_clock import waiting_for_store
+from laminar.support.durable import start_writeback, sync_file, sync_folder
+from laminar.support.task_clock import waiting_for_store
 
 T = TypeVar("T")
 

@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from pyarrow.fs import FileSelector, FileSystem
 
-from laminar.durable import replace_file, sync_file, sync_folder
 from laminar.io.location import below
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.sources import local_path, locate, on_filesystem
 from laminar.io.write.uploads import open_sink
+from laminar.support.durable import replace_file, sync_file, sync_folder
 
 COPY_BYTES_MAX: Final = 4 << 30
 """Files in a bucket are rolled at this size, as S3 copies at most 5 GiB in one request."""

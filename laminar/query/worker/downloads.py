@@ -39,7 +39,7 @@ from laminar.storage.cloud.request_threads import (
     RequestThreads,
     all_results,
 )
-from laminar.task_clock import waiting_for_store
+from laminar.support.task_clock import waiting_for_store
 
 FOOTERS_KEPT: Final = 16
 OPEN_FILES_MAX: Final = 96

@@ -41,7 +41,7 @@ from laminar.query.worker.loaded_plans import Loaded, LoadedPlans, Need
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
 from laminar.query.worker.single_task import run_script
 from laminar.shuffle.retained.options import WriteHints
-from laminar.task_clock import in_phase
+from laminar.support.task_clock import in_phase
 
 
 class BoundPlan(NamedTuple):

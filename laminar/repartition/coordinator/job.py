@@ -20,7 +20,6 @@ from laminar.batch.publisher import publish
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
-from laminar.error_groups import raise_most_relevant
 from laminar.errors import ColumnTypeError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
@@ -31,6 +30,7 @@ from laminar.repartition.coordinator.worker_slots import (
     start_workers,
 )
 from laminar.repartition.manifest import Manifest
+from laminar.support.error_groups import raise_most_relevant
 
 
 async def run_job(

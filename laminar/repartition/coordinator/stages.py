@@ -19,7 +19,7 @@ from laminar.batch.summary import StageProgress
 from laminar.io.target import File
 from laminar.repartition.protocol import Done, Finished
 from laminar.repartition.scheduler import Read
-from laminar.task_times import TaskTimes
+from laminar.support.task_times import TaskTimes
 
 READING: Final = 1
 FINISHING: Final = 2

@@ -30,7 +30,6 @@ from laminar.batch.worker.environment import (
     leave,
 )
 from laminar.config import ShuffleConfig
-from laminar.error_groups import root_cause
 from laminar.errors import InputError, LaminarError, WorkerError
 from laminar.hosting.host import raise_file_limit, take_stdin
 from laminar.hosting.link_reports import report_links
@@ -57,6 +56,7 @@ from laminar.repartition.worker.tasks import ShuffleWorker
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.storage.cloud.retries import forward_warnings, mark_reached
+from laminar.support.error_groups import root_cause
 
 
 def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:

@@ -22,7 +22,7 @@ from laminar.repartition.worker.deliveries import (
     local_rows,
 )
 from laminar.repartition.worker.router import Router, Routes
-from laminar.task_clock import TaskClock
+from laminar.support.task_clock import TaskClock
 
 ReadSplit: TypeAlias = Callable[..., Iterator[pa.RecordBatch]]
 """Reads one split, or a run of small ones."""

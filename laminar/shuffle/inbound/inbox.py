@@ -29,7 +29,7 @@ from laminar.shuffle.inbound.items import (
 )
 from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.offload import THREAD_BYTES_MIN, offload
-from laminar.time_slice import TimeSlice
+from laminar.support.time_slice import TimeSlice
 from laminar.wire.frames import Flag, Frame
 from laminar.wire.messages import ChannelMessage, Close, SchemaChanged
 

@@ -10,7 +10,6 @@ from typing import TypeAlias
 import anyio
 from anyio.lowlevel import checkpoint_if_cancelled
 
-from laminar.backoff import backoff_s
 from laminar.config import ShuffleConfig
 from laminar.errors import (
     HandshakeRefusedError,
@@ -27,6 +26,7 @@ from laminar.net.link_failure import LinkEnds
 from laminar.net.stream import ByteStream, Network, receive_exactly
 from laminar.net.tls import certified
 from laminar.shuffle.outbound.session import OutboundSession, State
+from laminar.support.backoff import backoff_s
 from laminar.wire.control import TOO_OLD
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import attempt, describe_failure, handshaking

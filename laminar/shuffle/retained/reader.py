@@ -20,7 +20,7 @@ from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.fetcher import Fetcher, Read
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.read_plan import Delivery
-from laminar.time_slice import TimeSlice
+from laminar.support.time_slice import TimeSlice
 
 JOINED_BYTES_MAX: Final = 128 << 10
 """Smaller batches are concatenated, as a consumer has a cost for each."""

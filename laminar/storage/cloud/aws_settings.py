@@ -10,7 +10,7 @@ from typing import Final
 from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 
 from laminar.errors import ConfigError
-from laminar.redaction import with_escaped_password
+from laminar.support.redaction import with_escaped_password
 
 ENDPOINT: Final = "aws_endpoint_url"
 _SCHEMES: Final = ("s3://", "s3a://")

@@ -8,7 +8,7 @@ from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from laminar.errors import ConfigError
-from laminar.redaction import with_escaped_password
+from laminar.support.redaction import with_escaped_password
 
 SCHEMES: Final = ("az", "abfs", "abfss")
 DOMAIN: Final = ".core.windows.net"

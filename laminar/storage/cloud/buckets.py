@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from laminar.errors import ConfigError
-from laminar.extras import install_command
-from laminar.redaction import with_escaped_password
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.bucket import Bucket
+from laminar.support.extras import install_command
+from laminar.support.redaction import with_escaped_password
 
 
 def open_bucket(uri: str, *, known: bool = False) -> Bucket:

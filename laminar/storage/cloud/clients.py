@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 from laminar.errors import ConfigError
-from laminar.redaction import with_escaped_password, without_secrets
 from laminar.storage.cloud.aws_settings import (
     CREDENTIALS,
     ENDPOINT,
@@ -24,6 +23,7 @@ from laminar.storage.cloud.aws_settings import (
 )
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.azure_account import arrow_options, azure_place, azure_settings
+from laminar.support.redaction import with_escaped_password, without_secrets
 
 if TYPE_CHECKING:
     import pyarrow.fs as pafs

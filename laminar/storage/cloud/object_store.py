@@ -14,12 +14,12 @@ from uuid import uuid4
 import pyarrow as pa
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
-from laminar.extras import install_command
-from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import open_obstore
 from laminar.storage.cloud.failures import Failure, by_words
 from laminar.storage.cloud.retries import mark_reached, with_retries
 from laminar.storage.store import Data, check_name, check_same, parts_of
+from laminar.support.extras import install_command
+from laminar.support.redaction import without_secrets
 
 T = TypeVar("T")
 

@@ -18,13 +18,13 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Final, TypeVar
 
-from laminar.backoff import backoff_s
 from laminar.errors import LaminarError
-from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import forget_clients, service_of
 from laminar.storage.cloud.failures import Failure, by_words
 from laminar.storage.cloud.names import CATALOG_PREFIX, is_remote
-from laminar.task_clock import waiting_for_store
+from laminar.support.backoff import backoff_s
+from laminar.support.redaction import without_secrets
+from laminar.support.task_clock import waiting_for_store
 
 T = TypeVar("T")
 

@@ -24,8 +24,8 @@ from hashlib import blake2b
 from typing import Final
 
 from laminar.errors import CorruptObjectError
-from laminar.formats import check_version
 from laminar.storage.local.disk import Disk
+from laminar.support.format_versions import check_version
 
 PAGE: Final = 4096
 START: Final = 3 * PAGE

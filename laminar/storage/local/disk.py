@@ -16,8 +16,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
-from laminar.durable import replace_file
 from laminar.errors import ConfigError, NotDurableError, StoreError
+from laminar.support.durable import replace_file
 
 _FS_IOC_GETVERSION: Final = 0x80087601
 """Linux: gets an inode's generation, which distinguishes files that reuse an inode number."""

@@ -18,10 +18,10 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.durable import sync_folder
 from laminar.errors import CorruptObjectError, NotDurableError, NotFoundError, StoreError
 from laminar.storage.collapsed_uri import check_not_collapsed
 from laminar.storage.store import Data, check_name, check_same, is_name, parts_of
+from laminar.support.durable import sync_folder
 
 _UNFINISHED: Final = ".unfinished"  # no part of a name starts with a dot
 _ABANDONED_AFTER_S: Final = 3600.0  # a temporary file unmodified for this long has no writer

@@ -18,8 +18,8 @@ from typing import Final
 import msgspec
 
 from laminar.errors import ConfigError, CorruptObjectError
-from laminar.formats import check_version
 from laminar.storage.local.disk import Disk
+from laminar.support.format_versions import check_version
 
 _SIZE: Final = 4096
 _MAGIC: Final = b"laminar superblock 1\n"

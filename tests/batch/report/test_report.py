@@ -26,9 +26,9 @@ from laminar.batch.scheduling.stages import TaskId
 from laminar.batch.summary import Snapshot, StageProgress
 from laminar.cli.main import main
 from laminar.errors import ConfigError, FunctionError, QueryError
-from laminar.redaction import for_sharing
-from laminar.task_times import TaskTimes
-from laminar.units import duration
+from laminar.support.redaction import for_sharing
+from laminar.support.task_times import TaskTimes
+from laminar.support.units import duration
 from tests import browser
 from tests.batch.test_faults import marks
 

@@ -7,9 +7,9 @@ import pytest
 from anyio.lowlevel import checkpoint
 
 from laminar.arrow.buffer.row_buffer import Run
-from laminar.error_groups import root_cause
 from laminar.errors import OutputError
 from laminar.io.write.write_queue import PREFETCHED_OUTPUTS, Flusher
+from laminar.support.error_groups import root_cause
 
 
 class RecordingFile:

@@ -9,9 +9,9 @@ import time
 
 import pytest
 
-from laminar import durable
 from laminar.errors import NotDurableError, StoreError
 from laminar.storage.local.folder_store import FolderStore
+from laminar.support import durable
 from laminar.testing.storage import STORE_CHECKS
 
 

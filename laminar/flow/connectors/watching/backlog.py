@@ -25,7 +25,7 @@ from laminar.flow.connectors.watching.time_index import (
     suffix_minima,
 )
 from laminar.flow.operators.times import BEGIN_OF_TIME, NO_TIME
-from laminar.redaction import without_secrets
+from laminar.support.redaction import without_secrets
 
 HELD_BYTES_MAX: Final = 16 << 20
 """The stored size of the largest backlog of a worker that is read without an index."""

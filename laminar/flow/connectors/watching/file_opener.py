@@ -26,9 +26,9 @@ from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.plan import SMALL_BYTES, Rules
 from laminar.io.read.sources import SourceFile, local_path
 from laminar.io.read.text.records import EmptyFileError
-from laminar.redaction import without_secrets
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import side_by_side
+from laminar.support.redaction import without_secrets
 
 PREFETCHED_BYTES_MAX: Final = 8 << 20
 """The estimated size in memory of a small remote file whose rows are read ahead."""

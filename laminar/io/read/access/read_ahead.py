@@ -16,7 +16,7 @@ from laminar.io.read.plan import SMALL_BYTES, Split
 from laminar.io.read.sources import local_path
 from laminar.io.read.text import csv_pieces, json_blocks
 from laminar.storage.cloud.request_threads import SMALL_REQUESTS_AT_ONCE, RequestThreads
-from laminar.task_clock import waiting_for_store
+from laminar.support.task_clock import waiting_for_store
 
 FOOTERS_KEPT: Final = 4
 BYTES_MAX: Final = 32 << 20

@@ -12,7 +12,7 @@ from laminar.storage.cloud.conditional_reads import ConditionalObject, Version, 
 from laminar.storage.cloud.failures import by_words
 from laminar.storage.cloud.request_threads import side_by_side
 from laminar.storage.cloud.retries import with_retries
-from laminar.task_clock import waiting_for_store
+from laminar.support.task_clock import waiting_for_store
 
 Data: TypeAlias = bytes | memoryview
 Held: TypeAlias = list[tuple[int, Data]]

@@ -37,9 +37,9 @@ from laminar.io.read.sources import (
 from laminar.io.read.tables.iceberg_bounds import decoded_bound, may_apply, summary_range
 from laminar.io.read.tables.iceberg_deletes import DeleteFiles
 from laminar.io.read.where.bounds import ALL_NULL, is_ordered
-from laminar.redaction import without_secrets
 from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
 from laminar.storage.cloud.request_threads import side_by_side
+from laminar.support.redaction import without_secrets
 
 SNAPSHOTS_CACHED: Final = 16
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from laminar.errors import ConfigError, InputError, LaminarError
-from laminar.extras import install_command
 from laminar.io.library_errors import library_reason
 from laminar.io.read.tables.versions import TableKind, TableLog, TableVersion, Version
 from laminar.storage.cloud.retries import with_retries
+from laminar.support.extras import install_command
 
 T = TypeVar("T")
 

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.errors import ClosedError
-from laminar.watching import Watcher, Watchers
+from laminar.support.watching import Watcher, Watchers
 from tests.wiring import TEST_LIMIT_S
 
 

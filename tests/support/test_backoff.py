@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.backoff import backoff_s
+from laminar.support.backoff import backoff_s
 
 
 @given(st.integers(0, 10**9), st.integers(), st.floats(1e-6, 10.0), st.floats(1.0, 1000.0))

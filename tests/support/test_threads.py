@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from laminar.threads import run_in_thread
+from laminar.support.threads import run_in_thread
 
 PRELUDE = """
 import asyncio, os, signal, sys, threading, time, traceback

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from laminar.errors import ConfigError
-from laminar.reloading import Reloadable
+from laminar.support.reloading import Reloadable
 
 
 def load(path):

@@ -13,7 +13,7 @@ from typing import Generic, Self, TypeVar
 import anyio
 
 from laminar.errors import ClosedError
-from laminar.time_slice import TimeSlice
+from laminar.support.time_slice import TimeSlice
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")

@@ -3,8 +3,8 @@ import traceback
 import anyio
 import pytest
 
-from laminar.error_groups import raise_most_relevant, root_cause
 from laminar.errors import InputError, PeerLostError, WorkerError
+from laminar.support.error_groups import raise_most_relevant, root_cause
 
 
 def test_root_cause_prefers_the_original_error_to_its_consequences():

@@ -2,7 +2,7 @@ import math
 
 import pytest
 
-from laminar.control_groups import cpu_limit, memory_limit_bytes
+from laminar.support.control_groups import cpu_limit, memory_limit_bytes
 
 V1 = "5:memory:/pods/a\n4:cpu,cpuacct:/pods/a\n1:name=systemd:/other\n"
 V2 = "0::/pods/a\n"

@@ -12,7 +12,7 @@ import pytest
 from packaging.requirements import Requirement
 
 import laminar
-from laminar.extras import install_command
+from laminar.support.extras import install_command
 
 ROOT = Path(__file__).parent.parent
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]

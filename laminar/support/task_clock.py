@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Literal, TypeAlias, TypeVar
 
-from laminar.task_times import TaskTimes
+from laminar.support.task_times import TaskTimes
 
 T = TypeVar("T")
 
