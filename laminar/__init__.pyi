@@ -104,7 +104,7 @@ from laminar.security.keyring import Keyring as Keyring
 from laminar.sharding.run_shards import run_shards as run_shards
 from laminar.shuffle.aligner import BarrierAligner as BarrierAligner
 from laminar.shuffle.aligner import Superseded as Superseded
-from laminar.shuffle.exchange import Exchange as Exchange
+from laminar.shuffle.exchange.exchange import Exchange as Exchange
 from laminar.shuffle.peer_events import PeerEvent as PeerEvent
 from laminar.shuffle.peer_events import PeerState as PeerState
 from laminar.shuffle.receiver import ShuffleReceiver as ShuffleReceiver
@@ -129,7 +129,7 @@ from laminar.errors import PartitionerMismatchError as PartitionerMismatchError
 from laminar.errors import SpillError as SpillError
 from laminar.metadata.store import ABSENT as ABSENT
 from laminar.model import VNode as VNode
-from laminar.shuffle.partitioned import PartitionedShuffle as PartitionedShuffle
+from laminar.shuffle.partitioned.shuffle import PartitionedShuffle as PartitionedShuffle
 from laminar.shuffle.retained.handle import ShuffleOutput as ShuffleOutput
 from laminar.shuffle.retained.reader import ShuffleReader as ShuffleReader
 from laminar.wire.messages import SchemaChanged as SchemaChanged

@@ -23,7 +23,7 @@ from laminar.arrow.codec import BatchEncoder
 from laminar.checkpoint.exchange import JobExchange
 from laminar.config import ShuffleConfig
 from laminar.partition.keyless_partitioners import SinglePartitioner
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.receiver import ShuffleReceiver

@@ -16,7 +16,7 @@ from laminar.blocking.portal import BlockingIterator, LoopThread, blocking
 from laminar.errors import ChannelEndedError, ClosedError, RemoteError, UnknownPeerError
 from laminar.model import CheckpointBarrier
 from laminar.shuffle.aligner import Aligned
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 
 _log = logging.getLogger("laminar.blocking")
 

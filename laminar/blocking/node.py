@@ -33,11 +33,11 @@ from laminar.node.node import Node
 from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.collector import Placing, Rows
+from laminar.shuffle.partitioned.collector import Placing, Rows
+from laminar.shuffle.partitioned.routing import Key
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, listed_handles
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
-from laminar.shuffle.routing import Key
 
 _T = TypeVar("_T")
 

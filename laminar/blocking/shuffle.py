@@ -12,8 +12,8 @@ import pyarrow as pa
 
 from laminar.blocking.portal import LoopThread, blocking
 from laminar.partition.numbered_partitioner import PartitionNumbers
-from laminar.shuffle.collector import Rows
-from laminar.shuffle.partitioned import PartitionedShuffle
+from laminar.shuffle.partitioned.collector import Rows
+from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 
 
 class BlockingShuffle:

@@ -22,7 +22,7 @@ from laminar.checkpoint.participant_driver import ParticipantDriver
 from laminar.errors import ClosedError, ConfigError
 from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId
 from laminar.shuffle.aligner import Aligned
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.state.snapshot import Captured, Json
 from laminar.wire.messages import Barrier, Data
 

@@ -17,15 +17,15 @@ from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.collector import Placing, Rows
-from laminar.shuffle.exchange import Exchange
-from laminar.shuffle.partitioned import PartitionedShuffle
+from laminar.shuffle.exchange.exchange import Exchange
+from laminar.shuffle.partitioned.collector import Placing, Rows
+from laminar.shuffle.partitioned.routing import Key
+from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.reader import ShuffleReader
 from laminar.shuffle.retained.service import RetainedOutputs
-from laminar.shuffle.routing import Key
 from laminar.shuffle.sender import ShuffleSender
 
 _T = TypeVar("_T")

@@ -10,7 +10,7 @@ from importlib import import_module
 
 TYPE_CHECKING = False  # type checkers treat it as True; avoids the cost of importing typing
 if TYPE_CHECKING:
-    from laminar.shuffle.exchange import Exchange
+    from laminar.shuffle.exchange.exchange import Exchange
     from laminar.shuffle.receiver import ShuffleReceiver
     from laminar.shuffle.sender import ShuffleSender
 

@@ -6,7 +6,7 @@ from laminar.errors import Backpressure
 from laminar.model import CheckpointBarrier, CheckpointId
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.keyless_partitioners import CustomPartitioner
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.messages import Data

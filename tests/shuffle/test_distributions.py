@@ -17,7 +17,7 @@ from laminar.compute.key_types import aligned
 from laminar.errors import ConfigError, PartitionerMismatchError, SchemaError, UnsupportedKeyError
 from laminar.partition.fingerprint import Agreement
 from tests.node.clusters import cluster
-from tests.shuffle.test_partitioned import AB, member, on_both
+from tests.shuffle.partitioned.test_shuffle import AB, member, on_both
 
 ROWS = 3000
 BOUNDS = [-1, 20, 20, 70]

@@ -7,7 +7,7 @@ import pytest
 
 from laminar import Data, Exchange, HashPartitioner, ShuffleConfig, ShuffleReceiver, ShuffleSender
 from laminar.errors import ChannelClosedError, PeerUnreachableError, RemoteError
-from laminar.shuffle.partitioned import PartitionedShuffle
+from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.peer_events import PeerState
 from laminar.testing.simulation import simulate
 from tests.shuffle.test_link_failures import (

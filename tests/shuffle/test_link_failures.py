@@ -7,8 +7,8 @@ import pytest
 
 from laminar import Data, Exchange, HashPartitioner, ShuffleConfig, ShuffleReceiver, ShuffleSender
 from laminar.errors import PeerLostError, PeerRestartedError, PeerUnreachableError
-from laminar.shuffle.outbound_losses import OutboundLosses
-from laminar.shuffle.partitioned import PartitionedShuffle
+from laminar.shuffle.exchange.outbound_losses import OutboundLosses
+from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate
 from tests.wiring import numbered, rows_of

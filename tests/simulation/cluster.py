@@ -7,7 +7,7 @@ from typing import NamedTuple
 import anyio
 
 from laminar.config import ShuffleConfig
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.testing.simulation import Outcome, SimulationHungError, simulate

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from laminar.config import ShuffleConfig
 from laminar.errors import RemoteError
-from laminar.shuffle.partitioned import PartitionedShuffle
+from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import Outcome
 from laminar.wire.messages import Data

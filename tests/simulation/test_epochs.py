@@ -14,7 +14,7 @@ import pytest
 from laminar.config import ShuffleConfig
 from laminar.errors import LaminarError
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.inbound.epoch_table import EpochTable
 from laminar.shuffle.outbound.channel_table import ChannelTable
 from laminar.shuffle.receiver import ShuffleReceiver

@@ -4,10 +4,10 @@ from functools import partial
 
 import pytest
 
-from laminar.shuffle.completeness import Completeness
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.completeness import Completeness
+from laminar.shuffle.exchange.exchange import Exchange
+from laminar.shuffle.exchange.input_monitor import InputMonitor
 from laminar.shuffle.inbound.budget import ReceiveBudget
-from laminar.shuffle.input_monitor import InputMonitor
 from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.retained.fetcher import Fetcher

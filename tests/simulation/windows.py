@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.inbound.items import Arrived
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.outbound.session import OutboundSession, State

@@ -8,7 +8,7 @@ from math import inf
 import anyio
 
 from laminar.errors import FanOutError, LaminarError, PeerUnreachableError, RemoteError
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender

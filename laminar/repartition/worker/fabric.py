@@ -17,7 +17,7 @@ from laminar.model import NodeId
 from laminar.partition.partitioner import Parts
 from laminar.repartition.scheduler import Read
 from laminar.repartition.worker.deliveries import Delivery, decode
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.messages import Data

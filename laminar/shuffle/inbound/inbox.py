@@ -14,6 +14,7 @@ from laminar.config import CHANNELS_MAX
 from laminar.errors import ChannelClosedError, ClosedError, ProtocolError, RemoteError
 from laminar.model import NodeId
 from laminar.shuffle.aligner import BarrierAligner
+from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.inbound.budget import ReceiveBudget
 from laminar.shuffle.inbound.channel import InboundChannel, compressed_body
 from laminar.shuffle.inbound.items import (
@@ -27,7 +28,6 @@ from laminar.shuffle.inbound.items import (
     label,
     take_other,
 )
-from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.offload import THREAD_BYTES_MIN, offload
 from laminar.support.time_slice import TimeSlice
 from laminar.wire.frames import Flag, Frame

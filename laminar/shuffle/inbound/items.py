@@ -6,8 +6,8 @@ from typing import NamedTuple, TypeAlias, cast
 
 from laminar.errors import RemoteError
 from laminar.model import NodeId
+from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.inbound.channel import InboundChannel
-from laminar.shuffle.loopback import LocalLane
 from laminar.wire.frames import Frame, Kind
 from laminar.wire.messages import Barrier, ChannelMessage, Close, End, Message
 

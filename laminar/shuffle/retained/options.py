@@ -16,7 +16,8 @@ from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.hashing import VNODES_MAX
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.collector import Placing
+from laminar.shuffle.partitioned.collector import Placing
+from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.shuffle.retained.handle import (
     Partitions,
     ShuffleOutput,
@@ -26,7 +27,6 @@ from laminar.shuffle.retained.handle import (
     listed_handles,
 )
 from laminar.shuffle.retained.read_plan import ALL_ROWS
-from laminar.shuffle.routing import Key, Routing
 
 
 class WriteHints(NamedTuple):

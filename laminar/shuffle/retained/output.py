@@ -21,13 +21,13 @@ from laminar.arrow.codec import empty_batch
 from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.errors import ClosedError, SchemaError
 from laminar.model import NodeId
-from laminar.shuffle.collector import Collector, Placing, Rows
+from laminar.shuffle.partitioned.collector import Collector, Placing, Rows
+from laminar.shuffle.partitioned.routing import Routing
 from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
 from laminar.shuffle.retained.messages import PartRequest, Selection
 from laminar.shuffle.retained.options import WriteHints
 from laminar.shuffle.retained.origins import Origins
 from laminar.shuffle.retained.response import selection_of
-from laminar.shuffle.routing import Routing
 
 RUN_BYTES_MIN: Final = 16 << 20
 RUN_BYTES_MAX: Final = 64 << 20

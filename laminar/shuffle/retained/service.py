@@ -19,8 +19,8 @@ from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ConfigError
 from laminar.model import NodeId, node_id
 from laminar.net.tasks import leave
-from laminar.shuffle.collector import Rows
 from laminar.shuffle.offload import advance, in_thread
+from laminar.shuffle.partitioned.collector import Rows
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.fetcher import Fetcher

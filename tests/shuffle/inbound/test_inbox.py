@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from laminar.config import ShuffleConfig
 from laminar.errors import ClosedError, PeerLostError, PeerRestartedError, ProtocolError
 from laminar.model import CheckpointBarrier
+from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.inbound.inbox import Inbox, label
 from laminar.shuffle.inbound.session import InboundSession
-from laminar.shuffle.loopback import LocalLane
 from laminar.wire import control
 from laminar.wire.frames import HEADER, Frame, Kind
 from laminar.wire.messages import Barrier, Close, Hello, Watermark

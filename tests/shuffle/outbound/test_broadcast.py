@@ -14,7 +14,7 @@ from laminar.arrow.codec import BatchDecoder, size_of
 from laminar.config import ShuffleConfig
 from laminar.errors import BatchTooLargeError
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.outbound.broadcast import SharedStream
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.receiver import ShuffleReceiver

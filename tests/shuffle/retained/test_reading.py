@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 import laminar
 from laminar.arrow.buffer import blocks
-from laminar.shuffle import collector
+from laminar.shuffle.partitioned import collector
 from laminar.shuffle.retained import output as stored_output
 from tests.node.clusters import cluster
 from tests.shuffle.retained.nodes import GOSSIP, members, table

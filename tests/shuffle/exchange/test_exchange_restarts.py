@@ -7,7 +7,7 @@ import pytest
 
 from laminar.errors import ChannelClosedError, PeerRestartedError
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.testing.simulation import simulate

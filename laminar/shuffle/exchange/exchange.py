@@ -25,18 +25,18 @@ from laminar.model import CheckpointBarrier, CheckpointId, NodeId, node_id
 from laminar.partition.fingerprint import Agreement, Fingerprint
 from laminar.partition.partitioner import Partitioner, Parts
 from laminar.shuffle.aligner import Aligned, BarrierAligner
-from laminar.shuffle.alignment_stall import AlignmentStall
-from laminar.shuffle.completeness import Completeness
-from laminar.shuffle.exchange_input import ExchangeInput
-from laminar.shuffle.exchange_output import ExchangeOutput
+from laminar.shuffle.exchange.alignment_stall import AlignmentStall
+from laminar.shuffle.exchange.completeness import Completeness
+from laminar.shuffle.exchange.input import ExchangeInput
+from laminar.shuffle.exchange.input_monitor import InputMonitor
+from laminar.shuffle.exchange.loopback import LocalLane
+from laminar.shuffle.exchange.outbound_losses import OutboundLosses
+from laminar.shuffle.exchange.output import ExchangeOutput
+from laminar.shuffle.exchange.overtaking import overtake
 from laminar.shuffle.inbound.items import Item
 from laminar.shuffle.inbound.session import EXCHANGE_CLOSED
-from laminar.shuffle.input_monitor import InputMonitor
-from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.network_memory import UNLIMITED
 from laminar.shuffle.outbound.unsent_parts import UnsentParts
-from laminar.shuffle.outbound_losses import OutboundLosses
-from laminar.shuffle.overtaking import overtake
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics

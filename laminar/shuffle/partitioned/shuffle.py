@@ -46,11 +46,11 @@ from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.partitioner import Partitioner, Parts
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.aligner import Aligned
-from laminar.shuffle.collector import Collector, Rows
-from laminar.shuffle.exchange import Exchange
-from laminar.shuffle.failure_class import classified
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.offload import advance, in_thread, offload
-from laminar.shuffle.routing import Key, Routing
+from laminar.shuffle.partitioned.collector import Collector, Rows
+from laminar.shuffle.partitioned.failure_class import classified
+from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.wire.messages import Data, End
 
 _log = logging.getLogger(__name__)

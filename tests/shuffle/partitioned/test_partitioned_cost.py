@@ -7,7 +7,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from laminar.shuffle import collector
+from laminar.shuffle.partitioned import collector
 from tests.arrow_memory import retained_bytes
 from tests.shuffle.retained.nodes import member, members
 from tests.wiring import MIB

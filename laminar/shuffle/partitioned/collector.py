@@ -31,7 +31,7 @@ from laminar.arrow.fixed_schema import FixedSchema
 from laminar.arrow.pandas_index import without_undeclared_index
 from laminar.errors import ConfigError
 from laminar.partition.numbered_partitioner import PartitionNumbers, checked_numbers
-from laminar.shuffle.routing import Routing
+from laminar.shuffle.partitioned.routing import Routing
 
 Rows: TypeAlias = ArrowData | Iterable[ArrowData]
 Placing: TypeAlias = "PartitionNumbers | Callable[[pa.RecordBatch], PartitionNumbers]"

@@ -10,7 +10,7 @@ from laminar.arrow.codec import size_of
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelEndedError
 from laminar.model import CheckpointBarrier
-from laminar.shuffle.loopback import LocalLane
+from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.wire.messages import Barrier, Data, End, Watermark
 
 

@@ -18,10 +18,10 @@ from laminar.errors import (
 from laminar.model import NodeId
 from laminar.partition.fingerprint import Fingerprint
 from laminar.shuffle.aligner import Aligned, BarrierAligner
-from laminar.shuffle.completeness import Completeness
+from laminar.shuffle.exchange.completeness import Completeness
+from laminar.shuffle.exchange.outbound_losses import OutboundLosses
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Item, label, origin_of
-from laminar.shuffle.outbound_losses import OutboundLosses
 from laminar.wire.messages import (
     Close,
     Data,

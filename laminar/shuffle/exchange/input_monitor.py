@@ -15,8 +15,8 @@ import anyio
 
 from laminar.errors import ClosedError, PeerUnreachableError, UnknownPeerError
 from laminar.model import NodeId
-from laminar.shuffle.absence import Absences, Presence
-from laminar.shuffle.exchange_output import ExchangeOutput
+from laminar.shuffle.exchange.absence import Absences, Presence
+from laminar.shuffle.exchange.output import ExchangeOutput
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import label
 from laminar.shuffle.receiver import ShuffleReceiver

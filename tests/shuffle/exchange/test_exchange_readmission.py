@@ -16,7 +16,7 @@ from laminar.cluster.memory import InMemoryKv
 from laminar.errors import ConfigError, PeerLostError, PeerRestartedError, RemoteError
 from laminar.model import CheckpointBarrier, CheckpointId
 from laminar.partition.keyless_partitioners import BroadcastPartitioner, CustomPartitioner
-from laminar.shuffle.exchange import Exchange
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.frames import Kind

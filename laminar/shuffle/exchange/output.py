@@ -24,8 +24,8 @@ from laminar.model import NodeId
 from laminar.net.descriptors import reserve_descriptors
 from laminar.partition.fingerprint import Agreement
 from laminar.partition.partitioner import Partitioner
+from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.fan_out import collect, raise_failures
-from laminar.shuffle.loopback import LocalLane
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStream
 from laminar.shuffle.outbound.unsent_parts import Parts, UnsentParts
 from laminar.shuffle.sender import ShuffleSender
