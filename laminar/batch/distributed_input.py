@@ -113,7 +113,7 @@ def _stage_dask(frame: Any, write: Write, on_cluster: bool, scheduler: str | Non
 
     with ExitStack() as stack:
         if on_cluster:
-            from laminar.hosting.dask_cluster import computing_on
+            from laminar.hosting.clusters.dask_cluster import computing_on
 
             stack.enter_context(computing_on(scheduler))
         task = partial(_stage_partition, write, frame.dtypes.to_dict())

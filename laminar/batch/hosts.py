@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from laminar.batch.options import WorkerOptions
 from laminar.batch.sizing import Sizing
-from laminar.hosting.capacity import Patience
-from laminar.hosting.opening import cluster_host, serve_elsewhere
+from laminar.hosting.agents.capacity import Patience
+from laminar.hosting.clusters.opening import cluster_host, serve_elsewhere
 from laminar.hosting.supervisor import Timeouts
 
 if TYPE_CHECKING:
-    from laminar.hosting.remote import RemoteHost
+    from laminar.hosting.agents.remote import RemoteHost
 
 TIMEOUTS: Final = Timeouts(check_interval_s=1.0, warning_s=5.0, kill_s=40.0, startup_s=120.0)
 """Workers report at least once a second. The peers of a silent one report it after 30 s of failed
@@ -21,7 +21,7 @@ connection attempts, or after at least 42 s on an established connection."""
 
 
 def serve_if_agent(options: WorkerOptions) -> None:
-    """See :func:`~laminar.hosting.opening.serve_elsewhere`."""
+    """See :func:`~laminar.hosting.clusters.opening.serve_elsewhere`."""
     serve_elsewhere(options.on, options.advertise, options.scheduler, options.network)
 
 
@@ -35,7 +35,7 @@ def open_cluster(
     """Request capacity for the workers on a cluster; None means this machine.
 
     Unless the job ``is_elastic``, this waits until there is room for all of them. See
-    :func:`~laminar.hosting.opening.cluster_host`.
+    :func:`~laminar.hosting.clusters.opening.cluster_host`.
     """
     serve_if_agent(options)
     if options.on is None:

@@ -12,7 +12,7 @@ from numbers import Integral, Real
 from typing import Any, Final, TypeAlias, TypeVar
 
 from laminar.errors import ConfigError
-from laminar.hosting.network import JobCompression, NetworkOptions
+from laminar.hosting.links.network import JobCompression, NetworkOptions
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat

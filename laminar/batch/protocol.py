@@ -212,7 +212,7 @@ class Draining:
 
 @dataclass(frozen=True, slots=True)
 class LinkFailure:
-    """See :func:`~laminar.hosting.link_reports.report_links`."""
+    """See :func:`~laminar.hosting.links.reports.report_links`."""
 
     peer: str
     reason: str

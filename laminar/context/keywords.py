@@ -13,7 +13,7 @@ from typing import TypedDict
 from laminar.batch.inputs import Data
 from laminar.batch.options import Columns, F, Name, PerInput
 from laminar.batch.summary import OnProgress
-from laminar.hosting.network import JobCompression
+from laminar.hosting.links.network import JobCompression
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat
 from laminar.io.read.plan import SourceFormat

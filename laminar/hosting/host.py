@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import BinaryIO, Final, Protocol, Self
 
-from laminar.hosting.network import WorkerNetwork
+from laminar.hosting.links.network import WorkerNetwork
 from laminar.support.redaction import without_secrets
 
 STDERR_LINES_KEPT: Final = 50

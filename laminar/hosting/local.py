@@ -25,7 +25,7 @@ from laminar.errors import WorkerError
 from laminar.hosting.activity import ActivityProbe
 from laminar.hosting.arrow_build import has_jemalloc
 from laminar.hosting.host import LineSplitter, WorkerProcess
-from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
+from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
 from laminar.net.address import reaches_beyond_loopback
 
 DRAIN_TIMEOUT_S: Final = 0.5

@@ -23,8 +23,8 @@ from typing import Final, NoReturn, TextIO, cast
 import anyio
 from anyio.abc import ByteReceiveStream, ByteSendStream, Process
 
+from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions
 from laminar.hosting.local import ChildProcess, LocalHost, library_settings
-from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions
 
 FILES_PER_WORKER: Final = 4
 FILES_SPARE: Final = 64

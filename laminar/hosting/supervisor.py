@@ -21,7 +21,7 @@ from anyio.abc import TaskGroup
 
 from laminar.errors import WorkerError
 from laminar.hosting.host import Host, WorkerProcess
-from laminar.hosting.link_policy import Endpoint, LinkPolicy, Verdict
+from laminar.hosting.links.policy import Endpoint, LinkPolicy, Verdict
 from laminar.hosting.progress_writer import write_above_progress
 from laminar.hosting.worker_output import WorkerOutput
 from laminar.support.backoff import backoff_s

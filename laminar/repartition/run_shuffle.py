@@ -27,8 +27,8 @@ from laminar.batch.sizing import Sizing
 from laminar.batch.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary, log_notes
 from laminar.errors import ConfigError
+from laminar.hosting.links.network import JobCompression
 from laminar.hosting.local import LocalHost
-from laminar.hosting.network import JobCompression
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.output_options import OutputFormat
 from laminar.io.read.plan import SourceFormat

@@ -8,7 +8,7 @@ import psutil
 import pyarrow.dataset as ds
 import pytest
 
-from tests.hosting.clusters import wait_for
+from tests.hosting.running_clusters import wait_for
 
 DRIVER = """
 import os, signal, sys

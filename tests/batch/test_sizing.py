@@ -9,7 +9,7 @@ from laminar.batch import sizing
 from laminar.batch.sizing import PARTITIONS_MAX, Sizing, least_memory_bytes
 from laminar.errors import ConfigError
 from laminar.hosting import cores as machine
-from laminar.hosting import kubernetes
+from laminar.hosting.clusters import kubernetes
 from laminar.io.memory_budget import FIXED_PART_BYTES
 
 MIB, GIB = 1 << 20, 1 << 30

@@ -9,7 +9,7 @@ import pytest
 
 from benchmarks import namespace
 from benchmarks.process import PeerMissing
-from tests.hosting.clusters import RayServers
+from tests.hosting.running_clusters import RayServers
 
 TABLE = """\
 Inter-|   Receive                                                |  Transmit
@@ -74,6 +74,6 @@ def test_an_isolated_command_has_a_working_loopback_and_no_route() -> None:
 def test_ray_does_not_start_while_another_interface_is_up(monkeypatch, tmp_path) -> None:
     monkeypatch.setattr("socket.if_nameindex", lambda: [(1, "lo"), (2, "eth0")])
     monkeypatch.setattr(namespace, "_flags", lambda _: namespace.IFF_UP)
-    monkeypatch.delattr("tests.hosting.clusters._Servers.start")
+    monkeypatch.delattr("tests.hosting.running_clusters._Servers.start")
     with pytest.raises(pytest.skip.Exception, match="network namespace"):
         RayServers(tmp_path).__enter__()

@@ -4,7 +4,7 @@ from typing import get_args
 
 import pytest
 
-from laminar.hosting import messages as hosting
+from laminar.hosting.agents import messages as hosting
 from laminar.repartition import protocol as repartition
 from laminar.repartition.scheduler import Readmit, TakeCheckpoint
 

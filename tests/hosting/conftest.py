@@ -4,8 +4,8 @@ import pytest
 
 from laminar.batch import task_sizes
 from laminar.query.memory import Memory
-from tests.hosting.clusters import KINDS, missing
 from tests.hosting.gated_jobs import GatedJobs
+from tests.hosting.running_clusters import KINDS, missing
 
 
 @pytest.fixture(scope="session", params=[pytest.param(kind, marks=missing(kind)) for kind in KINDS])

@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 import laminar
-from tests.hosting.clusters import wait_for
+from tests.hosting.running_clusters import wait_for
 
 ROWS, KEYS = 20_000, 100
 TOTALS = [{"k": k, "total": sum(range(k, ROWS, KEYS))} for k in range(KEYS)]

@@ -4,13 +4,13 @@ import pickle
 import subprocess
 import sys
 
-from laminar.hosting.capacity import Review
+from laminar.hosting.agents.capacity import Review
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.local import environment
 
 PROGRAM = """
 import pickle, sys
-from laminar.hosting import agent
+from laminar.hosting.agents import agent
 agent.run(pickle.load(sys.stdin.buffer))
 """
 POD = PROGRAM.replace("))", "), forwards_sigterm=True)")

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 from laminar.hosting.activity import ActivityProbe
-from tests.hosting.clusters import wait_for
+from tests.hosting.running_clusters import wait_for
 
 HOLDS_GIL = """
 import ctypes, threading, time

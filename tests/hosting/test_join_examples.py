@@ -22,7 +22,7 @@ from benchmarks import data
 from benchmarks.namespace import is_isolated
 from benchmarks.process import child_environment
 from examples import tpch_join
-from tests.hosting.clusters import kill_all, missing, wait_for
+from tests.hosting.running_clusters import kill_all, missing, wait_for
 
 JOINED_BEFORE_KILL = 3
 QUERY = """

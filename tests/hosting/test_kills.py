@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from tests.hosting.clusters import DaskServers, kill_all, missing
+from tests.hosting.running_clusters import DaskServers, kill_all, missing
 
 log = logging.getLogger(__name__)
 

@@ -14,8 +14,8 @@ from laminar.batch.distributed_input import staged_blocks
 from laminar.compute.function import Query
 from laminar.errors import ConfigError, InputError
 from tests.compute.queries import ALL, KEYS, expected, found, write_inputs
-from tests.hosting.clusters import missing
-from tests.hosting.test_clusters import laminar as run_command
+from tests.hosting.clusters.test_clusters import laminar as run_command
+from tests.hosting.running_clusters import missing
 
 # Ray Data triggers its own deprecation warnings.
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:ray.data.context")

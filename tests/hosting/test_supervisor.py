@@ -6,7 +6,7 @@ from trio.testing import MockClock
 
 from laminar.errors import WorkerError
 from laminar.hosting.host import WorkerProcess
-from laminar.hosting.network import WorkerNetwork
+from laminar.hosting.links.network import WorkerNetwork
 from laminar.hosting.supervisor import (
     LATE_WORKERS_WAIT_S,
     STARTUP_ATTEMPTS_MAX,

@@ -6,8 +6,8 @@ import pytest
 
 from laminar.batch.sizing import Sizing
 from laminar.errors import WorkerError
-from laminar.hosting.agent import Ticket
-from tests.hosting.clusters import KINDS, missing, wait_for
+from laminar.hosting.agents.agent import Ticket
+from tests.hosting.running_clusters import KINDS, missing, wait_for
 
 
 @pytest.fixture(scope="module", params=[pytest.param(kind, marks=missing(kind)) for kind in KINDS])

@@ -10,8 +10,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import FunctionError, flow, map_partitions
+from laminar.hosting.agents.remote import RemoteHost
 from laminar.hosting.host import STDERR_LINE_BYTES_MAX
-from laminar.hosting.remote import RemoteHost
 from laminar.hosting.worker_output import LAST_LINES_KEPT, WINDOW_LINES_MAX, WINDOW_S, WorkerOutput
 from tests.hosting.processes import ProcessCluster
 

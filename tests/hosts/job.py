@@ -16,8 +16,8 @@ from laminar.batch import hosts
 from laminar.errors import LaminarError
 from laminar.flow.control import job_submission, worker_membership
 from laminar.hosting import supervisor
-from laminar.hosting.network import NetworkOptions
-from laminar.hosting.remote import RemoteHost
+from laminar.hosting.agents.remote import RemoteHost
+from laminar.hosting.links.network import NetworkOptions
 from tests.hosting.processes import PROGRAM, ProcessCluster
 
 

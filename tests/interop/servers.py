@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.hosting.clusters import wait_for
+from tests.hosting.running_clusters import wait_for
 
 
 def requires(program, package):

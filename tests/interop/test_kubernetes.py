@@ -18,7 +18,7 @@ from laminar.metadata.client import MetadataClient
 from laminar.metadata.kubernetes_calls import KubernetesCalls
 from laminar.testing.metadata import check_metadata
 from tests import etcd_server
-from tests.hosting.test_kubernetes import EXAMPLE
+from tests.hosting.clusters.test_kubernetes import EXAMPLE
 from tests.interop.servers import requires, running
 from tests.wiring import free_addr
 

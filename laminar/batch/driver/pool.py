@@ -17,7 +17,7 @@ from laminar.batch.hosts import TIMEOUTS
 from laminar.batch.protocol import WORKER_MODULE, decode_report
 from laminar.batch.scheduling.scheduler import CHECK_INTERVAL_S
 from laminar.errors import ClosedError
-from laminar.hosting.capacity import Patience
+from laminar.hosting.agents.capacity import Patience
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import Host
 from laminar.hosting.supervisor import (

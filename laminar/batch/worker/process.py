@@ -30,8 +30,8 @@ from laminar.cluster.memory import InMemoryKv
 from laminar.config.shuffle import NETWORK_MEMORY_BYTES, ShuffleConfig
 from laminar.errors import SpillError
 from laminar.hosting.host import raise_file_limit, take_stdin
-from laminar.hosting.link_reports import report_links
-from laminar.hosting.network import WorkerNetwork
+from laminar.hosting.links.network import WorkerNetwork
+from laminar.hosting.links.reports import report_links
 from laminar.io.allocators import release_freed_memory
 from laminar.io.memory_budget import LIBRARY_BYTES, MIB
 from laminar.io.write.temporary_folder import temporary_folder, temporary_place

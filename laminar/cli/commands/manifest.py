@@ -15,7 +15,7 @@ from laminar.cli.options.common import network_options
 from laminar.cli.streams import print_error
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
-from laminar.hosting.manifest import PORT, Volume, manifest, options_end
+from laminar.hosting.clusters.manifest import PORT, Volume, manifest, options_end
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import parse_ports
 from laminar.support.redaction import without_secrets

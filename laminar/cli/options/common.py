@@ -10,7 +10,7 @@ from typing import Any, Final, TypeAlias
 from laminar.config import ADMIN_ADDR
 from laminar.config.sizes import parse_size
 from laminar.errors import ConfigError
-from laminar.hosting.network import NetworkOptions
+from laminar.hosting.links.network import NetworkOptions
 
 Adder: TypeAlias = Callable[..., argparse.ArgumentParser]
 """Adds a command with its name."""

@@ -11,7 +11,7 @@ from laminar.cli.options.common import (
     add_command,
     size,
 )
-from laminar.hosting.manifest import SCRATCH_BYTES, USER
+from laminar.hosting.clusters.manifest import SCRATCH_BYTES, USER
 
 EXAMPLES: Final = """\
 examples:

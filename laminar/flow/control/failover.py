@@ -17,8 +17,8 @@ from laminar.checkpoint.log import StoreLog
 from laminar.errors import JobTakenError, StoreError, WorkerError
 from laminar.flow.control.job_claim import JobClaim
 from laminar.flow.control.supervisor import Progress, Supervisor
+from laminar.hosting.links.network import NetworkOptions
 from laminar.hosting.local import ChildProcess, LocalHost
-from laminar.hosting.network import NetworkOptions
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.storage.store import Store

@@ -22,11 +22,11 @@ from laminar.flow.control.scheduled_runs import PlannedLog, end_run, has_nothing
 from laminar.flow.control.supervisor import Progress, Supervisor, progress_without_workers
 from laminar.flow.control.worker_membership import SPARES
 from laminar.flow.stream import Job
+from laminar.hosting.clusters.opening import cluster_host, serve_elsewhere
 from laminar.hosting.cores import default_workers, one_per_core
 from laminar.hosting.host import Host
+from laminar.hosting.links.network import JobCompression, NetworkOptions
 from laminar.hosting.local import LocalHost
-from laminar.hosting.network import JobCompression, NetworkOptions
-from laminar.hosting.opening import cluster_host, serve_elsewhere
 from laminar.hosting.progress_writer import ProgressWriter
 from laminar.node.config import NodeConfig
 from laminar.storage.opening import open_store
@@ -62,7 +62,7 @@ def run(
     Source positions, state and pending output are checkpointed to ``store``. After any failure, the
     same call resumes with exactly-once results. ``workers`` defaults to the number of cores. ``on``
     selects a cluster such as ``ray`` or ``dask``; see
-    :func:`~laminar.hosting.opening.cluster_host`, also for ``scheduler`` and ``advertise``.
+    :func:`~laminar.hosting.clusters.opening.cluster_host`, also for ``scheduler`` and ``advertise``.
     ``admin`` is the ``host:port`` at which to serve ``/metrics``. Progress goes to ``on_progress``,
     and worker failures and output to ``on_event``; both default to standard error.
     ``wire_compression``, ``ports``, ``interface`` and ``encryption`` match ``laminar run``.

@@ -29,7 +29,7 @@ from laminar.flow.execution_plan import Plan
 from laminar.flow.runtime.source_positions import positions_of
 from laminar.flow.runtime.worker import Assignment
 from laminar.hosting.host import Host
-from laminar.hosting.network import WorkerNetwork
+from laminar.hosting.links.network import WorkerNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.storage.store import Store

@@ -19,9 +19,9 @@ from laminar.errors import ConfigError, WorkerError
 from laminar.flow.control.worker_links import WorkerLinks
 from laminar.flow.control.worker_membership import WorkerMembership
 from laminar.flow.runtime.worker import EXIT_FAILED, Assignment
+from laminar.hosting.agents.remote import RemoteHost
 from laminar.hosting.host import Host, WorkerProcess
-from laminar.hosting.link_reports import CHECKS_PER_TIMEOUT
-from laminar.hosting.remote import RemoteHost
+from laminar.hosting.links.reports import CHECKS_PER_TIMEOUT
 from laminar.hosting.supervisor import (
     Exited,
     Message,

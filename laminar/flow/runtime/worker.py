@@ -32,8 +32,8 @@ from laminar.flow.execution_plan import Plan
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.runtime.job_executor import Runtime
 from laminar.hosting.host import take_stdin
-from laminar.hosting.link_reports import report_links
-from laminar.hosting.network import WorkerNetwork
+from laminar.hosting.links.network import WorkerNetwork
+from laminar.hosting.links.reports import report_links
 from laminar.hosting.user_modules import install_modules
 from laminar.hosting.worker_output import set_log_levels
 from laminar.io.allocators import set_malloc_thresholds

@@ -32,8 +32,8 @@ from laminar.batch.worker.environment import (
 from laminar.config import ShuffleConfig
 from laminar.errors import InputError, LaminarError, WorkerError
 from laminar.hosting.host import raise_file_limit, take_stdin
-from laminar.hosting.link_reports import report_links
-from laminar.hosting.network import WorkerNetwork
+from laminar.hosting.links.network import WorkerNetwork
+from laminar.hosting.links.reports import report_links
 from laminar.io.memory_budget import Budget, divide
 from laminar.io.read.sources import reason
 from laminar.io.write.part_files import part_files

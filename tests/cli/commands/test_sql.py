@@ -16,7 +16,7 @@ from laminar.cli.display import line, render
 from laminar.cli.main import main
 from laminar.cli.result_table import json_lines, table_lines
 from tests.batch.report.test_activity import CALL, NOW, SPEC
-from tests.hosting.test_clusters import laminar
+from tests.hosting.clusters.test_clusters import laminar
 
 QUERY = "select city, sum(amount) total from sales group by 1 order by 2 desc"
 INPUT = "--input=sales=sales.csv"

@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from laminar.flow.control import worker_membership
 from laminar.flow.control.worker_pool import JobWorkers
-from laminar.hosting.network import WorkerNetwork
+from laminar.hosting.links.network import WorkerNetwork
 
 
 class Process:

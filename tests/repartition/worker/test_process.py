@@ -11,8 +11,8 @@ from laminar import Data, ShuffleReceiver, ShuffleSender
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.spec import JobSpec
 from laminar.config import ShuffleConfig
+from laminar.hosting.links.network import WorkerNetwork
 from laminar.hosting.local import environment
-from laminar.hosting.network import WorkerNetwork
 from laminar.io.memory_budget import divide
 from laminar.repartition.protocol import Failure, Identity, Ready, decode, encode
 from laminar.repartition.worker.process import shuffle_config

@@ -20,7 +20,7 @@ from laminar.shuffle.retained.server import BlockServer
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.testing.simulation import simulate
-from tests.hosting.clusters import wait_for
+from tests.hosting.running_clusters import wait_for
 from tests.shuffle.retained.nodes import member, members, table
 
 DRIVER = """

@@ -14,10 +14,10 @@ import anyio
 from laminar.bus.bus import Bus
 from laminar.config import MIB, ShuffleConfig
 from laminar.errors import Backpressure, PeerUnreachableError
-from laminar.hosting.acknowledged_messages import AcknowledgedMessages
-from laminar.hosting.link_policy import HEAL
-from laminar.hosting.messages import Event, Order, encode
-from laminar.hosting.network import NetworkOptions, WorkerNetwork
+from laminar.hosting.agents.acknowledged_messages import AcknowledgedMessages
+from laminar.hosting.agents.messages import Event, Order, encode
+from laminar.hosting.links.network import NetworkOptions, WorkerNetwork
+from laminar.hosting.links.policy import HEAL
 from laminar.model import NodeId
 
 TOPIC: Final = "workers"

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from trio.testing import MockClock
 
 from laminar.errors import WorkerError
-from laminar.hosting.link_policy import Endpoint, LinkPolicy, Verdict
+from laminar.hosting.links.policy import Endpoint, LinkPolicy, Verdict
 from laminar.hosting.supervisor import RESPONSIVE_S, Exited, supervise
 from tests.hosting.test_supervisor import TIMEOUTS, Host
 

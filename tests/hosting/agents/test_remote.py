@@ -12,18 +12,18 @@ import pytest
 
 from laminar import map_partitions, run_shuffle
 from laminar.errors import ConfigError, WorkerError
-from laminar.hosting import remote
-from laminar.hosting.agent import new_agent
-from laminar.hosting.capacity import MACHINE_LOST, Review
-from laminar.hosting.conversation import with_roles
+from laminar.hosting.agents import remote
+from laminar.hosting.agents.agent import new_agent
+from laminar.hosting.agents.capacity import MACHINE_LOST, Review
+from laminar.hosting.agents.conversation import with_roles
+from laminar.hosting.agents.remote import RemoteHost
+from laminar.hosting.links.network import NetworkOptions
 from laminar.hosting.local import environment
-from laminar.hosting.network import NetworkOptions
-from laminar.hosting.remote import RemoteHost
 from laminar.net.link_failure import LinkEnds, Symptom
 from tests.hosting.processes import POD, PROGRAM, ProcessCluster
 from tests.wiring import TEST_LIMIT_S, eventually, limited
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 ECHO = "import sys; [print(line, end='', flush=True) for line in list(sys.stdin)[1:]]"
 
@@ -204,7 +204,7 @@ async def test_a_broken_connection_loses_no_output(module):
 async def test_an_agent_does_not_follow_a_new_driver_at_the_same_address(module):
     name = module("import sys; sys.stdin.read()")
     cluster = ProcessCluster(
-        1, f"from laminar.hosting import agent\nagent.DISCONNECTED_MAX_S = 1{PROGRAM}"
+        1, f"from laminar.hosting.agents import agent\nagent.DISCONNECTED_MAX_S = 1{PROGRAM}"
     )
     async with RemoteHost(cluster) as host, started(host, name) as process:
         await eventually(lambda: process.pid)
@@ -217,11 +217,11 @@ async def test_an_agent_does_not_follow_a_new_driver_at_the_same_address(module)
 
 JOB = """
 import anyio
-from laminar.hosting.remote import RemoteHost
+from laminar.hosting.agents.remote import RemoteHost
 from tests.hosting.processes import PROGRAM, ProcessCluster
 
 async def main():
-    short_timeout = "from laminar.hosting import agent\\nagent.DISCONNECTED_MAX_S = 0.2"
+    short_timeout = "from laminar.hosting.agents import agent\\nagent.DISCONNECTED_MAX_S = 0.2"
     cluster = ProcessCluster(1, short_timeout + PROGRAM)
     async with RemoteHost(cluster) as host:
         process = await host.start("worker 0", "a_worker")
@@ -274,7 +274,7 @@ async def test_workers_of_another_version_are_refused():
 
 @limited
 async def test_agents_that_cannot_connect_fail_the_job_with_their_reason():
-    program = f"from laminar.hosting import agent\nagent.REACH_S = 0.1\n{PROGRAM}"
+    program = f"from laminar.hosting.agents import agent\nagent.REACH_S = 0.1\n{PROGRAM}"
     reason = await _failure_of(ProcessCluster(1, program), advertise="no-such-host.invalid:0")
     assert "workers cannot start" in reason
     assert "no-such-host.invalid" in reason
@@ -326,7 +326,7 @@ async def test_agents_that_are_lost_with_their_machines_are_launched_again(monke
 
 @limited
 async def test_agents_of_another_protocol_version_are_refused():
-    program = f"from laminar.hosting import network\nnetwork.WORKER_PROTOCOL = 99\n{PROGRAM}"
+    program = f"from laminar.hosting.links import network\nnetwork.WORKER_PROTOCOL = 99\n{PROGRAM}"
     assert "(worker protocol 99), but the driver" in await _failure_of(ProcessCluster(1, program))
 
 

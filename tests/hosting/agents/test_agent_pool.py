@@ -1,4 +1,4 @@
-from laminar.hosting.agent_pool import LOST_S, AgentPool
+from laminar.hosting.agents.agent_pool import LOST_S, AgentPool
 
 
 def test_queued_processes_are_assigned_to_free_agents():

@@ -24,8 +24,7 @@ from laminar.bus.bus import Bus, Dial
 from laminar.bus.subscription import Subscription
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting.activity import ActivityProbe
-from laminar.hosting.addresses import own_host
-from laminar.hosting.conversation import (
+from laminar.hosting.agents.conversation import (
     JOB,
     TLS_REMEDY,
     TOPIC,
@@ -33,8 +32,7 @@ from laminar.hosting.conversation import (
     bus_config,
     with_roles,
 )
-from laminar.hosting.local import Piecewise, follow, kill, start
-from laminar.hosting.messages import (
+from laminar.hosting.agents.messages import (
     PIECE_BYTES,
     EndOfInput,
     Exit,
@@ -49,12 +47,14 @@ from laminar.hosting.messages import (
     StdoutData,
     decode_order,
 )
-from laminar.hosting.network import (
+from laminar.hosting.links.addresses import own_host
+from laminar.hosting.links.network import (
     RECONNECT_TIMEOUT_S,
     WORKER_PROTOCOL,
     NetworkOptions,
     WorkerNetwork,
 )
+from laminar.hosting.local import Piecewise, follow, kill, start
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import ip_of
 from laminar.net.link_failure import LinkEnds, Symptom

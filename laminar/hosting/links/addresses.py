@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from laminar.errors import ConfigError, StreamBrokenError
-from laminar.hosting.network import NetworkOptions
+from laminar.hosting.links.network import NetworkOptions
 from laminar.net import interfaces
 from laminar.net.address import format_addr, parse_addr, parse_ports, reaches_beyond_loopback
 from laminar.net.udp import source_host

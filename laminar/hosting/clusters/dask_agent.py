@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from distributed import Status, get_worker, secede
 
-from laminar.hosting import agent
-from laminar.hosting.agent import Ticket
-from laminar.hosting.capacity import HAND_OVER_MAX_S
+from laminar.hosting.agents import agent
+from laminar.hosting.agents.agent import Ticket
+from laminar.hosting.agents.capacity import HAND_OVER_MAX_S
 
 _LEAVING: Final = (Status.closing_gracefully, Status.closing, Status.closed)
 

@@ -15,9 +15,9 @@ from laminar.batch.spec import JobSpec
 from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError, WorkerError
 from laminar.hosting import supervisor
-from laminar.hosting.capacity import Patience, Review
-from laminar.hosting.remote import RemoteHost
-from laminar.hosting.remote_process import RemoteProcess
+from laminar.hosting.agents.capacity import Patience, Review
+from laminar.hosting.agents.remote import RemoteHost
+from laminar.hosting.agents.remote_process import RemoteProcess
 from laminar.repartition import protocol, scheduler
 from laminar.repartition.coordinator.job import run_job
 from tests.hosting.processes import POD, ProcessCluster

@@ -23,11 +23,10 @@ from anyio.abc import TaskStatus
 from laminar.bus.bus import Bus
 from laminar.config import WORKERS_MAX
 from laminar.errors import ProtocolError, WorkerError
-from laminar.hosting.addresses import driver_addresses
-from laminar.hosting.agent import Ticket, new_agent
-from laminar.hosting.agent_pool import AgentPool
-from laminar.hosting.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
-from laminar.hosting.conversation import (
+from laminar.hosting.agents.agent import Ticket, new_agent
+from laminar.hosting.agents.agent_pool import AgentPool
+from laminar.hosting.agents.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
+from laminar.hosting.agents.conversation import (
     JOB,
     TLS_REMEDY,
     TOPIC,
@@ -35,9 +34,7 @@ from laminar.hosting.conversation import (
     bus_config,
     with_roles,
 )
-from laminar.hosting.cores import WorkerSize
-from laminar.hosting.host import raise_file_limit
-from laminar.hosting.messages import (
+from laminar.hosting.agents.messages import (
     Event,
     Exit,
     Greeting,
@@ -45,14 +42,17 @@ from laminar.hosting.messages import (
     Start,
     decode_event,
 )
-from laminar.hosting.network import (
+from laminar.hosting.agents.remote_process import RemoteProcess
+from laminar.hosting.cores import WorkerSize
+from laminar.hosting.host import raise_file_limit
+from laminar.hosting.links.addresses import driver_addresses
+from laminar.hosting.links.network import (
     DEFAULT_OPTIONS,
     WORKER_PROTOCOL,
     NetworkOptions,
     WorkerNetwork,
     new_key,
 )
-from laminar.hosting.remote_process import RemoteProcess
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import format_addr, parse_addr
 from laminar.security.keyring import Keyring
@@ -90,7 +90,7 @@ class Cluster(Protocol):
     """Timeout for the first agent to register."""
 
     def launch(self, ticket: Ticket) -> None:
-        """Schedule a call of :func:`laminar.hosting.agent.run` on the cluster.
+        """Schedule a call of :func:`laminar.hosting.agents.agent.run` on the cluster.
 
         Raises :class:`~laminar.errors.WorkerError`.
         """

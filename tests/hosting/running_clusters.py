@@ -155,7 +155,7 @@ class DaskServers(_Servers):
 
     def connect(self, sizer=None):
         """Connect as a job does."""
-        from laminar.hosting.dask_cluster import DaskCluster
+        from laminar.hosting.clusters.dask_cluster import DaskCluster
 
         return DaskCluster(self.address, sizer or one_per_core(1))
 
@@ -275,7 +275,7 @@ class RayServers(_Servers):
 
     def connect(self, sizer=None):
         """Connect as a job does."""
-        from laminar.hosting.ray_cluster import RayCluster
+        from laminar.hosting.clusters.ray_cluster import RayCluster
 
         return RayCluster(self.address, sizer or one_per_core(1))
 

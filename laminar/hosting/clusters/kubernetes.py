@@ -14,9 +14,9 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from laminar.errors import ConfigError, PeerLostError, PeerUnreachableError, WorkerError
-from laminar.hosting import agent
-from laminar.hosting.agent import Ticket, new_agent
-from laminar.hosting.capacity import Review
+from laminar.hosting.agents import agent
+from laminar.hosting.agents.agent import Ticket, new_agent
+from laminar.hosting.agents.capacity import Review
 from laminar.hosting.cores import Sizer
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
@@ -33,7 +33,7 @@ RETRY_S: Final = 1.0
 
 
 class KubernetesCluster:
-    """See :class:`~laminar.hosting.remote.Cluster`."""
+    """See :class:`~laminar.hosting.agents.remote.Cluster`."""
 
     start_max_s = 600.0
 

@@ -9,8 +9,7 @@ from math import inf
 import anyio
 
 from laminar.errors import WorkerError
-from laminar.hosting.host import LineSplitter, WorkerProcess
-from laminar.hosting.messages import (
+from laminar.hosting.agents.messages import (
     PIECE_BYTES,
     EndOfInput,
     Event,
@@ -24,6 +23,7 @@ from laminar.hosting.messages import (
     StderrData,
     StdoutData,
 )
+from laminar.hosting.host import LineSplitter, WorkerProcess
 
 
 class RemoteProcess(WorkerProcess):

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
 
-from laminar.hosting.capacity import HAND_OVER_MAX_S
+from laminar.hosting.agents.capacity import HAND_OVER_MAX_S
 from laminar.support.redaction import without_secrets
 
 PORT: Final = 7946

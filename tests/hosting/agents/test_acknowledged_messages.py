@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.errors import ProtocolError
-from laminar.hosting.acknowledged_messages import AcknowledgedMessages
+from laminar.hosting.agents.acknowledged_messages import AcknowledgedMessages
 
 
 @given(st.lists(st.binary(max_size=20)), st.lists(st.binary(max_size=20)), st.randoms())

@@ -19,9 +19,9 @@ from ray.util import placement_group, placement_group_table, remove_placement_gr
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 from laminar.errors import ConfigError, StreamBrokenError
-from laminar.hosting import agent
-from laminar.hosting.agent import Ticket
-from laminar.hosting.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
+from laminar.hosting.agents import agent
+from laminar.hosting.agents.agent import Ticket
+from laminar.hosting.agents.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
 from laminar.hosting.cores import Sizer, WorkerSize
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
@@ -50,7 +50,7 @@ def _is_draining(node: str) -> bool:
 
 
 class RayCluster:
-    """See :class:`~laminar.hosting.remote.Cluster`."""
+    """See :class:`~laminar.hosting.agents.remote.Cluster`."""
 
     start_max_s = 60.0
 

@@ -12,8 +12,8 @@ from laminar import flow, map_partitions, run_shuffle
 from laminar.cli.main import main
 from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError
+from laminar.hosting.links.network import NetworkOptions, WorkerNetwork, new_key
 from laminar.hosting.local import LocalHost
-from laminar.hosting.network import NetworkOptions, WorkerNetwork, new_key
 
 ROWS = 50_000
 

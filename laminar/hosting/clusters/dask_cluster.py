@@ -18,9 +18,9 @@ from dask.utils import parse_timedelta
 from distributed import Client, Future, Security
 
 from laminar.errors import ConfigError, WorkerError
-from laminar.hosting import dask_agent
-from laminar.hosting.agent import Ticket
-from laminar.hosting.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
+from laminar.hosting.agents.agent import Ticket
+from laminar.hosting.agents.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
+from laminar.hosting.clusters import dask_agent
 from laminar.hosting.cores import Sizer
 
 CONNECT_S: Final = 10.0
@@ -103,7 +103,7 @@ class _Load:
 
 
 class DaskCluster:
-    """See :class:`~laminar.hosting.remote.Cluster`."""
+    """See :class:`~laminar.hosting.agents.remote.Cluster`."""
 
     start_max_s = 20.0
 

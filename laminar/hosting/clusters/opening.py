@@ -6,13 +6,13 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
-from laminar.hosting.capacity import IMPATIENT, Patience
-from laminar.hosting.network import DEFAULT_OPTIONS, NetworkOptions
+from laminar.hosting.agents.capacity import IMPATIENT, Patience
+from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions
 from laminar.support.extras import install_command
 
 if TYPE_CHECKING:
+    from laminar.hosting.agents.remote import Cluster, RemoteHost
     from laminar.hosting.cores import Sizer
-    from laminar.hosting.remote import Cluster, RemoteHost
 
 KINDS: Final = ("ray", "dask", "kubernetes")
 
@@ -32,12 +32,12 @@ def serve_elsewhere(
         option = "--scheduler" if scheduler else "--advertise"
         raise ConfigError(f"{option} requires --on ray or --on dask")
     if advertise is not None:
-        from laminar.hosting.addresses import check_advertise
+        from laminar.hosting.links.addresses import check_advertise
 
         check_advertise(advertise, options)
     if on != "kubernetes":
         return
-    from laminar.hosting import kubernetes
+    from laminar.hosting.clusters import kubernetes
 
     if advertise is None:
         raise ConfigError("specify the address of the first pod: --advertise HOST:PORT")
@@ -64,20 +64,20 @@ def cluster_host(
     Raises :class:`~laminar.errors.ConfigError` if there is no such cluster, and
     :class:`~laminar.errors.WorkerError` if it lacks capacity.
     """
-    from laminar.hosting.remote import RemoteHost
+    from laminar.hosting.agents.remote import RemoteHost
 
     cluster: Cluster
     try:
         if on == "ray":
-            from laminar.hosting.ray_cluster import RayCluster
+            from laminar.hosting.clusters.ray_cluster import RayCluster
 
             cluster = RayCluster(scheduler, sizer, patience)
         elif on == "dask":
-            from laminar.hosting.dask_cluster import DaskCluster
+            from laminar.hosting.clusters.dask_cluster import DaskCluster
 
             cluster = DaskCluster(scheduler, sizer, patience)
         elif on == "kubernetes":
-            from laminar.hosting.kubernetes import KubernetesCluster
+            from laminar.hosting.clusters.kubernetes import KubernetesCluster
 
             pods = KubernetesCluster(sizer)
             return RemoteHost(pods, advertise, pods.key, options, patience)

@@ -11,8 +11,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.hosting.agent import Ticket
-from tests.hosting.clusters import KINDS, missing, wait_for
+from laminar.hosting.agents.agent import Ticket
+from tests.hosting.running_clusters import KINDS, missing, wait_for
 from tests.hosts.processes import SOURCES
 
 JOB = """

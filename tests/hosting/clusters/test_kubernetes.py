@@ -19,18 +19,18 @@ import pytest
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.sizing import Sizing
 from laminar.cli.main import main
-from laminar.hosting import kubernetes
-from laminar.hosting.agent import Ticket
-from laminar.hosting.kubernetes import API_HOST, INDEX, KEYS_FILE
+from laminar.hosting.agents.agent import Ticket
+from laminar.hosting.clusters import kubernetes
+from laminar.hosting.clusters.kubernetes import API_HOST, INDEX, KEYS_FILE
 from laminar.io.naming import MANIFEST
 from tests.flow.killing import JOB, KilledJob
-from tests.hosting.clusters import kill_all, missing, wait_for
 from tests.hosting.gated_jobs import TOTALS
+from tests.hosting.running_clusters import kill_all, missing, wait_for
 from tests.hosts import lan
 from tests.hosts.processes import SOURCES
 from tests.wiring import TEST_LIMIT_S, free_addr
 
-EXAMPLE = Path(__file__).parents[2] / "examples" / "kubernetes" / "node.yaml"
+EXAMPLE = Path(__file__).parents[3] / "examples" / "kubernetes" / "node.yaml"
 
 
 @pytest.fixture

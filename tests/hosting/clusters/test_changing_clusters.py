@@ -18,11 +18,11 @@ import laminar
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.sizing import Sizing
 from laminar.errors import ConfigError, WorkerError
-from laminar.hosting.agent import Ticket
-from laminar.hosting.capacity import MACHINE_LOST
+from laminar.hosting.agents.agent import Ticket
+from laminar.hosting.agents.capacity import MACHINE_LOST
 from laminar.io.memory_budget import FIXED_PART_BYTES
-from tests.hosting.clusters import CPU_BYTES, missing, wait_for
 from tests.hosting.gated_jobs import ROWS, TOTALS
+from tests.hosting.running_clusters import CPU_BYTES, missing, wait_for
 
 on_dask = pytest.mark.parametrize(
     "servers", [pytest.param("dask", marks=missing("dask"))], indirect=True
@@ -34,7 +34,7 @@ on_ray = pytest.mark.parametrize(
 
 @pytest.fixture
 def on(servers, monkeypatch):
-    monkeypatch.setattr("laminar.hosting.remote.SHORTAGE_WARNING_S", 0)
+    monkeypatch.setattr("laminar.hosting.agents.remote.SHORTAGE_WARNING_S", 0)
     yield {"on": servers.on, "scheduler": servers.address}
     servers.restore_nodes()
 
@@ -87,7 +87,7 @@ def _has_more(snapshots, count):
 def test_jobs_use_the_tls_of_the_client_and_share_the_threads_of_a_dask_worker(jobs, monkeypatch):
     from distributed import Client, LocalCluster
 
-    from laminar.hosting import dask_cluster
+    from laminar.hosting.clusters import dask_cluster
 
     options = {"host": "127.0.0.1", "protocol": "tls", "dashboard_address": "127.0.0.1:0"}
     options |= {"scheduler_kwargs": {"dashboard": False}, "processes": False, "security": True}
@@ -112,7 +112,7 @@ def test_jobs_use_the_tls_of_the_client_and_share_the_threads_of_a_dask_worker(j
 
 @missing("dask")
 def test_a_dask_worker_refuses_an_agent_whose_threads_another_job_has_just_taken(monkeypatch):
-    from laminar.hosting import dask_agent
+    from laminar.hosting.clusters import dask_agent
 
     worker = SimpleNamespace(address="a", state=SimpleNamespace(nthreads=4))
     monkeypatch.setattr(dask_agent, "get_worker", lambda: worker)
@@ -256,15 +256,15 @@ def test_a_paused_dask_worker_gets_no_work(servers, on, jobs):
 
 @on_dask
 def test_a_frozen_dask_worker_loses_its_work_to_another(servers, on, jobs, monkeypatch):
-    monkeypatch.setattr("laminar.hosting.dask_cluster.FROZEN_S", 2)
+    monkeypatch.setattr("laminar.hosting.clusters.dask_cluster.FROZEN_S", 2)
     with servers.frozen(0):
         assert shuffle(jobs, workers=2, **on).workers == 2
 
 
 @on_dask
 def test_an_overloaded_dask_worker_does_not_hide_the_room_on_another(servers, on, monkeypatch):
-    from laminar.hosting.capacity import Patience
-    from laminar.hosting.dask_cluster import DaskCluster, _Load
+    from laminar.hosting.agents.capacity import Patience
+    from laminar.hosting.clusters.dask_cluster import DaskCluster, _Load
 
     patience = Patience(60, is_elastic=True)
     with (
@@ -279,8 +279,8 @@ def test_an_overloaded_dask_worker_does_not_hide_the_room_on_another(servers, on
 
 @on_dask
 def test_a_frozen_dask_scheduler_is_reported(servers, on, monkeypatch):
-    from laminar.hosting.capacity import Patience
-    from laminar.hosting.dask_cluster import DaskCluster
+    from laminar.hosting.agents.capacity import Patience
+    from laminar.hosting.clusters.dask_cluster import DaskCluster
 
     with closing(DaskCluster(servers.address, Sizing(1).on_cluster, Patience(60))) as cluster:
         monkeypatch.setattr(cluster, "_answer_s", 0.1)

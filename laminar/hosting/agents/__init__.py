@@ -1,0 +1,1 @@
+"""Workers on other machines: ``agent`` runs them there, and ``remote`` is the driver's side."""

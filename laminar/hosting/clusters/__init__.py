@@ -1,0 +1,1 @@
+"""Starts agents on Ray, Dask or Kubernetes."""
