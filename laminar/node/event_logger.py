@@ -16,7 +16,7 @@ import anyio
 from laminar.cluster.gossip.agent import GossipAgent
 from laminar.model import NodeId
 from laminar.node.events import Event, EventLog
-from laminar.node.membership import Membership
+from laminar.node.membership.interface import Membership
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 

@@ -32,22 +32,22 @@ from laminar.net.handover import HandedNetwork
 from laminar.net.stream import Network
 from laminar.net.tasks import leave, leave_with
 from laminar.net.tcp import TcpNetwork
-from laminar.node.callback import serve_callbacks
 from laminar.node.config import NodeConfig
 from laminar.node.control_plane import ControlPlane
 from laminar.node.data_plane import DataPlane
-from laminar.node.dead_members import DeadMembers
-from laminar.node.discovery import check_exposure, fixed_kv, join_gossip
+from laminar.node.doctor.callback import serve_callbacks
+from laminar.node.doctor.status import Status, encode
 from laminar.node.event_logger import EventLogger, log
 from laminar.node.events import Event
 from laminar.node.incarnation_file import IncarnationFile
 from laminar.node.keys import NodeKeys
-from laminar.node.kv_membership import KvMembership
 from laminar.node.link_monitor import LinkMonitor
-from laminar.node.membership import Membership
-from laminar.node.peer_tracker import PeerTracker
+from laminar.node.membership.dead_members import DeadMembers
+from laminar.node.membership.discovery import check_exposure, fixed_kv, join_gossip
+from laminar.node.membership.interface import Membership
+from laminar.node.membership.kv_membership import KvMembership
+from laminar.node.membership.peer_tracker import PeerTracker
 from laminar.node.readiness import wait_ready
-from laminar.node.status import Status, encode
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender

@@ -9,7 +9,7 @@ import anyio
 
 from laminar.errors import NAMED_MAX, ClosedError
 from laminar.model import NodeId
-from laminar.node.diagnosis import names
+from laminar.node.doctor.diagnosis import names
 from laminar.node.event_logger import log
 from laminar.node.events import Event
 

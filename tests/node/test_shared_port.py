@@ -7,7 +7,7 @@ import pytest
 from laminar import Node, NodeConfig
 from laminar.errors import ConfigError, StreamBrokenError
 from laminar.net.udp import UdpNetwork
-from laminar.node.discovery import check_exposure
+from laminar.node.membership.discovery import check_exposure
 from laminar.node.shared_port import PORT_ATTEMPTS, at_port_of, open_at_one_port
 from tests.net.ports import free_range
 

@@ -24,10 +24,10 @@ from laminar.errors import ConfigError
 from laminar.model import NODE_ID_LENGTH_MAX
 from laminar.net.address import format_addr, listen_addrs, parse_addr
 from laminar.net.tcp import TcpNetwork
-from laminar.node.callback import REACHED, request_callbacks
 from laminar.node.config import NodeConfig
-from laminar.node.diagnosis import Findings, Level, Verdict, diagnose, names
-from laminar.node.doctor import Doctor
+from laminar.node.doctor.callback import REACHED, request_callbacks
+from laminar.node.doctor.diagnosis import Findings, Level, Verdict, diagnose, names
+from laminar.node.doctor.doctor import Doctor
 from laminar.node.settings import read_config
 from laminar.node.shared_port import at_port_of
 from laminar.support.deprecation import deprecated

@@ -4,7 +4,7 @@ import pytest
 
 from laminar.cli.commands.doctor import lines
 from laminar.cli.main import build_parser
-from laminar.node.diagnosis import Level, Verdict
+from laminar.node.doctor.diagnosis import Level, Verdict
 
 PASSED = Verdict(Level.OK, "members", "1 answered: a, as expected")
 FAILED = Verdict(Level.WRONG, "node b", "10.0.0.2:1: no\x1b[2J way", "start it")

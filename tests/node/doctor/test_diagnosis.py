@@ -6,8 +6,8 @@ import pytest
 
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.consensus.statistics import ConsensusStatistics
-from laminar.node.diagnosis import Answer, Findings, Level, diagnose
-from laminar.node.status import Status
+from laminar.node.doctor.diagnosis import Answer, Findings, Level, diagnose
+from laminar.node.doctor.status import Status
 
 A, B = "10.0.0.1:1", "10.0.0.2:1"
 MEMBERS = (Member("a", 1, MemberState.ALIVE, A), Member("b", 1, MemberState.ALIVE, B))

@@ -17,9 +17,9 @@ from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.errors import NodeIdTakenError
 from laminar.model import Incarnation, NodeId
-from laminar.node.evidence import Evidence, Silent
-from laminar.node.member_table import UNKNOWN
-from laminar.node.membership import Membership
+from laminar.node.membership.evidence import Evidence, Silent
+from laminar.node.membership.interface import Membership
+from laminar.node.membership.member_table import UNKNOWN
 from laminar.shuffle.peer_events import PeerEvent, PeerState
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender

@@ -1,6 +1,6 @@
 from laminar import GossipConfig, MemberState
 from laminar.model import Incarnation, NodeId
-from laminar.node.member_table import MemberTable
+from laminar.node.membership.member_table import MemberTable
 
 B = NodeId("b")
 CONFIG = GossipConfig(interval_s=1.0, suspicion_intervals_max=3.5)

@@ -19,7 +19,7 @@ from laminar.consensus.statistics import NO_QUORUM_ADVICE, UPGRADE_ADVICE, Conse
 from laminar.errors import NAMED_MAX
 from laminar.model import NodeId
 from laminar.net.link_failure import Symptom
-from laminar.node.status import Status
+from laminar.node.doctor.status import Status
 
 ABSENT: Final = (
     "unreachable nodes are listed above; a node that is not listed has not joined: start it with a "

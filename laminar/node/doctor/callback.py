@@ -21,8 +21,8 @@ from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork
 from laminar.net.udp import UdpNetwork
 from laminar.node.config import NodeConfig
-from laminar.node.discovery import check_exposure, join_gossip
 from laminar.node.keys import NodeKeys
+from laminar.node.membership.discovery import check_exposure, join_gossip
 from laminar.security.keyring import Keyring
 from laminar.wire.acceptor import Acceptor
 from laminar.wire.probe import Prober

@@ -25,10 +25,10 @@ from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork
 from laminar.net.udp import UdpNetwork
 from laminar.node.config import NodeConfig
-from laminar.node.diagnosis import Answer, Findings, not_left
+from laminar.node.doctor.diagnosis import Answer, Findings, not_left
+from laminar.node.doctor.published_addresses import published
+from laminar.node.doctor.status import decode
 from laminar.node.keys import NodeKeys
-from laminar.node.published_addresses import published
-from laminar.node.status import decode
 from laminar.wire.probe import Prober
 
 ADDRESSES_MAX: Final = 2048

@@ -15,7 +15,7 @@ from laminar.config import GossipConfig
 from laminar.errors import ClosedError, LaminarError
 from laminar.model import Incarnation, NodeId
 from laminar.net.tasks import leave
-from laminar.node.member_table import MemberTable
+from laminar.node.membership.member_table import MemberTable
 from laminar.support.watching import Watchers
 
 
@@ -23,7 +23,7 @@ class KvMembership:
     """The members of a cluster whose discovery is a KV: etcd, a fixed list, or an engine's own.
 
     A node that publishes ``shuffle:addr`` is a member, and is alive while the bus is connected to
-    it; :mod:`laminar.node.member_table` has the rules.
+    it; :mod:`laminar.node.membership.member_table` has the rules.
     """
 
     def __init__(

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.model import Incarnation, NodeId
-from laminar.node.evidence import PROBE_S, Evidence, Silent
+from laminar.node.membership.evidence import PROBE_S, Evidence, Silent
 
 
 def test_only_new_traffic_is_evidence():

@@ -13,8 +13,8 @@ from laminar.errors import StreamBrokenError
 from laminar.net.tcp import TcpNetwork
 from laminar.net.udp import UdpNetwork
 from laminar.node.config import NodeConfig
-from laminar.node.diagnosis import Level, diagnose
-from laminar.node.doctor import Doctor
+from laminar.node.doctor.diagnosis import Level, diagnose
+from laminar.node.doctor.doctor import Doctor
 from laminar.node.node import Node
 from laminar.testing.certificates import Authority
 from tests.etcd_server import EtcdServer, missing

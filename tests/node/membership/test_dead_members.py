@@ -1,7 +1,7 @@
 from dataclasses import replace
 
 from laminar.cluster.gossip.member import Member, MemberState
-from laminar.node.dead_members import DEAD_MAX, DeadMembers
+from laminar.node.membership.dead_members import DEAD_MAX, DeadMembers
 
 B = Member("b", 1, MemberState.ALIVE, "10.0.0.2:1")
 DEAD = replace(B, state=MemberState.DEAD)

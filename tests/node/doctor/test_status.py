@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.errors import ProtocolError
-from laminar.node.diagnosis import Answer, Findings, diagnose
-from laminar.node.status import Status, decode, encode
+from laminar.node.doctor.diagnosis import Answer, Findings, diagnose
+from laminar.node.doctor.status import Status, decode, encode
 
 TEXT = encode(Status((Member("a", 1, MemberState.DEAD, "10.0.0.1:1", gone_at=5.0),), ("x",)))
 

@@ -1,0 +1,1 @@
+"""Finds the other members of the cluster, and tracks which of them are alive."""
