@@ -20,10 +20,10 @@ from laminar.arrow.buffer.segments import narrowed
 from laminar.batch import protocol
 from laminar.batch.driver.pool import open_pool
 from laminar.batch.driver.running import run_program
-from laminar.batch.inputs import reading_inputs
+from laminar.batch.output.results import TaskFiles
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.results import TaskFiles
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.batch.worker.merging import MergeWork
 from laminar.batch.worker.process_memory import peak_rss_bytes

@@ -33,7 +33,7 @@ from laminar.batch.exchange.shares import Portion, Share
 from laminar.batch.report.stage_record import KeySample
 from laminar.batch.scheduling.stages import Input, TaskId
 from laminar.batch.summary import WorkerProgress
-from laminar.batch.user_code import UserCode
+from laminar.batch.worker.user_code import UserCode
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.support.task_times import TaskTimes
 

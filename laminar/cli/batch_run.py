@@ -15,8 +15,8 @@ from typing import Final
 import anyio
 
 from laminar.batch.events import events_log
-from laminar.batch.options import ReportOptions
 from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.options import ReportOptions
 from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.display import Display, StreamDisplay
 from laminar.cli.signals import EXIT_SIGNAL, until_signal

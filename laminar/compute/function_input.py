@@ -18,8 +18,8 @@ from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.readers import RepeatableReader
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.scheduling.stages import Input
-from laminar.batch.spec import JobSpec
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.batch.worker.partitioned_input import verified_keys

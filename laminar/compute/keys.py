@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from laminar.batch.inputs import check_names
-from laminar.batch.options import Columns, PerInput, column_names
-from laminar.batch.spec import NamedInput
+from laminar.batch.request.inputs import check_names
+from laminar.batch.request.options import Columns, PerInput, column_names
+from laminar.batch.request.spec import NamedInput
 from laminar.errors import ConfigError
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.compute.map_sql.plan import QueryPlan
 from laminar.io.read.plan import Plan
 from laminar.partition.hash_names import HashName

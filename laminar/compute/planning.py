@@ -22,8 +22,8 @@ from laminar.batch.planner.planning import InputPlanner
 from laminar.batch.planner.replacing import replacement_notes
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.sizing import PARTITIONS_MAX
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.sizing import PARTITIONS_MAX
+from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import PackedFunction, Query
 from laminar.compute.key_types import aligned
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan, with_select

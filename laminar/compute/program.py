@@ -10,19 +10,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from laminar.batch import task_sizes
 from laminar.batch.driver.job import Job
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Outcome
 from laminar.batch.driver.stage import Stage
 from laminar.batch.exchange.shares import Portion, partition_totals
-from laminar.batch.options import CallOptions
+from laminar.batch.output.publisher import Destination, TaskOutput
 from laminar.batch.protocol import JobSettings, Output
-from laminar.batch.publisher import Destination, TaskOutput
+from laminar.batch.request.options import CallOptions
+from laminar.batch.request.spec import JobSpec
+from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
-from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Snapshot, Summary
-from laminar.batch.user_code import UserCode
+from laminar.batch.worker.user_code import UserCode
 from laminar.compute.call_runs import call_runs
 from laminar.compute.function import PackedFunction
 from laminar.compute.function_input import Share

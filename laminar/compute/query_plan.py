@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.result_layout import check_result_types, result_layout
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query, user_code
 from laminar.compute.map_sql.column_types import restored
 from laminar.compute.map_sql.crossings import Inspection

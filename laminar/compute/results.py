@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import zip_longest
 
-from laminar.batch.results import TaskFiles
+from laminar.batch.output.results import TaskFiles
 from laminar.errors import FunctionError
 
 

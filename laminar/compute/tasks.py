@@ -13,11 +13,11 @@ import pyarrow as pa
 from xxhash import xxh3_128_digest
 
 from laminar.arrow.codec import size_of
+from laminar.batch.output.publisher import Destination
+from laminar.batch.output.results import TaskFiles
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import Output
-from laminar.batch.publisher import Destination
-from laminar.batch.results import TaskFiles
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.results import durable_output, write_files
 from laminar.compute.function import PackedFunction, Query

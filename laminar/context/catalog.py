@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
-from laminar.batch.spec import NamedInput
+from laminar.batch.request.spec import NamedInput
 from laminar.errors import ConfigError
 from laminar.io.location import is_uri
 from laminar.query.table_names import may_read

@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 import pyarrow as pa
 
-from laminar.batch.distributed_input import engine_of
-from laminar.batch.hosts import serve_if_agent
-from laminar.batch.inputs import (
+from laminar.batch.output.results import no_result, read_result
+from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.distributed_input import engine_of
+from laminar.batch.request.hosts import serve_if_agent
+from laminar.batch.request.inputs import (
     STREAM,
     Data,
     checked_data,
@@ -24,7 +26,7 @@ from laminar.batch.inputs import (
     reading_inputs,
     with_options,
 )
-from laminar.batch.options import (
+from laminar.batch.request.options import (
     CallOptions,
     Columns,
     Name,
@@ -38,9 +40,7 @@ from laminar.batch.options import (
     taken,
     takes,
 )
-from laminar.batch.report.monitor import Monitor
-from laminar.batch.results import no_result, read_result
-from laminar.batch.spec import NamedInput
+from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import OnProgress, Summary
 from laminar.compute.function import PackedFunction, name_of
 from laminar.compute.keys import with_keys

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from laminar.batch.inputs import STREAM, Data, checked_data
-from laminar.batch.options import Columns, PerInput
-from laminar.batch.spec import NamedInput
+from laminar.batch.request.inputs import STREAM, Data, checked_data
+from laminar.batch.request.options import Columns, PerInput
+from laminar.batch.request.spec import NamedInput
 from laminar.context.catalog import Catalog
 from laminar.errors import ConfigError
 from laminar.io.input_options import InputOptions

@@ -8,8 +8,8 @@ from typing import Any, Literal, Unpack, overload
 
 import pyarrow as pa
 
-from laminar.batch.inputs import Data, checked_data
-from laminar.batch.options import (
+from laminar.batch.request.inputs import Data, checked_data
+from laminar.batch.request.options import (
     CallOptions,
     Columns,
     Name,

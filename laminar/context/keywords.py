@@ -1,7 +1,7 @@
 """The keyword arguments of ``Context``, ``sql`` and ``map_partitions``, for editors and ``help``.
 
 The docstring of each group becomes part of that of every function that takes the group. Defaults
-and checks are in :mod:`laminar.batch.options`.
+and checks are in :mod:`laminar.batch.request.options`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
 
-from laminar.batch.inputs import Data
-from laminar.batch.options import Columns, F, Name, PerInput
+from laminar.batch.request.inputs import Data
+from laminar.batch.request.options import Columns, F, Name, PerInput
 from laminar.batch.summary import OnProgress
 from laminar.hosting.links.network import JobCompression
 from laminar.io.input_options import CsvOptions

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Program, run_program
-from laminar.batch.options import CallOptions, Name, WorkerOptions, WriteOptions
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.sizing import Sizing
-from laminar.batch.spec import JobSpec, NamedInput
+from laminar.batch.request.options import CallOptions, Name, WorkerOptions, WriteOptions
+from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.summary import Summary, log_notes
 from laminar.compute.function import WORKER_MODULES, PackedFunction
 from laminar.compute.program import FunctionProgram

@@ -10,10 +10,10 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
-from laminar.batch.options import Name
 from laminar.batch.planner.result_layout import result_layout
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.spec import JobSpec, NamedInput
+from laminar.batch.request.options import Name
+from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.summary import Summary
 from laminar.context.catalog import Catalog, Entry, is_mentioned
 from laminar.context.runner import Runner

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 
 from pyarrow.fs import FileSelector
 
-from laminar.batch.distributed_input import engine_of
-from laminar.batch.inputs import Data, with_staged
-from laminar.batch.options import Name, WorkerOptions
-from laminar.batch.spec import NamedInput
+from laminar.batch.request.distributed_input import engine_of
+from laminar.batch.request.inputs import Data, with_staged
+from laminar.batch.request.options import Name, WorkerOptions
+from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
 from laminar.errors import ConfigError, FunctionError, OutputError
 from laminar.io.input_options import InputOptions

@@ -12,9 +12,9 @@ from typing import Final, TypeVar, cast
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 from laminar.batch.driver.pool import Pool, open_pool
-from laminar.batch.hosts import open_cluster
-from laminar.batch.options import WorkerOptions
-from laminar.batch.sizing import Sizing
+from laminar.batch.request.hosts import open_cluster
+from laminar.batch.request.options import WorkerOptions
+from laminar.batch.request.sizing import Sizing
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost

@@ -9,9 +9,9 @@ from typing import Any
 
 import pyarrow as pa
 
-from laminar.batch.inputs import check_table_names
-from laminar.batch.options import CallOptions
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.inputs import check_table_names
+from laminar.batch.request.options import CallOptions
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError
 from laminar.io.commit.tables import open_table
 from laminar.io.output_options import OutputOptions

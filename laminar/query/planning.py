@@ -19,8 +19,8 @@ from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.inputs import partitioning
 from laminar.batch.planner.replacing import replacement_notes
 from laminar.batch.planner.result_layout import result_layout
-from laminar.batch.sizing import PARTITIONS_MAX
-from laminar.batch.task_sizes import SCAN_TASK_BYTES
+from laminar.batch.request.sizing import PARTITIONS_MAX
+from laminar.batch.scheduling.task_sizes import SCAN_TASK_BYTES
 from laminar.errors import ColumnTypeError, ConfigError, InputError, QueryError
 from laminar.io.naming import partition_of
 from laminar.io.read.plan import estimated_bytes

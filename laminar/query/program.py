@@ -10,23 +10,23 @@ from typing import Final
 
 import anyio.to_thread
 
-from laminar.batch import task_sizes
 from laminar.batch.__main__ import WITHOUT_PANDAS
 from laminar.batch.driver import job as batch
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Outcome
 from laminar.batch.driver.stage import Stage as TaskStage
 from laminar.batch.exchange.shares import Portion
-from laminar.batch.options import CallOptions
+from laminar.batch.output.publisher import Destination, TaskOutput
+from laminar.batch.output.results import TaskFiles
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings, Output
-from laminar.batch.publisher import Destination, TaskOutput
-from laminar.batch.results import TaskFiles
+from laminar.batch.request.options import CallOptions
+from laminar.batch.request.sizing import PARTITIONS_MAX
+from laminar.batch.request.spec import JobSpec
+from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
-from laminar.batch.sizing import PARTITIONS_MAX
-from laminar.batch.spec import JobSpec
 from laminar.batch.summary import Summary
-from laminar.batch.user_code import UserCode
+from laminar.batch.worker.user_code import UserCode
 from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.engine import Engine

@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec, Location
+from laminar.batch.request.spec import JobSpec, Location
 from laminar.errors import NewerFormatError, ResumeError
 from laminar.io.naming import MANIFEST
 from laminar.io.read.plan import Division, Plan, Rules, without_inode

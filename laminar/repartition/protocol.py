@@ -41,7 +41,7 @@ from typing import Any, Final, Literal, TypeAlias, get_args
 import msgspec
 
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec, Location
+from laminar.batch.request.spec import JobSpec, Location
 from laminar.batch.summary import WorkerProgress
 from laminar.errors import (
     ColumnTypeError,

@@ -9,10 +9,11 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
 
-from laminar.batch.distributed_input import engine_of, staged_blocks
-from laminar.batch.hosts import open_cluster, serve_if_agent
-from laminar.batch.inputs import STREAM, ArrowStream, Data, input_names, staged
-from laminar.batch.options import (
+from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.distributed_input import engine_of, staged_blocks
+from laminar.batch.request.hosts import open_cluster, serve_if_agent
+from laminar.batch.request.inputs import STREAM, ArrowStream, Data, input_names, staged
+from laminar.batch.request.options import (
     Name,
     ReportOptions,
     WorkerOptions,
@@ -22,9 +23,8 @@ from laminar.batch.options import (
     taken,
     takes,
 )
-from laminar.batch.report.monitor import Monitor
-from laminar.batch.sizing import Sizing
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary, log_notes
 from laminar.errors import ConfigError
 from laminar.hosting.links.network import JobCompression

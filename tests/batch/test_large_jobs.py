@@ -89,7 +89,7 @@ def test_a_function_stays_in_one_thread_across_partitions_and_calls(numbers, mon
     def thread_of(t):
         return pa.table({"thread": [threading.get_ident()]})
 
-    monkeypatch.setattr("laminar.batch.task_sizes.FETCH_BYTES", 0)  # all threads read
+    monkeypatch.setattr("laminar.batch.scheduling.task_sizes.FETCH_BYTES", 0)  # all threads read
     with laminar.Context(numbers, workers=1, threads=4) as context:
         results = [
             context.map_partitions(thread_of, ["t"], by="id", partitions=16).read_all()
@@ -105,7 +105,7 @@ def test_a_job_spills_to_all_usable_folders_and_leaves_nothing(numbers, tmp_path
         names = (os.path.realpath(entry) for entry in Path("/proc/self/fd").iterdir())
         return pa.table({"folder": [os.path.dirname(name) for name in names if "deleted" in name]})
 
-    monkeypatch.setattr("laminar.batch.task_sizes.SCAN_TASK_BYTES", 1)
+    monkeypatch.setattr("laminar.batch.scheduling.task_sizes.SCAN_TASK_BYTES", 1)
     monkeypatch.setattr("laminar.query.memory.Memory.buffer_bytes", 0)
     monkeypatch.setattr(
         "laminar.compute.program.JobSettings",

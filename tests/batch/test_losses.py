@@ -12,9 +12,10 @@ import anyio
 import pyarrow.dataset as ds
 import pytest
 
-from laminar.batch import protocol, task_sizes
-from laminar.batch.inputs import reading_inputs
-from laminar.batch.spec import JobSpec
+from laminar.batch import protocol
+from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.spec import JobSpec
+from laminar.batch.scheduling import task_sizes
 from laminar.batch.worker import results
 from laminar.compute.function import PackedFunction
 from laminar.compute.keys import with_keys

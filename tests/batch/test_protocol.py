@@ -4,8 +4,8 @@ from pathlib import Path
 import pytest
 
 from laminar.batch import protocol
+from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import Failed, Finished, Output, decode_report, encode_report
-from laminar.batch.results import TaskFiles
 from laminar.errors import FunctionError, WorkerError
 from laminar.io.target import File
 

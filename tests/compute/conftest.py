@@ -6,9 +6,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.batch.inputs import reading_inputs
 from laminar.batch.protocol import Finished
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import PackedFunction
 from laminar.compute.keys import with_keys
 from laminar.compute.program import FunctionProgram

@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
-from laminar.batch import publisher
+from laminar.batch.output import publisher
 from laminar.cli.main import main
 from laminar.compute.resume.function_digest import digest_of
 from laminar.compute.resume.manifest import MapManifest

@@ -14,10 +14,10 @@ import pytest
 
 from laminar import HashPartitioner, LaminarError, map_partitions
 from laminar.arrow.readers import RepeatableReader
-from laminar.batch.inputs import reading_inputs
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import PackedFunction, Query
 from laminar.compute.key_types import aligned
 from laminar.compute.keys import with_keys

@@ -2,7 +2,7 @@
 
 import pytest
 
-from laminar.batch import task_sizes
+from laminar.batch.scheduling import task_sizes
 from laminar.query.memory import Memory
 from tests.hosting.gated_jobs import GatedJobs
 from tests.hosting.running_clusters import KINDS, missing

@@ -10,7 +10,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
-from laminar.batch.distributed_input import staged_blocks
+from laminar.batch.request.distributed_input import staged_blocks
 from laminar.compute.function import Query
 from laminar.errors import ConfigError, InputError
 from tests.compute.queries import ALL, KEYS, expected, found, write_inputs

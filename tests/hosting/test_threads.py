@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from laminar.batch.sizing import Sizing
+from laminar.batch.request.sizing import Sizing
 from laminar.errors import WorkerError
 from laminar.hosting.agents.agent import Ticket
 from tests.hosting.running_clusters import KINDS, missing, wait_for

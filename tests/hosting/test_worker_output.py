@@ -77,7 +77,7 @@ def test_the_last_lines_before_a_failure_are_shown(rows, tmp_path, capsys, monke
         sys.stdout.write("line\n" * 100_000 + "x" * 1_000_000 + "\nno newline")
         raise ValueError("no good")
 
-    module = sys.modules["laminar.batch.hosts"]
+    module = sys.modules["laminar.batch.request.hosts"]
     monkeypatch.setattr(module, "cluster_host", lambda *_, **__: RemoteHost(ProcessCluster(1)))
     with pytest.raises(FunctionError, match="no good"):
         map_partitions(flood, {"rows": rows}, by="k", out=tmp_path / "out", workers=1, on=on)

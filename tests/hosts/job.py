@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar import flow, run_shuffle
-from laminar.batch import hosts
+from laminar.batch.request import hosts
 from laminar.errors import LaminarError
 from laminar.flow.control import job_submission, worker_membership
 from laminar.hosting import supervisor

@@ -13,8 +13,8 @@ import pytest
 import laminar
 from laminar import Data, SinglePartitioner, flow
 from laminar.arrow.codec import single_batch
-from laminar.batch.distributed_input import _stage_partition
-from laminar.batch.inputs import staged
+from laminar.batch.request.distributed_input import _stage_partition
+from laminar.batch.request.inputs import staged
 from laminar.compute.function_results import result_batches
 from laminar.flow.testing import JobTester
 from laminar.state.keyed_state import KeyedState

@@ -12,7 +12,7 @@ import pytest
 
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError
 from laminar.io.read.plan import runs_of
 from tests.inputs import tables

@@ -10,8 +10,8 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
-from laminar.batch import task_sizes
 from laminar.batch.report import diagnosis
+from laminar.batch.scheduling import task_sizes
 from laminar.errors import InputError
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.storage.cloud import conditional_reads

@@ -10,7 +10,7 @@ import pytest
 
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.read import selection
 from laminar.io.schema import unpack_schema

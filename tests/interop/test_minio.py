@@ -16,7 +16,7 @@ from pyiceberg.utils.config import Config
 
 import laminar
 from laminar import flow
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.io.write.block_files import block_folder, parent_of, write_block
 from laminar.repartition.coordinator.job import run_job
 from laminar.storage.cloud.buckets import open_bucket

@@ -4,7 +4,7 @@ import pyarrow as pa
 
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.io.commit.tables import add_output, open_table
 from laminar.io.input_options import InputOptions
 from laminar.io.output_options import OutputOptions

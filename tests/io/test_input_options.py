@@ -9,7 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.batch.planner.planning import make_plan
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.memory_budget import divide

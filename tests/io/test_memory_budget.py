@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.batch.sizing import MEMORY_LIMIT_BYTES_MIN, PEER_BYTES_MIN, SHUFFLE_WORKERS_MAX
+from laminar.batch.request.sizing import MEMORY_LIMIT_BYTES_MIN, PEER_BYTES_MIN, SHUFFLE_WORKERS_MAX
 from laminar.config import WORKERS_MAX
 from laminar.io.memory_budget import (
     BATCH_ROWS_MAX,

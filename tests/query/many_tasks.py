@@ -11,8 +11,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 import laminar
-from laminar.batch import task_sizes
 from laminar.batch.driver.dispatcher import Dispatcher
+from laminar.batch.scheduling import task_sizes
 from laminar.query.memory import Memory
 from laminar.query.tasks import groups
 

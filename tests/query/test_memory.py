@@ -23,7 +23,7 @@ QUICK = {
 @pytest.fixture(autouse=True)
 def any_limit(monkeypatch):
     """Ten times the least limit that users can set takes ten seconds per query."""
-    monkeypatch.setattr("laminar.batch.sizing.MEMORY_LIMIT_BYTES_MIN", TINY_BYTES)
+    monkeypatch.setattr("laminar.batch.request.sizing.MEMORY_LIMIT_BYTES_MIN", TINY_BYTES)
 
 
 @pytest.fixture(scope="module")

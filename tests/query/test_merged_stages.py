@@ -7,7 +7,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from laminar.batch import protocol, task_sizes
+from laminar.batch import protocol
+from laminar.batch.scheduling import task_sizes
 from laminar.query.memory import Memory
 from laminar.query.tasks import binding
 from tests.batch.test_losses import IDS, RANDOM_KEYS, flat, kills

@@ -3,7 +3,8 @@
 import pyarrow as pa
 import pytest
 
-from laminar.batch import protocol, task_sizes
+from laminar.batch import protocol
+from laminar.batch.scheduling import task_sizes
 from tests.batch.thread_host import ThreadHost
 from tests.query.keyed_tables import write
 from tests.query.mechanisms import with_filters

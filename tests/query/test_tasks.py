@@ -7,7 +7,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from laminar.batch import protocol, task_sizes
+from laminar.batch import protocol
+from laminar.batch.scheduling import task_sizes
 from laminar.query.memory import Memory
 from laminar.query.plan import stages
 from tests.batch.thread_host import ThreadHost

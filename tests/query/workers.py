@@ -13,11 +13,11 @@ import duckdb
 import pyarrow as pa
 from datafusion import SessionConfig, SessionContext
 
-from laminar.batch import task_sizes
-from laminar.batch.inputs import reading_inputs
+from laminar.batch.output.results import read_result
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.results import read_result
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.spec import JobSpec
+from laminar.batch.scheduling import task_sizes
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
 from laminar.io.write.temporary_folder import temporary_folder

@@ -13,7 +13,7 @@ import pytest
 from deltalake import DeltaTable
 
 import laminar
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, OutputError
 from laminar.io.naming import MANIFEST, SUCCESS
 from laminar.io.output_options import OutputOptions

@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.batch.planner.planning import make_plan
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.naming import partition_of

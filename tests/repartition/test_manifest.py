@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.read.access.input_file import fingerprint
 from laminar.io.read.plan import Layout, Plan, Rules, Split

@@ -5,7 +5,7 @@ import pyarrow as pa
 import pytest
 
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import WorkerProgress, packed, unpacked
 from laminar.errors import (
     InputError,

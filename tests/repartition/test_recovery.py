@@ -8,7 +8,7 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import WorkerError
 from laminar.hosting.supervisor import Timeouts
 from laminar.io.input_options import InputOptions

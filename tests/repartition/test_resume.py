@@ -9,8 +9,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.batch.sizing import Sizing
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import NewerFormatError, OutputError, ResumeError
 from laminar.io.input_options import InputOptions
 from laminar.io.naming import MANIFEST

@@ -2,7 +2,7 @@ import pyarrow as pa
 import pytest
 
 from laminar.batch.planner.skew import skew_notes
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.worker.heavy_hitters import SAMPLED_EVERY, HeavyHitters
 
 

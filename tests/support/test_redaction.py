@@ -22,7 +22,7 @@ import laminar
 from laminar import flow
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.cli.main import main
 from laminar.cluster.etcd.kv import EtcdKv
 from laminar.config import EtcdConfig

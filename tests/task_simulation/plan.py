@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, field, replace
 
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskId, TaskSpec
-from laminar.batch.task_sizes import evenly
+from laminar.batch.scheduling.task_sizes import evenly
 
 FAULTS = ("crash", "reclaim", "drain", "freeze", "slow", "small disk", "damage", "error", "arrival")
 """What can happen to a worker."""

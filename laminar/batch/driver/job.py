@@ -16,12 +16,12 @@ from laminar.batch.driver.call_policy import CallPolicy
 from laminar.batch.driver.members import Members
 from laminar.batch.driver.stage import Stage, with_merges
 from laminar.batch.events import log_new_events
-from laminar.batch.hosts import TIMEOUTS
+from laminar.batch.output.publisher import Destination
 from laminar.batch.protocol import CallResult, FilePiece, Finished, JobSettings, Output, RunningCall
-from laminar.batch.publisher import Destination
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.report.progress import Progress
 from laminar.batch.report.stage_record import TaskResult
+from laminar.batch.request.hosts import TIMEOUTS
 from laminar.batch.scheduling.orders import Complete, GiveUp
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import TaskId

@@ -13,8 +13,8 @@ import anyio
 from laminar.batch.driver.dispatcher import Dispatcher
 from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.members import Members
-from laminar.batch.hosts import TIMEOUTS
 from laminar.batch.protocol import WORKER_MODULE, decode_report
+from laminar.batch.request.hosts import TIMEOUTS
 from laminar.batch.scheduling.scheduler import CHECK_INTERVAL_S
 from laminar.errors import ClosedError
 from laminar.hosting.agents.capacity import Patience

@@ -14,12 +14,12 @@ import anyio.to_thread
 from laminar.batch.driver.call_policy import excessive_bytes
 from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.pool import Pool
-from laminar.batch.options import CallOptions
+from laminar.batch.output.publisher import Destination, TaskOutput, task_output
+from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import JobSettings
-from laminar.batch.publisher import Destination, TaskOutput, task_output
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.results import TaskFiles
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.options import CallOptions
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
 from laminar.io.commit.outputs import MISLED
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
-from laminar.batch.task_sizes import evenly
+from laminar.batch.scheduling.task_sizes import evenly
 from laminar.hosting.cores import WorkerSize
 
 UNMERGED_READERS_MAX: Final = 512

@@ -16,7 +16,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, OutputError
 from laminar.io.commit.outputs import files_in, parts_in
 from laminar.io.dialects import metadata

@@ -8,7 +8,7 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError
 from laminar.io.dialects.categories import declared
 from laminar.io.read.plan import Plan

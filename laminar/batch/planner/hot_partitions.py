@@ -14,8 +14,8 @@ import numpy as np
 
 from laminar.batch.planner.skew import hot_share
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.sizing import PARTITIONS_MAX
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.sizing import PARTITIONS_MAX
+from laminar.batch.request.spec import JobSpec
 from laminar.io.read.plan import Plan
 from laminar.partition.hash_partitioner import HashPartitioner
 

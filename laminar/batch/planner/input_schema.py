@@ -12,7 +12,7 @@ from laminar.batch.planner.appending import (
 )
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.spark_table import spark_schema
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError
 from laminar.io.commit.tables import Table, as_stored
 from laminar.io.dialects.spark import with_calendar

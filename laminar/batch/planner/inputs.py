@@ -14,7 +14,7 @@ from laminar.batch.planner.overlap import check_apart
 from laminar.batch.planner.planning import Found, find_files, may_group
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, UnsupportedKeyError
 from laminar.io.commit.tables import open_table
 from laminar.io.naming import hash_of, partition_of

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 from functools import cache
 
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.location import display_name, is_uri
 from laminar.io.read.sources import format_of, local_path

@@ -22,7 +22,7 @@ from laminar.batch.planner.overlap import check_apart
 from laminar.batch.planner.replacing import replacement_notes
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.spark_table import with_create_table
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError
 from laminar.io import memory_budget
 from laminar.io.commit.table_schema import untyped_notes

@@ -7,7 +7,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from laminar.batch.planner.overlap import resolved
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.commit.outputs import parts_in
 from laminar.io.commit.replacement import check_removable, in_partitions

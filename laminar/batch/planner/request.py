@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from laminar.batch.spec import JobSpec, Location
+from laminar.batch.request.spec import JobSpec, Location
 from laminar.io.read.plan import Division, Rules
 from laminar.io.target import File
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 
 SHARE_MAX: Final = 1 / 4
 """A key with a larger share of all rows is always reported."""

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.batch.planner.appending import order_notes
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import UnsupportedKeyError
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.location import display_name

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Layout, Split
 from laminar.io.read.readers import Reader

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from laminar.admin.overview import Activity, Figure, Headline, StageView, TaskBar, WorkerRow
 from laminar.batch.report.diagnosis import hot_key_text, limit_of
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Snapshot, StageProgress, WorkerProgress
 from laminar.errors import NAMED_MAX
 from laminar.io.location import display_name, location

@@ -12,8 +12,8 @@ from threading import Lock
 from typing import TYPE_CHECKING, Final, Self
 
 from laminar.batch.events import events_log
-from laminar.batch.options import ReportOptions
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.options import ReportOptions
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Snapshot, Summary
 from laminar.errors import ConfigError, LaminarError
 from laminar.support.redaction import secret_values

@@ -13,7 +13,7 @@ from anyio.from_thread import start_blocking_portal
 from laminar.admin.dashboard import Dashboard
 from laminar.admin.overview import Activity, Headline, Overview, Recorder
 from laminar.admin.server import HttpServer
-from laminar.batch.options import DASHBOARD_ADDR
+from laminar.batch.request.options import DASHBOARD_ADDR
 from laminar.config import AdminConfig
 from laminar.errors import ConfigError, StreamBrokenError
 

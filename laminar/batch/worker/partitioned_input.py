@@ -8,7 +8,7 @@ from contextlib import closing
 import pyarrow as pa
 
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import PartitioningError
 from laminar.io.naming import partition_of
 from laminar.io.read.plan import Layout, Split

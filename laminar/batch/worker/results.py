@@ -11,9 +11,9 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.batch.output.publisher import Destination
+from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import FilePiece, Output
-from laminar.batch.publisher import Destination
-from laminar.batch.results import TaskFiles
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError

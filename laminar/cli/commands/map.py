@@ -8,11 +8,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from laminar.batch.hosts import open_cluster
-from laminar.batch.inputs import check_table_names, reading_inputs
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.sizing import Sizing
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.hosts import open_cluster
+from laminar.batch.request.inputs import check_table_names, reading_inputs
+from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.batch_run import run_monitored, run_with_display

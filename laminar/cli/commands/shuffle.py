@@ -11,11 +11,11 @@ import os
 from functools import partial
 from typing import Any, Final
 
-from laminar.batch.hosts import open_cluster
-from laminar.batch.options import WorkerOptions
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.sizing import Sizing
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.hosts import open_cluster
+from laminar.batch.request.options import WorkerOptions
+from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.batch_run import EXIT_FAILURE, EXIT_OK, run_monitored, run_with_display

@@ -14,13 +14,13 @@ from pathlib import Path
 
 from laminar.batch.driver.pool import open_pool
 from laminar.batch.driver.running import run_program
-from laminar.batch.hosts import open_cluster, serve_if_agent
-from laminar.batch.inputs import reading_inputs
+from laminar.batch.output.results import read_result
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.results import read_result
-from laminar.batch.sizing import Sizing
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.hosts import open_cluster, serve_if_agent
+from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.arguments import utf8
 from laminar.cli.batch_run import EXIT_FAILURE, EXIT_OK, run_monitored, run_with_display

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from laminar.batch.options import CAPACITY_TIMEOUT_S, DASHBOARD_ADDR
+from laminar.batch.request.options import CAPACITY_TIMEOUT_S, DASHBOARD_ADDR
 from laminar.cli.options.common import (
     Adder,
     add_hosting,

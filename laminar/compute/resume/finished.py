@@ -10,9 +10,9 @@ from typing import Final
 import anyio.to_thread
 
 from laminar.batch.driver.job import Job
-from laminar.batch.publisher import TaskOutput
-from laminar.batch.results import TaskFiles
-from laminar.batch.spec import JobSpec
+from laminar.batch.output.publisher import TaskOutput
+from laminar.batch.output.results import TaskFiles
+from laminar.batch.request.spec import JobSpec
 from laminar.compute.plan import ComputePlan
 from laminar.compute.results import Agreement
 from laminar.compute.resume.manifest import MapManifest

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
-from laminar.batch.results import TaskFiles
-from laminar.batch.spec import JobSpec
+from laminar.batch.output.results import TaskFiles
+from laminar.batch.request.spec import JobSpec
 from laminar.compute.plan import ComputePlan, EarlierPlan
 from laminar.errors import ResumeError
 from laminar.io.naming import MAP_MANIFEST_START

@@ -10,8 +10,8 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from laminar.batch.publisher import TaskOutput
-from laminar.batch.results import TaskFiles
+from laminar.batch.output.publisher import TaskOutput
+from laminar.batch.output.results import TaskFiles
 from laminar.compute.resume.manifest import MapManifest
 from laminar.errors import OutputError
 from laminar.storage.cloud.retries import no_retries_once

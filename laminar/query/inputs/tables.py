@@ -24,7 +24,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, SpillError
 from laminar.io import hive
 from laminar.io.location import display_name

@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import NamedTuple
 
-from laminar.batch.task_sizes import consecutive
+from laminar.batch.scheduling.task_sizes import consecutive
 from laminar.query.plan.expressions import column
 from laminar.query.plan.fields import (
     EmptyExec,

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field, replace
 from itertools import count, groupby
 from typing import Final, NamedTuple
 
-from laminar.batch import task_sizes
 from laminar.batch.protocol import Output
+from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input
-from laminar.batch.task_sizes import consecutive, evenly, task_count
+from laminar.batch.scheduling.task_sizes import consecutive, evenly, task_count
 from laminar.errors import QueryError
 from laminar.io.read.dataset import split_of
 from laminar.io.read.plan import estimated_bytes

@@ -15,7 +15,7 @@ from typing import Final
 
 from laminar.batch.exchange.shares import partition_totals
 from laminar.batch.protocol import Output
-from laminar.batch.task_sizes import FETCH_BYTES, consecutive, task_count
+from laminar.batch.scheduling.task_sizes import FETCH_BYTES, consecutive, task_count
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
 from laminar.query.plan import properties

@@ -16,9 +16,9 @@ import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
 from laminar.batch.exchange.shares import Portion
+from laminar.batch.output.publisher import Destination
+from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import Output
-from laminar.batch.publisher import Destination
-from laminar.batch.results import TaskFiles
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.attempt import Attempt, Resources
 from laminar.batch.worker.calls import is_raised_by_user, raised_by_user

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import anyio.to_thread
 
+from laminar.batch.output.publisher import publish
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.publisher import publish
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
 from laminar.errors import ColumnTypeError
 from laminar.hosting.host import Host

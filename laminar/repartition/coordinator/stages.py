@@ -13,8 +13,8 @@ from typing import Final
 
 from laminar.batch.report.progress import Progress
 from laminar.batch.report.stage_record import KeySample, TaskResult
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.scheduling.stages import TaskId
-from laminar.batch.spec import JobSpec
 from laminar.batch.summary import StageProgress
 from laminar.io.target import File
 from laminar.repartition.protocol import Done, Finished

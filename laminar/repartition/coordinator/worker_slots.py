@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import TypeAlias, cast
 
-from laminar.batch.hosts import TIMEOUTS
+from laminar.batch.request.hosts import TIMEOUTS
 from laminar.hosting.host import Host
 from laminar.hosting.supervisor import (
     Exited,

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from laminar.batch.planner.appending import with_existing_order
 from laminar.batch.planner.planning import make_plan
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.io.commit.output import open_output
 from laminar.io.commit.tables import open_table
 from laminar.io.location import display_name

@@ -8,7 +8,7 @@ import pytest
 
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.io.hive import file_schema
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions

@@ -11,7 +11,7 @@ from pyiceberg.types import LongType
 from laminar import run_shuffle
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import LaminarError, OutputError
 from laminar.io.naming import hash_of, numbered, part_name, partition_of
 from laminar.io.output_options import OutputOptions

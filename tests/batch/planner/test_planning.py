@@ -17,7 +17,7 @@ from laminar.batch.planner.planning import (
     make_plan,
 )
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyError
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import MIB

@@ -5,7 +5,7 @@ import pytest
 
 from laminar.admin.overview import Recorder, TaskBar
 from laminar.batch.report.activity import CallState, run_activity
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Snapshot, StageProgress, TaskAttempt, WorkerProgress, packed
 
 SPEC = JobSpec(inputs=("a", "b"), by=("id",), out=Path("out"), partitions=4, workers=3)

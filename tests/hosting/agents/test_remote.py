@@ -78,7 +78,7 @@ async def test_a_remote_process_relays_input_output_and_exit_status(module):
 def test_a_refused_job_releases_the_cluster(run, monkeypatch):
     cluster, closed = ProcessCluster(100), []
     monkeypatch.setattr(cluster, "close", lambda: closed.append(True))
-    module = sys.modules["laminar.batch.hosts"]
+    module = sys.modules["laminar.batch.request.hosts"]
     monkeypatch.setattr(module, "cluster_host", lambda *_, **__: RemoteHost(cluster))
     with pytest.raises(ConfigError, match="on 100 workers"):
         run("in/", by="k", out="out/", on="ray", memory_limit_bytes=64 << 20)

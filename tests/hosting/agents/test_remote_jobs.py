@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError, WorkerError
 from laminar.hosting import supervisor

@@ -15,8 +15,8 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
+from laminar.batch.request.sizing import Sizing
 from laminar.batch.scheduling.scheduler import Scheduler
-from laminar.batch.sizing import Sizing
 from laminar.errors import ConfigError, WorkerError
 from laminar.hosting.agents.agent import Ticket
 from laminar.hosting.agents.capacity import MACHINE_LOST

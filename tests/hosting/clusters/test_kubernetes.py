@@ -16,8 +16,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.batch.request.sizing import Sizing
 from laminar.batch.scheduling.scheduler import Scheduler
-from laminar.batch.sizing import Sizing
 from laminar.cli.main import main
 from laminar.hosting.agents.agent import Ticket
 from laminar.hosting.clusters import kubernetes

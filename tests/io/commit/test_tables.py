@@ -7,7 +7,7 @@ from deltalake import DeltaTable, write_deltalake
 
 import laminar
 from laminar.batch.planner.planning import make_plan
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, OutputError
 from laminar.io.commit.tables import add_output, as_stored, open_table
 from laminar.io.output_options import OutputOptions

@@ -4,7 +4,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.batch.planner.planning import make_plan
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions

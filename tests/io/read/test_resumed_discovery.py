@@ -7,7 +7,7 @@ from deltalake import DeltaTable, write_deltalake
 from laminar import flow
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.flow.connectors.source_context import as_first_run
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.plan import Rules

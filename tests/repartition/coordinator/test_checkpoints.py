@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.io.read.plan import Layout, Plan
 from laminar.io.target import File
 from laminar.repartition.coordinator.checkpoints import SHARE, ResumeCheckpoints, next_checkpoint_s

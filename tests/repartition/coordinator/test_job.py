@@ -19,7 +19,7 @@ import pyarrow.csv as pacsv
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, LaminarError, OutputError
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.partition.hash_partitioner import HashPartitioner

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from laminar import ShuffleReceiver, ShuffleSender
 from laminar.arrow.codec import BatchDecoder, BatchEncoder
-from laminar.batch.sizing import PARTITIONS_MAX
+from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.repartition.scheduler import Read
 from laminar.repartition.worker.deliveries import ReadEnd, decode, encode_ends, encode_rows
 from laminar.repartition.worker.fabric import Fabric, node_name

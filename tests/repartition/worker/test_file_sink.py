@@ -11,7 +11,7 @@ import pytest
 
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.split_reader import SplitReader
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.io.memory_budget import divide
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.parquet.parquet_input import ParquetInput

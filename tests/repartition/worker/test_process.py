@@ -9,7 +9,7 @@ import pytest
 
 from laminar import Data, ShuffleReceiver, ShuffleSender
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.config import ShuffleConfig
 from laminar.hosting.links.network import WorkerNetwork
 from laminar.hosting.local import environment

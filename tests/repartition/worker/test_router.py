@@ -5,7 +5,7 @@ import pyarrow as pa
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from laminar.batch.sizing import PARTITIONS_MAX
+from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.partition.hash_partitioner import HashPartitioner, runs
 from laminar.repartition.placement import owners
 from laminar.repartition.scheduler import Read

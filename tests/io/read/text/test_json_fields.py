@@ -10,7 +10,7 @@ import pytest
 import laminar
 from laminar import flow
 from laminar.batch.planner.planning import make_plan
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.read.text.json_fields import SPARSE_NOTE

@@ -1,8 +1,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.batch.sizing import PARTITIONS_MAX
-from laminar.batch.task_sizes import consecutive, task_count
+from laminar.batch.request.sizing import PARTITIONS_MAX
+from laminar.batch.scheduling.task_sizes import consecutive, task_count
 
 MIB = 1 << 20
 

@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.batch import sizing
-from laminar.batch.sizing import PARTITIONS_MAX, Sizing, least_memory_bytes
+from laminar.batch.request import sizing
+from laminar.batch.request.sizing import PARTITIONS_MAX, Sizing, least_memory_bytes
 from laminar.errors import ConfigError
 from laminar.hosting import cores as machine
 from laminar.hosting.clusters import kubernetes

@@ -9,9 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
-from laminar.batch.distributed_input import DaskFrame, RayDataset, engine_of, staged_blocks
-from laminar.batch.options import Name, column_names
-from laminar.batch.spec import NamedInput
+from laminar.batch.request.distributed_input import DaskFrame, RayDataset, engine_of, staged_blocks
+from laminar.batch.request.options import Name, column_names
+from laminar.batch.request.spec import NamedInput
 from laminar.errors import ConfigError
 from laminar.io.input_options import InputOptions
 

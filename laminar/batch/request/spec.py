@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from laminar.batch.sizing import Sizing, least_memory_bytes
+from laminar.batch.request.sizing import Sizing, least_memory_bytes
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize, default_workers
 from laminar.io.input_options import InputOptions

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import accumulate, groupby, pairwise
 from typing import Final
 
-from laminar.batch.sizing import PARTITIONS_MAX
+from laminar.batch.request.sizing import PARTITIONS_MAX
 
 SCAN_TASK_BYTES: Final = 128 << 20
 """The most that a task reads from files, as rows in memory. A loss repeats little of the work."""

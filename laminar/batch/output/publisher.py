@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary, with_removal
 from laminar.errors import OutputError
 from laminar.io.commit.output import Output, open_output

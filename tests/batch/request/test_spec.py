@@ -2,8 +2,8 @@ from pathlib import Path
 
 import pytest
 
-from laminar.batch.sizing import MEMORY_LIMIT_BYTES_MIN
-from laminar.batch.spec import JobSpec
+from laminar.batch.request.sizing import MEMORY_LIMIT_BYTES_MIN
+from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError
 from laminar.hosting.cores import default_workers
 

@@ -1,0 +1,1 @@
+"""The files of a job's last stage, which are published or handed to the caller."""
