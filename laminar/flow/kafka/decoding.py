@@ -13,7 +13,7 @@ from laminar.arrow.codec import concat
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.sources import DEAD_LETTER
 from laminar.flow.kafka.dead_letters import DEAD_LETTERS, FIELDS, DeadLetterLog, shorten
-from laminar.flow.kafka.formats import Decoder, Format, required
+from laminar.flow.kafka.formats.interface import Decoder, Format, required
 
 _RAW: Final = ("key", "value", "timestamp")
 _LETTER: Final = pa.struct(DEAD_LETTERS)

@@ -21,8 +21,8 @@ from laminar.flow.kafka.dead_letters import (
     smaller_forms,
     with_keys,
 )
-from laminar.flow.kafka.formats import Encoder, Format
-from laminar.flow.kafka.json_format import JsonFormat
+from laminar.flow.kafka.formats.interface import Encoder, Format
+from laminar.flow.kafka.formats.json_format import JsonFormat
 
 FRAMING_BYTES: Final = 100
 """Upper bound for the headers of a record batch (61 bytes) and of one record (36)."""

@@ -10,7 +10,7 @@ from typing import Any, Literal, TypeAlias
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.kafka.clients import Cluster
 from laminar.flow.kafka.decoding import MessageDecoder
-from laminar.flow.kafka.formats import Format
+from laminar.flow.kafka.formats.interface import Format
 from laminar.state.snapshot import Json
 
 Start: TypeAlias = Literal["earliest", "latest"] | datetime

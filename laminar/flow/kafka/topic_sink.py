@@ -31,7 +31,7 @@ from laminar.flow.kafka.clients import (
 )
 from laminar.flow.kafka.commit_log import ensure_commit_topic, topic_config
 from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimits
-from laminar.flow.kafka.formats import Format, check_format
+from laminar.flow.kafka.formats.interface import Format, check_format
 from laminar.flow.kafka.pending import PendingMessages, Prepared
 from laminar.flow.kafka.publisher import Publisher
 from laminar.state.snapshot import Json

@@ -28,7 +28,7 @@ from laminar.flow.kafka.clients import (
     names,
     usable_servers,
 )
-from laminar.flow.kafka.formats import Format, check_format
+from laminar.flow.kafka.formats.interface import Format, check_format
 from laminar.flow.kafka.subscription import Start, Subscription
 from laminar.flow.kafka.topic_reader import Position, TopicReader, describe_topic
 from laminar.state.snapshot import Json

@@ -13,7 +13,7 @@ from laminar import flow
 from laminar.errors import LaminarError
 from laminar.flow import kafka
 from laminar.flow.kafka import clients, topic_source
-from tests.flow.kafka.avro_model import record, register
+from tests.flow.kafka.formats.avro_model import record, register
 from tests.flow.kafka.topics import produce
 from tests.wiring import free_addr
 

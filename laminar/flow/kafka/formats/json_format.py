@@ -6,9 +6,16 @@ from dataclasses import dataclass
 
 import pyarrow as pa
 
-from laminar.flow.kafka.formats import Decoder, Encoder, Format, SchemaLike, as_schema, required
-from laminar.flow.kafka.json_decoder import JsonDecoder
-from laminar.flow.kafka.json_encoder import encode
+from laminar.flow.kafka.formats.interface import (
+    Decoder,
+    Encoder,
+    Format,
+    SchemaLike,
+    as_schema,
+    required,
+)
+from laminar.flow.kafka.formats.json_decoder import JsonDecoder
+from laminar.flow.kafka.formats.json_encoder import encode
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,11 +14,18 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError, OutputError
-from laminar.flow.kafka.avro_decoder import RecordDecoder
-from laminar.flow.kafka.avro_encoder import RecordEncoder
 from laminar.flow.kafka.conversion import convert, interleave
-from laminar.flow.kafka.formats import Decoder, Encoder, Format, SchemaLike, as_schema, required
-from laminar.flow.kafka.schema_registry import SchemaRegistry, client_settings
+from laminar.flow.kafka.formats.avro_decoder import RecordDecoder
+from laminar.flow.kafka.formats.avro_encoder import RecordEncoder
+from laminar.flow.kafka.formats.interface import (
+    Decoder,
+    Encoder,
+    Format,
+    SchemaLike,
+    as_schema,
+    required,
+)
+from laminar.flow.kafka.formats.schema_registry import SchemaRegistry, client_settings
 from laminar.support.extras import install_command
 
 _HEADER: Final = struct.Struct("!BI")

@@ -11,8 +11,16 @@ import pyarrow as pa
 import pytest
 
 from laminar.flow import kafka
-from tests.flow.kafka import avro_model, model
-from tests.flow.kafka.avro_model import logical, long, random_schema, record, register, sized
+from tests.flow.kafka import model
+from tests.flow.kafka.formats import avro_model
+from tests.flow.kafka.formats.avro_model import (
+    logical,
+    long,
+    random_schema,
+    record,
+    register,
+    sized,
+)
 from tests.seeds import seeds
 
 MILLIS, LOCAL = logical("long", "timestamp-millis"), logical("long", "local-timestamp-millis")

@@ -12,7 +12,6 @@ from typing import Any
 
 import pyarrow as pa
 
-from laminar.flow.kafka.avro_schema import DECIMAL_DIGITS_MAX, AvroType, physical_schema
 from laminar.flow.kafka.conversion import (
     build,
     convert,
@@ -23,6 +22,7 @@ from laminar.flow.kafka.conversion import (
     map_array,
     struct_array,
 )
+from laminar.flow.kafka.formats.avro_schema import DECIMAL_DIGITS_MAX, AvroType, physical_schema
 from laminar.flow.operators.zones import in_zone
 from laminar.io.nested import Field, is_list, is_text, storage
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from laminar.errors import ConfigError, JobError
-from laminar.flow.kafka.avro_schema import AvroType, parse
 from laminar.flow.kafka.clients import Outage, redact
+from laminar.flow.kafka.formats.avro_schema import AvroType, parse
 
 TIMEOUT_S: Final = 300.0
 _SCHEMA_NOT_FOUND: Final = 40403

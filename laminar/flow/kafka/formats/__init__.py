@@ -1,0 +1,1 @@
+"""Message formats: JSON, and Avro with a schema registry."""
