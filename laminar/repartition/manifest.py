@@ -8,19 +8,27 @@ names in :class:`_Stored`. They never change, whatever the attributes behind the
 
 from __future__ import annotations
 
-import hashlib
 import json
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
 
+from laminar.batch.output.resume_checks import (
+    OPTIONS,
+    changed_files,
+    check_same,
+    checked_json,
+    fingerprints_of,
+    option_values,
+    stored_values,
+    with_checksum,
+    without_credentials,
+)
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec, Location
-from laminar.errors import NewerFormatError, ResumeError
+from laminar.errors import ResumeError
 from laminar.io.naming import MANIFEST
 from laminar.io.read.plan import Division, Plan, Rules, without_inode
 from laminar.io.target import RESTART_REMEDY, File
@@ -30,51 +38,6 @@ from laminar.support.redaction import without_secrets
 
 FORMAT: Final = 6
 
-OPTIONS: Final = {
-    "INPUT": "inputs",
-    "--by": "by",
-    "--partitions": "partitions",
-    "--hash": "hash",
-    "--workers": "workers",
-    "--format": "output_format",
-    "--compression": "codec",
-    "--select": "reading.select",
-    "--where": "reading.where",
-    "--union-by-name": "reading.union_by_name",
-    "--input-format": "reading.format",
-    "--csv-delimiter": "reading.csv.delimiter",
-    "--csv-skip": "reading.csv.skip_lines",
-    "--csv-names": "reading.csv.names",
-    "--csv-null": "reading.csv.nulls",
-    "--csv-strict-nulls": "reading.csv.strict_nulls",
-    "--csv-types": "reading.csv.types",
-    "--csv-all-text": "reading.csv.all_text",
-    "--csv-decimal-comma": "reading.csv.decimal_comma",
-    "--csv-encoding": "reading.csv.encoding",
-    "--csv-quote": "reading.csv.quote",
-    "--csv-escape": "reading.csv.escape",
-    "--csv-trim": "reading.csv.trim",
-    "--csv-thousands": "reading.csv.thousands",
-    "--csv-date-order": "reading.csv.date_order",
-    "--folder-types": "reading.folder_types",
-    "--json-types": "reading.json_types",
-    "--bad-rows": "reading.bad_rows",
-    "--sort-by": "writing.sort_by",
-    "--partition-by": "writing.partition_by",
-    "--partition-by expression": "writing.expressions",
-    "--row-group-rows": "writing.row_group_rows",
-    "--file-size": "writing.file_bytes",
-    "--split-hot-keys": "writing.split_hot_keys",
-    "--append": "writing.append",
-    "--table": "writing.table",
-    "--replace-rows": "writing.replace_rows",
-    "--replace-partitions": "writing.replace_partitions",
-}
-"""Options that must not change on resume, and their attributes in a ``JobSpec``.
-
-An option that a manifest lacks had its default value.
-"""
-
 FILE_FIELDS: Final = {
     "name": "name",
     "partition": "partition",
@@ -83,8 +46,6 @@ FILE_FIELDS: Final = {
     "receipt": "receipt",
 }
 """The stored keys of a finished file, and their attributes in a ``File``."""
-
-_LOCATIONS: Final = ("--table", "--bad-rows")
 
 _DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
 _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
@@ -131,7 +92,7 @@ class Manifest:
                 division=_division(plan),
                 schema=plan.layout.schema,
                 spread=plan.layout.spread,
-                files=[_values(file, FILE_FIELDS) for file in request.files],
+                files=[stored_values(file, FILE_FIELDS) for file in request.files],
                 received=[(one.whole.translate(_DIGITS).decode(), one.partly) for one in received],
                 rows=dict(rows),
                 readers=request.readers,
@@ -217,7 +178,7 @@ class Manifest:
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
         defaults = JobSpec(inputs=spec.inputs, by=spec.by, out=spec.out, workers=1)
-        before = _values(defaults, OPTIONS) | self._stored.options
+        before = stored_values(defaults, OPTIONS) | self._stored.options
         check_same(before, option_values(spec, OPTIONS))
 
     def check_plan(self, plan: Plan) -> None:
@@ -227,73 +188,8 @@ class Manifest:
             raise ResumeError(f"cannot resume: {changed}: {RESTART_REMEDY}")
 
 
-def with_checksum(stored: object) -> bytes:
-    """A checksum line, followed by JSON."""
-    body = json.dumps(msgspec.to_builtins(stored)).encode()
-    return _digest(body) + b"\n" + body
-
-
-@contextmanager
-def checked_json(text: bytes, path: str) -> Iterator[Any]:
-    """The content of :func:`with_checksum`. If the block cannot convert it, it is damaged too."""
-    damaged = ResumeError(f"cannot resume: {path} is damaged: {RESTART_REMEDY}")
-    digest, _, body = text.partition(b"\n")
-    if digest != _digest(body):
-        raise damaged
-    try:
-        yield json.loads(body)
-    except NewerFormatError:  # a ValueError too
-        raise
-    except (ValueError, KeyError, TypeError) as error:
-        raise damaged from error
-
-
-def option_values(spec: JobSpec, options: Iterable[str]) -> dict[str, Any]:
-    """Some of :data:`OPTIONS`, as they are stored."""
-    values = _public(_values(spec, OPTIONS))
-    return {option: values[option] for option in options}
-
-
-def check_same(before: Mapping[str, Any], now: Mapping[str, Any], owner: str = "") -> None:
-    """Raise :class:`~laminar.errors.ResumeError` if an option has changed."""
-    for option, value in now.items():
-        if before.get(option) != value:
-            raise ResumeError(
-                f"cannot resume: {option}{owner} was {_format_value(before.get(option))} and is "
-                f"{_format_value(value)}: use the same value, or {RESTART_REMEDY}"
-            )
-
-
-def _values(of: object, attributes: Mapping[str, str]) -> dict[str, Any]:
-    """Attributes by their identifiers, as they are after a round trip through JSON."""
-    values = {key: attrgetter(name)(of) for key, name in attributes.items()}
-    return dict(json.loads(json.dumps(msgspec.to_builtins(values))))
-
-
-def _public(options: dict[str, Any]) -> dict[str, Any]:
-    """``options`` without the credentials of those that are URIs."""
-    places = {key: without_secrets(it) for key in _LOCATIONS if (it := options.get(key))}
-    return options | places | {"INPUT": list(map(without_secrets, options["INPUT"]))}
-
-
-def fingerprints_of(plan: Plan) -> dict[str, str]:
-    """The fingerprint of each file that has rows to read."""
-    return {without_secrets(split.source): split.fingerprint for split in plan.splits}
-
-
 def _division(plan: Plan) -> Division:
     return tuple((without_secrets(it.source), it.pieces, it.size_bytes) for it in plan.splits)
-
-
-def changed_files(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[str]:
-    """The differences between two results of :func:`fingerprints_of`."""
-    for source, fingerprint in now.items():
-        if source not in before:
-            yield f"{source} was added to the inputs"
-        elif before[source] != fingerprint:
-            yield f"{source} has changed"
-    for source in before.keys() - now.keys():
-        yield f"{source} was removed from the inputs"
 
 
 def _changes(before: _Stored, now: Plan) -> Iterator[str]:
@@ -304,21 +200,11 @@ def _changes(before: _Stored, now: Plan) -> Iterator[str]:
         yield "the input splits have changed"
 
 
-def _format_value(value: object) -> str:
-    if value in (None, [], {}):
-        return "not given"
-    return ",".join(map(str, value)) if isinstance(value, list) else str(value)
-
-
-def _digest(body: bytes) -> bytes:
-    return hashlib.blake2b(body, digest_size=16).hexdigest().encode()
-
-
 def _from_version_4(content: dict[str, Any]) -> dict[str, Any]:
     """Migrate version 4, which has URIs as they were given, and only a flag for the rules."""
     return content | {
         "rules": (Rules.RELEASE_0_1 if content.get("legacy") else Rules.RELEASE_0_2).value,
-        "options": _public(content["options"]),
+        "options": without_credentials(content["options"]),
         "fingerprints": {without_secrets(name): it for name, it in content["fingerprints"].items()},
         "division": [(without_secrets(name), *rest) for name, *rest in content["division"]],
     }

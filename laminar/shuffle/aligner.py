@@ -1,7 +1,7 @@
 """Barrier alignment: merges many inputs into one stream with a consistent cut per checkpoint.
 
 Pure: takes received items and returns those that may be processed. The driver is
-:class:`~laminar.shuffle.exchange.exchange.Exchange`; see ``docs/design/alignment.md``. The algorithm is
+:class:`~laminar.Exchange`; see ``docs/design/alignment.md``. The algorithm is
 that of Carbone et al., "Lightweight Asynchronous Snapshots for Distributed Dataflows" (2015).
 """
 

@@ -13,11 +13,11 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import LaminarError, Node, NodeConfig, flow
+from laminar.batch.output import resume_checks
 from laminar.cluster.etcd.layout import Layout
 from laminar.metadata.backup import decode_backup, restore
 from laminar.metadata.etcd_requests import MetadataLayout
 from laminar.node.settings import read_config
-from laminar.repartition import manifest
 from tests import etcd_server
 from tests.compat import archives, programs
 from tests.compat.programs import EVENTS, METADATA, ROWS
@@ -196,9 +196,9 @@ async def test_a_planted_etcd_prefix_fails_its_guard(layout, lost, tmp_path, mon
 
 
 def test_a_planted_manifest_key_fails_its_guard(tmp_path, monkeypatch):
-    options = dict(manifest.OPTIONS)
+    options = dict(resume_checks.OPTIONS)
     options["--renamed"] = options.pop("--partitions")
-    monkeypatch.setattr(manifest, "OPTIONS", options)
+    monkeypatch.setattr(resume_checks, "OPTIONS", options)
     with pytest.raises(LaminarError, match="cannot resume: --renamed"):
         test_a_shuffle_resumes(tmp_path, OLDEST)
 

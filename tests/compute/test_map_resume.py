@@ -15,13 +15,13 @@ import pytest
 
 import laminar
 from laminar.batch.output import publisher
+from laminar.batch.output.resume_checks import with_checksum
 from laminar.cli.main import main
 from laminar.compute.resume.function_digest import digest_of
 from laminar.compute.resume.manifest import MapManifest
 from laminar.errors import FunctionError, NewerFormatError, OutputError, ResumeError
 from laminar.io.commit.output_bucket import BucketOutput
 from laminar.io.naming import MANIFEST
-from laminar.repartition.manifest import with_checksum
 from tests.storage import moto_server
 
 IDS = list(range(1000))

@@ -3,6 +3,7 @@ from pathlib import Path
 
 import pytest
 
+from laminar.batch.output.resume_checks import OPTIONS
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
@@ -10,7 +11,7 @@ from laminar.io.read.access.input_file import fingerprint
 from laminar.io.read.plan import Layout, Plan, Rules, Split
 from laminar.io.target import File
 from laminar.io.write.part_files import FolderFiles
-from laminar.repartition.manifest import FILE_FIELDS, OPTIONS, Manifest
+from laminar.repartition.manifest import FILE_FIELDS, Manifest
 from laminar.repartition.scheduler import Received
 
 SPEC = JobSpec(inputs=("in",), by=("x", "y"), out=Path("out"), workers=2)

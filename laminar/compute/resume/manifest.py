@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from laminar.batch.output import resume_checks
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.plan import ComputePlan, EarlierPlan
@@ -19,18 +20,17 @@ from laminar.io.naming import MAP_MANIFEST_START
 from laminar.io.schema import selected, unpack_schema
 from laminar.io.target import RESTART_REMEDY, File
 from laminar.partition.hash_names import HashName
-from laminar.repartition import manifest as shared
 from laminar.support.format_versions import check_header
 
 FORMAT: Final = 1
 
 _INPUT_OPTIONS: Final = [
     *("INPUT", "--by"),
-    *(option for option, name in shared.OPTIONS.items() if name.startswith("reading.")),
+    *(option for option, name in resume_checks.OPTIONS.items() if name.startswith("reading.")),
 ]
 _OUTPUT_OPTIONS: Final = [
     *("--format", "--compression"),
-    *(option for option, name in shared.OPTIONS.items() if name.startswith("writing.")),
+    *(option for option, name in resume_checks.OPTIONS.items() if name.startswith("writing.")),
 ]
 
 
@@ -69,21 +69,21 @@ class MapManifest(msgspec.Struct):
         specs = spec.input_specs
         inputs = {
             given.name: _Input(
-                shared.option_values(specs[given.name], _INPUT_OPTIONS),
-                shared.fingerprints_of(given.plan),
+                resume_checks.option_values(specs[given.name], _INPUT_OPTIONS),
+                resume_checks.fingerprints_of(given.plan),
                 list(map(str, selected(unpack_schema(given.schema), specs[given.name].by).types)),
                 given.shuffled,
             )
             for given in plan.inputs
         }
-        options = shared.option_values(spec, _OUTPUT_OPTIONS)
+        options = resume_checks.option_values(spec, _OUTPUT_OPTIONS)
         return cls(options, inputs, plan.hash, plan.partitions, cautious, [])
 
     @classmethod
     def decode(cls, text: bytes, path: str) -> MapManifest:
         """Raises :class:`~laminar.errors.ResumeError` or ``NewerFormatError``."""
         check_header("map", path, text, FORMAT)
-        with shared.checked_json(text.partition(b"\n")[2], path) as content:
+        with resume_checks.checked_json(text.partition(b"\n")[2], path) as content:
             return msgspec.convert(content, cls, str_keys=True)
 
     def encode(self, results: Mapping[int, TaskFiles]) -> bytes:
@@ -99,7 +99,7 @@ class MapManifest(msgspec.Struct):
             for partition, result in results.items()
         }
         whole = msgspec.structs.replace(self, layouts=list(layouts), finished=finished)
-        return b"%b%d\n%b" % (MAP_MANIFEST_START, FORMAT, shared.with_checksum(whole))
+        return b"%b%d\n%b" % (MAP_MANIFEST_START, FORMAT, resume_checks.with_checksum(whole))
 
     @property
     def results(self) -> dict[int, TaskFiles]:
@@ -124,13 +124,15 @@ class MapManifest(msgspec.Struct):
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
         specs = spec.input_specs
-        shared.check_same({"--input": sorted(self.inputs)}, {"--input": sorted(specs)})
+        resume_checks.check_same({"--input": sorted(self.inputs)}, {"--input": sorted(specs)})
         for name, given in self.inputs.items():
-            now = shared.option_values(specs[name], _INPUT_OPTIONS)
-            shared.check_same(given.options, now, f" of input {name!r}")
-        shared.check_same(self.options, shared.option_values(spec, _OUTPUT_OPTIONS))
+            now = resume_checks.option_values(specs[name], _INPUT_OPTIONS)
+            resume_checks.check_same(given.options, now, f" of input {name!r}")
+        resume_checks.check_same(self.options, resume_checks.option_values(spec, _OUTPUT_OPTIONS))
         if spec.compute and not spec.compute.choose_partitions:
-            shared.check_same({"--partitions": self.partitions}, {"--partitions": spec.partitions})
+            resume_checks.check_same(
+                {"--partitions": self.partitions}, {"--partitions": spec.partitions}
+            )
 
     def check_inputs(self, now: MapManifest) -> None:
         """Raise :class:`~laminar.errors.ResumeError` if the files of an input have changed."""
@@ -139,6 +141,8 @@ class MapManifest(msgspec.Struct):
 
     def _changes(self, now: MapManifest) -> Iterator[str]:
         for name, before in self.inputs.items():
-            yield from shared.changed_files(before.fingerprints, now.inputs[name].fingerprints)
+            yield from resume_checks.changed_files(
+                before.fingerprints, now.inputs[name].fingerprints
+            )
             if before.key_types != now.inputs[name].key_types:
                 yield f"the key of input {name!r} has other types"
