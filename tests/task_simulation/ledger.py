@@ -1,4 +1,4 @@
-"""Checks each order against the events that the scheduler has been told, by brute force."""
+"""The simulator's oracle: checks each order against the events so far, by brute force."""
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass
@@ -34,7 +34,8 @@ def undisturbed(job, choices):
     rows = {}
     for stage in range(len(job.stages)):
         for task in job.tasks(stage):
-            rows[task] = rows_of(task, choices.get(task, 0), [rows[it] for it in job.inputs(task)])
+            inputs = [rows[source] for source in job.inputs(task)]
+            rows[task] = rows_of(task, choices.get(task, 0), inputs)
     return [rows[task] for task in job.tasks(len(job.stages) - 1)]
 
 
@@ -50,8 +51,10 @@ class Attempt:
 
 class Ledger:
     def __init__(self):
-        self.slots, self.attempts = {}, {}
-        self.draining, self.ever_full = set(), set()
+        self.slots = {}
+        self.attempts = {}
+        self.draining = set()
+        self.ever_full = set()
         self.kept = {}
         """The outputs that are neither dropped nor moved."""
         self.worthless = set()
@@ -61,8 +64,11 @@ class Ledger:
         """The inputs of the merges that have finished since the last orders."""
 
     def begin(self, job):
-        self.job, self.added, self.held = job, [], set()
-        self.crashes, self.setbacks = Counter(), Counter()
+        self.job = job
+        self.added = []
+        self.held = set()
+        self.crashes = Counter()
+        self.setbacks = Counter()
         self.kept.clear()
         self._merging_workers = defaultdict(set)
 
@@ -70,8 +76,9 @@ class Ledger:
 
     def ended(self, number, output=None):
         if attempt := self.attempts.pop(number, None):
-            self.setbacks[attempt.task] += output is None
-            if output is not None:
+            if output is None:
+                self.setbacks[attempt.task] += 1
+            else:
                 self.kept[output] = None
                 if not attempt.is_live:
                     self.worthless.add(output)
@@ -86,7 +93,8 @@ class Ledger:
         self.slots.pop(name, None)
         for number, attempt in list(self.attempts.items()):
             if attempt.worker == name:
-                self.crashes[attempt.task] += crashed
+                if crashed:
+                    self.crashes[attempt.task] += 1
                 self.ended(number)
         self.lost([output for output in self.kept if output.worker == name])
 
@@ -99,17 +107,27 @@ class Ledger:
 
     # -- orders ------------------------------------------------------------------------------
 
+    def _is_valid(self, output):
+        return output in self.kept and output not in self.worthless
+
     def run(self, order, inputs):
         task, worker = order.task, order.worker
-        own = [attempt for attempt in self.attempts.values() if attempt.worker == worker]
-        busy = len(own) - sum(attempt.is_flushing for attempt in own)
-        room = self.slots[worker] * (1 + self.job.stages[task.stage].prefetches)
-        require(busy < room and worker not in self.draining, "slots", order)
+        stage = self.job.stages[task.stage]
+        busy_slots = 0
+        others = []
+        for attempt in self.attempts.values():
+            if attempt.worker == worker and not attempt.is_flushing:
+                busy_slots += 1
+            if attempt.job is self.job and attempt.task == task:
+                others.append(attempt)
+        capacity = self.slots[worker]
+        if stage.prefetches:
+            capacity *= 2
+        require(busy_slots < capacity and worker not in self.draining, "slots", order)
         require([output.task for output in inputs] == self.job.inputs(task), "inputs", order)
-        require(all(it in self.kept and it not in self.worthless for it in inputs), "inputs", order)
+        require(all(map(self._is_valid, inputs)), "inputs", order)
         require(task in self.needed(), "needless", order)
-        others = [it for it in self.attempts.values() if it.job is self.job and it.task == task]
-        require(not (others and self.job.stages[task.stage].is_exclusive), "exclusive", order)
+        require(not (others and stage.is_exclusive), "exclusive", order)
         require(sum(other.is_live for other in others) < 2, "attempts", order)
         self._merging_workers[task.stage, *self.job.inputs(task)].add(worker)
         self.attempts[order.attempt] = Attempt(self.job, task, worker, inputs)
@@ -118,7 +136,7 @@ class Ledger:
         if attempt := self.attempts.get(order.attempt):
             attempt.is_live = False
         else:  # it ended before the order was taken
-            self.worthless.update(it for it in self.kept if it.attempt == order.attempt)
+            self.worthless.update(output for output in self.kept if output.attempt == order.attempt)
 
     def drop(self, order):
         output = order.output
@@ -131,17 +149,20 @@ class Ledger:
         name = order.worker
         require(name in self.draining, "retire", order)
         for attempt in self.attempts.values():
-            reads = any(it.worker == name and it not in self.worthless for it in attempt.inputs)
-            require(attempt.worker != name and not (reads and attempt.is_live), "retire", order)
+            require(attempt.worker != name, "retire", order)
+            if attempt.is_live:
+                for output in attempt.inputs:
+                    require(output.worker != name or output in self.worthless, "retire", order)
         needed = self.needed(without=name)
         require(needed == self.needed(), "retire", f"{order} loses an output of {needed}")
         self.worker_lost(name, crashed=False)
 
     def result(self, outputs):
-        require(all(it in self.kept and it not in self.worthless for it in outputs), "result", "")
+        require(all(map(self._is_valid, outputs)), "result", "")
         choices = dict(sorted(pair for output in outputs for pair in output.choices))
         expected = undisturbed(self.job, choices)
-        require([it.rows for it in outputs] == expected, "result", "no undisturbed run gives it")
+        actual = [output.rows for output in outputs]
+        require(actual == expected, "result", "no undisturbed run gives it")
 
     def give_up(self, order, others_crash):
         if order.kills_workers:
@@ -151,13 +172,14 @@ class Ledger:
             require(self.setbacks[order.task] >= SETBACKS_MAX, "give up", order)
 
     def settled(self, is_undisturbed):
-        """All orders have been given."""
+        """Check the invariants that hold once all orders have been given."""
         tasks = Counter(output.task for output in self.kept)
         require(max(tasks.values(), default=0) < 2, "leak", self.kept)
         require(self.worthless.isdisjoint(self.kept), "leak", self.kept)
         live = [attempt for attempt in self.attempts.values() if attempt.is_live]
         for output in self._dropped:
-            require(all(output not in it.inputs for it in live), "drop", f"{output} is being read")
+            for attempt in live:
+                require(output not in attempt.inputs, "drop", f"{output} is being read")
             if output.worker not in self.ever_full and output.task not in self._replaced:
                 require(self.job.volatile, "drop", f"{output} is still right")
         self._dropped.clear()

@@ -13,7 +13,9 @@ LATENCY_S = 0.02
 
 class Clock:
     def __init__(self):
-        self.now, self._events, self._numbers = 0.0, [], count()
+        self.now = 0.0
+        self._events = []
+        self._numbers = count()
 
     def at(self, time, function, *arguments):
         heapq.heappush(self._events, (time, next(self._numbers), function, arguments))
@@ -28,11 +30,19 @@ class Clock:
 
 class Machine:
     def __init__(self, world, name, slots):
-        self.name, self.slots = name, slots
-        self.is_alive, self.is_frozen, self.is_leaving = True, False, False
-        self.slowness, self.capacity = 1, math.inf
-        self.disk, self.running = {}, set()
-        self._world, self._clock, self._rng = world, world.clock, world.rng
+        self.name = name
+        self.slots = slots
+        self.is_alive = True
+        self.is_frozen = False
+        self.is_leaving = False
+        self.slowness = 1
+        self.capacity = math.inf
+        """The number of outputs that fit on the disk."""
+        self.disk = {}
+        self.running = set()
+        self._world = world
+        self._clock = world.clock
+        self._rng = world.rng
         self._ordered_at = self._reported_at = 0.0
 
     def order(self, order, job=None, inputs=()):
@@ -91,18 +101,21 @@ class Machine:
     def _write(self, order, job, inputs):
         if order.attempt not in self.running:
             return
-        task, is_durable = order.task, job.stages[order.task.stage].is_durable
+        task = order.task
+        is_durable = job.stages[task.stage].is_durable
         if len(self.disk) >= self.capacity and not is_durable:
             self._stop(order.attempt, self._world.disk_full, self.name)
             return
-        choice = self._rng.randrange(3) * (task.stage in job.volatile)
+        choice = self._rng.randrange(3)
+        if task.stage not in job.volatile:
+            choice = 0
         choices = frozenset([(task, choice)] if job.volatile else [])
         output = Output(
             order.attempt,
             task,
             None if is_durable else self.name,
-            rows_of(task, choice, [it.rows for it in inputs]),
-            choices.union(*(it.choices for it in inputs)),
+            rows_of(task, choice, [source.rows for source in inputs]),
+            choices.union(*(source.choices for source in inputs)),
         )
         if not is_durable:
             self.disk[output] = None

@@ -12,7 +12,7 @@ FAULTS = ("crash", "reclaim", "drain", "freeze", "slow", "small disk", "damage",
 
 @dataclass
 class Job:
-    """The last stage is the result."""
+    """A simulated job, whose last stage is the result."""
 
     stages: list[StageSpec]
     volatile: frozenset[int] = frozenset()
@@ -29,21 +29,27 @@ class Job:
         return self.stages[task.stage].tasks[task.task]
 
     def inputs(self, task):
-        return [TaskId(one.stage, index) for one in self.spec(task).inputs for index in one.tasks]
+        tasks = []
+        for source in self.spec(task).inputs:
+            tasks.extend(TaskId(source.stage, index) for index in source.tasks)
+        return tasks
 
     def input_stages(self, stage):
-        return {one.stage for task in self.stages[stage].tasks for one in task.inputs}
+        stages = set()
+        for task in self.stages[stage].tasks:
+            stages.update(source.stage for source in task.inputs)
+        return stages
 
 
 @dataclass
 class Plan:
-    """A task takes about a second per byte."""
+    """The scenario of one simulation. A task takes about a second per byte."""
 
     jobs: list[Job]
     slots: list[int]
-    """Those of each first worker."""
+    """The slots of each initial worker."""
     faults: list[tuple[float, str]] = field(default_factory=list)
-    """Each strikes a random worker at that time."""
+    """The time and the kind of each fault, which strikes a random worker."""
     rolling: bool = False
     """Faults strike the oldest worker instead."""
 
@@ -68,13 +74,19 @@ def merged(stage, number, bundles, bands):
 
 
 def job_of(rng):
-    count, stages, unread, bundled = rng.randint(1, 6), [], [], set()
+    count = rng.randint(1, 6)
+    stages = []
+    unread = []
+    bundled = set()
     merged_share = rng.choice([0, 0.5, 1])
     for remaining in reversed(range(count)):
-        is_last, number = not remaining, len(stages)
+        is_last = remaining == 0
+        number = len(stages)
         readable = [earlier for earlier in range(number) if earlier not in bundled]
         sources = rng.sample(readable, min(len(readable), rng.choice([0, 1, 1, 2])))
-        sources = sorted({*sources, *unread * is_last})
+        if is_last:
+            sources += unread
+        sources = sorted(set(sources))
         size = rng.choice([0, 1, 2, 3, 5, 8] if rng.random() < 0.1 else [1, 2, 3, 5, 8])
         shapes = [reads(rng, source, len(stages[source].tasks), size) for source in sources]
         tasks = [

@@ -4,6 +4,7 @@ import pytest
 
 from laminar.batch.scheduling.holders import Holders
 from laminar.batch.scheduling.lineage import Lineage
+from laminar.batch.scheduling.placement import Placement
 from laminar.batch.scheduling.retries import Retries
 from laminar.batch.scheduling.scheduler import Scheduler
 from tests.consensus_simulation.ledger import Violation
@@ -19,7 +20,7 @@ BUGS = {
         {"result"},
     ),
     "a running reader of a changed output continues": (
-        (Scheduler.attempt_finished, "self._attempts.cancel(reader)", "pass"),
+        (Scheduler._invalidate, "self._attempts.cancel(reader)", "pass"),
         {"result", "needless", "exclusive", "drop", "leak"},
     ),
     "every rerun resets the readers": (
@@ -27,31 +28,31 @@ BUGS = {
         {"drop"},
     ),
     "every lost output is computed again": (
-        (Lineage._update, "task.output is None and task.is_needed", "task.output is None"),
+        (Lineage._propagate_need, "task.output is None and task.is_needed", "task.output is None"),
         {"needless"},
     ),
     "a full disk drops outputs that are being read": (
-        (Scheduler._evict, "self._holders.tasks[it].is_consumed", "True"),
+        (Scheduler._evict_consumed, "producers[output].is_consumed", "True"),
         {"drop", "hang"},
     ),
     "a function starts while its cancelled attempt runs": (
-        (Scheduler._start_waiting, "task.stage.is_exclusive and", "False and"),
+        (Placement.start_waiting, "task.stage.is_exclusive and", "False and"),
         {"exclusive"},
     ),
     "a slow function gets a second attempt": (
-        (Scheduler._start_second_attempts, "or task.stage.is_exclusive", ""),
+        (Scheduler._needs_second_attempt, "or task.stage.is_exclusive", ""),
         {"exclusive"},
     ),
     "a drained worker stops while its outputs are read": (
-        (Scheduler._drain, "self._attempts.have_ended_before(worker.moved_before)", "True"),
+        (Scheduler._drain_workers, "self._attempts.have_ended_before(worker.moved_before)", "True"),
         {"retire"},
     ),
     "the inputs of a merge are kept": (
-        (Scheduler.attempt_finished, "task.stage.replaces_inputs and", "False and"),
+        (Scheduler.attempt_finished, "task.stage.replaces_inputs", "False"),
         {"scratch"},
     ),
     "merges wait for a lost worker": (
-        (Scheduler.worker_lost, "self._assignments.withdraw(worker)", "pass"),
+        (Scheduler.worker_lost, "self._placement.assignments.withdraw(worker)", "pass"),
         {"hang"},
     ),
     "a needless copy is kept": (
@@ -59,7 +60,7 @@ BUGS = {
         {"leak"},
     ),
     "a task is blamed for its neighbour's crashes": (
-        (Retries.runs_alone, "task in self._records and", "False and"),
+        (Retries.runs_alone, "task in self._failures and", "False and"),
         {"blame"},
     ),
 }
@@ -74,6 +75,6 @@ def test_a_bug_can_still_be_planted(monkeypatch, patch, _):
 @pytest.mark.parametrize(("patch", "invariants"), BUGS.values(), ids=BUGS.keys())
 def test_a_planted_bug_is_found(monkeypatch, patch, invariants):
     plant(monkeypatch, *patch)
-    with pytest.raises(Violation) as found:
+    with pytest.raises(Violation) as raised:
         list(map(run_seed, SEEDS))
-    assert found.value.invariant in invariants
+    assert raised.value.invariant in invariants

@@ -171,9 +171,9 @@ def test_a_task_that_waits_for_its_cancelled_attempt_delays_no_other():
     scheduler.attempt_finished(scheduler.orders(0)[-1].attempt, "second", "other rows", 0)
     started = []
     for _ in range(2):
-        started += [it for it in scheduler.orders(0) if isinstance(it, Run)]
+        started += [order for order in scheduler.orders(0) if isinstance(order, Run)]
         scheduler.attempt_finished(started[-1].attempt, started[-1].task, None, 0)
-    assert {it.task for it in started} == {TaskId(1, n) for n in range(3)} - {slow.task}
+    assert {order.task for order in started} == {TaskId(1, n) for n in range(3)} - {slow.task}
     assert scheduler.orders(0) == []
     assert not scheduler.attempt_failed(slow.attempt, "cancelled")
     assert scheduler.orders(0)[0].task == slow.task

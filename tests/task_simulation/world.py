@@ -20,9 +20,15 @@ def run_seed(seed):
 
 class World:
     def __init__(self, plan, seed=0):
-        self.plan, self.rng, self.clock = plan, random.Random(seed), Clock()
-        self.scheduler, self.ledger = Scheduler(), Ledger()
-        self.machines, self.trace, self.fired = {}, [], Counter()
+        self.plan = plan
+        self.rng = random.Random(seed)
+        self.clock = Clock()
+        self.scheduler = Scheduler()
+        self.ledger = Ledger()
+        self.machines = {}
+        self.trace = []
+        self.fired = Counter()
+        """How often each kind of fault, event and order has occurred."""
         self.outcomes = []
         """The ``Complete`` order of each job's last stage, or its ``GiveUp``."""
         self.work = 0
@@ -47,7 +53,7 @@ class World:
     # -- faults ------------------------------------------------------------------------------
 
     def _strike(self, kind):
-        staying = [it for it in self.machines.values() if not it.is_leaving]
+        staying = [machine for machine in self.machines.values() if not machine.is_leaving]
         if kind == "arrival" or not staying:
             self._replace(self.rng.choice([1, 4]))
             return
@@ -92,7 +98,8 @@ class World:
 
     def _arrive(self, slots):
         name = f"w{len(self.machines)}"
-        self.machines[name], self.ledger.slots[name] = Machine(self, name, slots), slots
+        self.machines[name] = Machine(self, name, slots)
+        self.ledger.slots[name] = slots
         self.scheduler.worker_arrived(name, slots)
 
     def _started(self, slots):
@@ -172,24 +179,28 @@ class World:
 
     def _decide(self):
         while len(self.outcomes) < len(self.plan.jobs):
-            given = self.scheduler.orders(self.clock.now)
-            ends = [it for it in given if isinstance(it, orders.Complete | orders.GiveUp)]
-            for order in given:
+            outcomes = []
+            for order in self.scheduler.orders(self.clock.now):
                 self._note(type(order).__name__, order)
                 self._send(order)
-            job = self.ledger.job
-            self.ledger.settled(not self.plan.faults and not any(j.poison for j in self.plan.jobs))
-            if not ends:
+                if isinstance(order, orders.Complete | orders.GiveUp):
+                    outcomes.append(order)
+            is_disturbed = self.plan.faults or any(job.poison for job in self.plan.jobs)
+            self.ledger.settled(is_undisturbed=not is_disturbed)
+            if not outcomes:
                 return
-            for order in ends:
+            job = self.ledger.job
+            for order in outcomes:
                 if self.ledger.job is job and len(self.outcomes) < len(self.plan.jobs):
                     self._advance(order)
 
     def _send(self, order):
-        job, inputs = self.ledger.job, ()
+        job = self.ledger.job
+        inputs = []
         match order:
             case orders.Run(task=task):
-                inputs = [it for one in job.spec(task).inputs for it in self.scheduler.outputs(one)]
+                for source in job.spec(task).inputs:
+                    inputs.extend(self.scheduler.outputs(source))
                 self.ledger.run(order, inputs)
                 self.work += job.spec(task).size_bytes
             case orders.Cancel():

@@ -23,7 +23,20 @@ A task may give other rows when it runs again. Each output therefore has a diges
 remembers after the output is gone. If a new one differs, every task that has started on the old
 one is reset, and so are their readers. No two versions of an output ever reach the result.
 
-``scheduler`` takes the events and returns the ``orders``. It asks ``lineage`` what must run,
-``workers`` and ``locality`` where, ``durations`` what deserves a second attempt, and ``retries``
-when to give up. ``attempts`` and ``holders`` record what the workers run and hold.
+The interface:
+
+- ``stages``: how a job describes its tasks.
+- ``task_sizes``: how a job divides its input into tasks.
+- ``scheduler``: the state machine, which takes events and returns orders. Start reading here.
+- ``orders``: the actions that the caller carries out.
+
+The parts of the scheduler:
+
+- ``lineage``: the dependency graph, which says what must run.
+- ``placement``: the choice of a worker for each task; ``locality`` keeps related tasks together.
+- ``durations``: straggler detection, for speculative second attempts.
+- ``retries``: the limits after which a job fails.
+- ``workers``, ``attempts``, ``holders``: the workers, what they run, and the outputs they hold.
+
+Throughout, a ``dict[X, None]`` is an ordered set, which keeps the decisions deterministic.
 """

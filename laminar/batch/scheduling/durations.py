@@ -1,4 +1,4 @@
-"""How long the tasks of a stage take, and when one deserves a second attempt."""
+"""Straggler detection: how long a task should take, and when it gets a second attempt."""
 
 from __future__ import annotations
 
@@ -20,23 +20,30 @@ def is_slow(elapsed_s: float, expected_s: float) -> bool:
 
 
 class Durations:
-    """The times of the finished tasks of one stage."""
+    """Predicts the duration of a task from the finished tasks of the same stage."""
 
     def __init__(self, sizes_bytes: Sequence[int]) -> None:
-        self._tasks = len(sizes_bytes)
-        self._mean_bytes = max(1.0, sum(sizes_bytes) / max(1, len(sizes_bytes)))
-        self._seconds: list[float] = []
+        self._task_count = len(sizes_bytes)
+        mean_bytes = sum(sizes_bytes) / max(1, self._task_count)
+        self._mean_bytes = max(1.0, mean_bytes)
+        self._durations_s: list[float] = []
+        """The durations so far in ascending order, each scaled to a task of the mean size."""
 
     def add(self, size_bytes: int, seconds: float) -> None:
-        """Record a finished attempt."""
-        bisect.insort(self._seconds, seconds / self._weight(size_bytes))
+        """Record the duration of a finished attempt."""
+        bisect.insort(self._durations_s, seconds / self._relative_size(size_bytes))
 
     def expected_s(self, size_bytes: int) -> float:
-        """Infinite until half of the tasks have finished, because the first are the fastest."""
-        if 2 * len(self._seconds) < self._tasks:
-            return math.inf
-        return self._seconds[len(self._seconds) // 2] * self._weight(size_bytes)
+        """The median duration, scaled up for a large task.
 
-    def _weight(self, size_bytes: int) -> float:
-        """Small tasks have fixed costs, so they are not expected to be faster."""
+        The result is infinite until half of the tasks have finished, as the first are the fastest.
+        """
+        finished_count = len(self._durations_s)
+        if 2 * finished_count < self._task_count:
+            return math.inf
+        median_s = self._durations_s[finished_count // 2]
+        return median_s * self._relative_size(size_bytes)
+
+    def _relative_size(self, size_bytes: int) -> float:
+        """A size as a multiple of the mean; at least 1, because small tasks have fixed costs."""
         return max(1.0, size_bytes / self._mean_bytes)

@@ -1,6 +1,7 @@
-"""What the scheduler asks of its caller, who keeps the orders for each worker in sequence.
+"""Orders: the actions that the scheduler returns for its caller to carry out.
 
-``H`` is the handle of an output. Each attempt and each copy gives a new one.
+The caller must deliver the orders for each worker in sequence. ``H`` is the type of an output's
+handle, which is opaque to the scheduler. Each attempt and each copy produces a new handle.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """Stop an attempt. It occupies its slot until its end is reported."""
+    """Stop an attempt. The attempt occupies its slot until its end is reported."""
 
     attempt: int
     worker: str
@@ -33,16 +34,17 @@ class Cancel:
 
 @dataclass(frozen=True, slots=True)
 class Copy(Generic[H]):
-    """Fetch an output to this worker."""
+    """Make ``worker`` fetch and keep an output of a draining worker."""
 
     copy: int
+    """The number with which the caller reports the end of the copy."""
     worker: str
     output: H
 
 
 @dataclass(frozen=True, slots=True)
 class Drop(Generic[H]):
-    """Free an output; ``worker`` is None for that of a durable stage."""
+    """Free an output; ``worker`` is None if the output is durable."""
 
     worker: str | None
     output: H
@@ -64,7 +66,7 @@ class Retire:
 
 @dataclass(frozen=True, slots=True)
 class Complete(Generic[H]):
-    """All outputs of a stage exist for the first time. Those of the last stage are the result."""
+    """Tell the job, once, that all outputs of a stage exist. The last stage's are the result."""
 
     stage: int
     outputs: tuple[H, ...]
@@ -76,9 +78,10 @@ class GiveUp:
 
     task: TaskId
     attempts: int
+    """The number of crashes if ``kills_workers``, and otherwise of lost attempts and outputs."""
     kills_workers: bool
     reason: str
-    """What ended its last attempt, or took its last output."""
+    """Why the task's last attempt failed, or its last output was lost."""
 
 
 Order: TypeAlias = Run | Cancel | Copy[H] | Drop[H] | Exclude | Retire | Complete[H] | GiveUp

@@ -1,4 +1,8 @@
-"""When to stop trying. Lost machines alone never end a job that makes progress."""
+"""Retry limits: decides when the failures of a task fail the job.
+
+A *setback* is any loss of an attempt or an output. A *crash* is a setback in which the worker died
+by itself while it ran the task. Lost machines alone never end a job that makes progress.
+"""
 
 from __future__ import annotations
 
@@ -12,55 +16,62 @@ CRASHES_MAX: Final = 4
 """A task fails the job when this many workers in a row have crashed while they ran it."""
 
 CRASHES_SHARED: Final = 2
-"""After this many it runs alone, with all the memory, and with no other task to share the blame."""
+"""After this many crashes a task runs alone: with all the memory, and as the only suspect."""
 
 SETBACKS_MAX: Final = 10
-"""The job fails when a task has lost this many attempts or outputs, and nothing has advanced."""
+"""The job fails if one task has this many setbacks while the job makes no progress."""
 
 
 @dataclass(slots=True)
-class _Record:
+class _TaskFailures:
     crashes: int = 0
+    """The number of crashes since the task last finished."""
     setbacks: int = 0
-    progress: int = 0
-    """That of the job at the last setback."""
-    reason: str = ""
+    """The number of setbacks while the job's progress has stayed at ``job_progress``."""
+    job_progress: int = 0
+    last_reason: str = ""
 
 
 class Retries:
-    """The failures of the tasks of one job."""
+    """Counts the failures of each task of one job."""
 
     def __init__(self) -> None:
-        self._records: dict[TaskId, _Record] = {}
-        self._progress = 0
-        """The most tasks that have been finished at one time; repeated work does not raise it."""
+        self._failures: dict[TaskId, _TaskFailures] = {}
+        self._job_progress = 0
+        """The high-water mark of the number of finished tasks; repeated work does not raise it."""
 
-    def finished(self, task: TaskId, finished_tasks: int) -> None:
-        """``task`` has given an output, so it does not kill its worker."""
-        self._progress = max(self._progress, finished_tasks)
-        if record := self._records.get(task):
-            record.crashes = 0
+    def record_success(self, task: TaskId, finished_count: int) -> None:
+        """Clear ``task`` of blame for crashes. The job now has ``finished_count`` tasks done."""
+        self._job_progress = max(self._job_progress, finished_count)
+        if failures := self._failures.get(task):
+            failures.crashes = 0
 
-    def set_back(self, task: TaskId, reason: str, *, crashed: bool = False) -> None:
-        """``task`` has lost an attempt or its output."""
-        record = self._records.setdefault(task, _Record())
-        record.setbacks = 1 + record.setbacks * (record.progress == self._progress)
-        record.crashes += crashed
-        record.progress, record.reason = self._progress, reason
+    def record_setback(self, task: TaskId, reason: str, *, crashed: bool = False) -> None:
+        """Record that ``task`` has lost an attempt or its output."""
+        failures = self._failures.setdefault(task, _TaskFailures())
+        if failures.job_progress != self._job_progress:
+            failures.job_progress = self._job_progress
+            failures.setbacks = 0
+        failures.setbacks += 1
+        if crashed:
+            failures.crashes += 1
+        failures.last_reason = reason
 
     def was_set_back(self, task: TaskId) -> bool:
         """Whether ``task`` has ever lost an attempt or its output."""
-        return task in self._records
+        return task in self._failures
 
     def runs_alone(self, task: TaskId) -> bool:
-        """Whether it is suspected of killing its workers."""
-        return task in self._records and self._records[task].crashes >= CRASHES_SHARED
+        """Whether ``task`` is suspected of crashing its workers, and must not share one."""
+        return task in self._failures and self._failures[task].crashes >= CRASHES_SHARED
 
-    def refusal(self, task: TaskId) -> GiveUp | None:
-        """Why it must not run again, if it must not."""
-        record = self._records.get(task)
-        if record and record.crashes >= CRASHES_MAX:
-            return GiveUp(task, record.crashes, True, record.reason)
-        if record and record.setbacks >= SETBACKS_MAX and record.progress == self._progress:
-            return GiveUp(task, record.setbacks, False, record.reason)
+    def give_up_order(self, task: TaskId) -> GiveUp | None:
+        """The order that fails the job if ``task`` is out of retries; None if it may run."""
+        failures = self._failures.get(task)
+        if failures is None:
+            return None
+        if failures.crashes >= CRASHES_MAX:
+            return GiveUp(task, failures.crashes, kills_workers=True, reason=failures.last_reason)
+        if failures.setbacks >= SETBACKS_MAX and failures.job_progress == self._job_progress:
+            return GiveUp(task, failures.setbacks, kills_workers=False, reason=failures.last_reason)
         return None

@@ -1,4 +1,13 @@
-"""``Scheduler``: takes the events of workers and attempts, and returns orders."""
+"""``Scheduler``: a state machine that takes the events of workers and attempts, and returns orders.
+
+The caller does all I/O. A job of one task runs like this::
+
+    scheduler.worker_arrived("w1", slots=4)
+    scheduler.add_stage(0, StageSpec([TaskSpec(size_bytes=100)]))
+    scheduler.orders(now)    # [Run(attempt=0, worker="w1", task=TaskId(0, 0))]
+    scheduler.attempt_finished(0, output, digest, now)
+    scheduler.orders(now)    # [Complete(stage=0, outputs=(output,))]
+"""
 
 from __future__ import annotations
 
@@ -9,9 +18,9 @@ from typing import Final, Generic
 from laminar.batch.scheduling.attempts import Attempts
 from laminar.batch.scheduling.durations import Durations, is_slow
 from laminar.batch.scheduling.holders import Holders
-from laminar.batch.scheduling.lineage import Lineage, Task
-from laminar.batch.scheduling.locality import Assignments, Claims
+from laminar.batch.scheduling.lineage import Group, Lineage, Task
 from laminar.batch.scheduling.orders import Complete, Exclude, H, Order, Retire
+from laminar.batch.scheduling.placement import Placement
 from laminar.batch.scheduling.retries import Retries
 from laminar.batch.scheduling.stages import Input, StageSpec
 from laminar.batch.scheduling.workers import Worker, Workers
@@ -19,9 +28,11 @@ from laminar.batch.scheduling.workers import Worker, Workers
 CHECK_INTERVAL_S: Final = 0.05
 """How often to look for slow attempts, and for outputs to move."""
 
+_IMMEDIATELY: Final = -math.inf
+
 
 class Scheduler(Generic[H]):
-    """Runs one job after another on the same workers.
+    """Schedules one job after another on the same workers.
 
     Call :meth:`orders` after any events, and at least every ``CHECK_INTERVAL_S``. An event of a
     worker, attempt or output that is no longer known is ignored, so events may be late or repeated.
@@ -32,45 +43,52 @@ class Scheduler(Generic[H]):
         self._workers: Workers[H] = Workers()
         self._attempts = Attempts(self._workers, self._orders.append)
         self._holders = Holders(self._workers, self._orders.append)
-        self._next_check = -math.inf
-        self._begin_job()
+        self._next_check_at = _IMMEDIATELY
+        self._reset_job_state()
 
-    def _begin_job(self) -> None:
+    def _reset_job_state(self) -> None:
         self._lineage: Lineage[H] = Lineage()
         self._retries = Retries()
-        self._claims: dict[int, Claims] = {}
-        self._assignments = Assignments(self._lineage, self._is_ordinary)
-        self._durations: dict[int, Durations] = {}
-        self._incomplete: dict[int, None] = {}
-        self._has_failed = False
+        self._placement = Placement(
+            self._lineage,
+            self._retries,
+            self._workers,
+            self._attempts,
+            self._holders,
+            self._orders.append,
+        )
+        self._durations_by_stage: dict[int, Durations] = {}
+        self._incomplete_stages: dict[int, None] = {}
         self._retry_at: dict[Task[H], float] = {}
-        """Tasks that wait for a retry. They count as running, so their inputs stay."""
+        """When each task's backoff ends. Until then it counts as running, so its inputs stay."""
 
     # -- the job -----------------------------------------------------------------------------
 
     def add_stage(self, number: int, stage: StageSpec) -> None:
-        """Its inputs must be held. It is held itself until :meth:`release`."""
+        """Add a stage, and hold it until :meth:`release`. The stages that it reads must be held."""
         self._lineage.add(number, stage)
-        self._incomplete[number] = None
-        self._durations[number] = Durations([task.size_bytes for task in stage.tasks])
-        if stage.bundle_starts:
-            self._claims[number] = Claims(len(stage.tasks), stage.bundle_starts)
+        self._incomplete_stages[number] = None
+        self._durations_by_stage[number] = Durations([task.size_bytes for task in stage.tasks])
+        self._placement.add_stage(number, stage)
 
     def release(self, stage: int) -> None:
-        """No further stage will read ``stage``."""
+        """Declare that no stage added from now on will read ``stage``."""
         self._lineage.release(stage)
-        self._incomplete.pop(stage, None)
+        self._incomplete_stages.pop(stage, None)
 
-    def outputs(self, wanted: Input) -> list[H]:
-        """The current outputs of these tasks, which must all have one."""
-        tasks = self._lineage.tasks[wanted.stage]
-        outputs = [it for index in wanted.tasks if (it := tasks[index].output) is not None]
-        if len(outputs) < len(wanted.tasks):
-            raise LookupError(f"stage {wanted.stage} lacks an output")
+    def outputs(self, source: Input) -> list[H]:
+        """The current outputs of the tasks in ``source``; ``LookupError`` if one is missing."""
+        tasks = self._lineage.tasks[source.stage]
+        outputs = []
+        for index in source.tasks:
+            output = tasks[index].output
+            if output is None:
+                raise LookupError(f"stage {source.stage} lacks an output")
+            outputs.append(output)
         return outputs
 
     def version(self, source: Input) -> int:
-        """Changes whenever an output of ``source``, the input of some task, does."""
+        """A number that changes with any output of ``source``, which must be some task's input."""
         return self._lineage.version(source)
 
     def end_job(self) -> None:
@@ -80,263 +98,260 @@ class Scheduler(Generic[H]):
         self._holders.clear()
         for worker in self._workers:
             worker.is_full = False
-            self._workers.changed(worker)
-        self._begin_job()
+            self._workers.refresh(worker)
+        self._reset_job_state()
 
-    # -- workers -----------------------------------------------------------------------------
+    # -- events of workers -------------------------------------------------------------------
 
     @property
     def usable_workers(self) -> int:
-        """Without one, the job waits for an arrival. The deadline is the caller's."""
+        """The number of workers that can hold new outputs.
+
+        At zero, the job waits for a worker to arrive. The caller decides for how long.
+        """
         return sum(worker.is_usable for worker in self._workers)
 
     def worker_arrived(self, name: str, slots: int) -> None:
-        """It runs ``slots`` tasks at a time."""
+        """Add a worker that runs ``slots`` tasks at a time."""
         self._workers.add(name, slots)
 
     def worker_lost(self, name: str, reason: str, *, crashed: bool) -> None:
-        """``crashed`` if the process died by itself, and not with its machine or by an order."""
-        if worker := self._workers.by_name.get(name):
-            for number in list(worker.attempts):
-                self._fail(number, reason, crashed=crashed and number not in worker.flushing)
-            self.outputs_lost(list(worker.outputs), reason)
-            self._holders.forget_target(worker)
-            self._assignments.withdraw(worker)
-            self._workers.remove(worker)
-            self._next_check = -math.inf
+        """Remove a worker: its attempts fail, and its outputs are lost.
+
+        ``crashed`` means that the process died by itself, not with its machine or by an order.
+        """
+        worker = self._workers.by_name.get(name)
+        if worker is None:
+            return
+        for number in list(worker.attempts):
+            may_have_caused_crash = crashed and number not in worker.flushing
+            self._fail_attempt(number, reason, crashed=may_have_caused_crash)
+        self.outputs_lost(list(worker.outputs), reason)
+        self._holders.requeue_copies_to(worker)
+        self._placement.assignments.withdraw(worker)
+        self._workers.remove(worker)
+        self._next_check_at = _IMMEDIATELY
 
     def worker_draining(self, name: str) -> None:
-        """Its machine goes soon: it takes no new task, and its outputs move to others."""
+        """Drain a worker whose machine goes soon: it gets no new task, and its outputs move."""
         if worker := self._workers.by_name.get(name):
-            worker.is_draining, self._next_check = True, -math.inf
-            self._workers.changed(worker)
+            worker.is_draining = True
+            self._workers.refresh(worker)
+            self._next_check_at = _IMMEDIATELY
 
     def worker_stalled(self, name: str, now: float) -> None:
-        """It has been silent for too long: its tasks get second attempts, and it gets no more."""
+        """Pause an unresponsive worker: it gets no new task, and its tasks get second attempts."""
         if worker := self._workers.by_name.get(name):
             self._pause(worker, now)
 
-    # -- attempts and outputs ----------------------------------------------------------------
+    # -- events of attempts and outputs ------------------------------------------------------
 
     def attempt_flushing(self, number: int) -> None:
-        """It has computed its output, and waits for storage; its worker can start another task."""
-        self._attempts.flush(number)
+        """Free the slot of an attempt that has computed its output and only waits for storage."""
+        self._attempts.mark_flushing(number)
 
     def attempt_finished(self, number: int, output: H, digest: Hashable, now: float) -> None:
-        """Outputs of one task may have equal digests only if they have the same rows."""
-        if (attempt := self._attempts.end(number)) is None:
+        """Keep the output of an attempt, or drop it if the attempt was cancelled.
+
+        Two outputs of one task may have equal digests only if they have the same rows.
+        """
+        attempt = self._attempts.end(number)
+        if attempt is None:
             return
-        task, seconds = attempt.task, now - attempt.started_at
-        self._holders.keep(task, output, attempt.worker)
+        task = attempt.task
+        self._holders.add(task, output, attempt.worker)
         if attempt.is_cancelled:
             self._holders.drop(output)
             return
-        for other in self._attempts.cancel(task):
-            if is_slow(now - other.started_at, seconds):
-                self._pause(other.worker, now)
-        self._durations[task.id.stage].add(task.size_bytes, seconds)
-        stale = self._lineage.finish(task, output, digest)
-        for reader in stale:
-            self._attempts.cancel(reader)
-            if reader.output is not None:
-                self._holders.drop(reader.output)
-        self._lineage.reset(stale)
-        self._retries.finished(task.id, self._lineage.finished)
-        if task.stage.replaces_inputs and not (task.group.running or task.group.waiting):
-            for source in task.group.sources:
-                if source.output is not None and source.is_consumed:
-                    self._drop(source.output)
+
+        elapsed_s = now - attempt.started_at
+        for losing_attempt in self._attempts.cancel(task):
+            if is_slow(now - losing_attempt.started_at, elapsed_s):
+                self._pause(losing_attempt.worker, now)
+        self._durations_by_stage[task.id.stage].add(task.size_bytes, elapsed_s)
+
+        if stale_readers := self._lineage.finish(task, output, digest):
+            self._invalidate(stale_readers)
+        self._retries.record_success(task.id, self._lineage.finished_count)
+        if task.stage.replaces_inputs:
+            self._drop_replaced_inputs(task.group)
 
     def attempt_failed(self, number: int, reason: str) -> bool:
-        """It has ended without an output, and is repeated if need be.
+        """End an attempt without an output. The task runs again if it is still needed.
 
-        Returns False if it was cancelled: then its error is not the job's.
+        Returns False if the attempt was cancelled, so that its error must not fail the job.
         """
-        return self._fail(number, reason)
+        return self._fail_attempt(number, reason)
 
     def attempt_raised(self, number: int, retry_at: float) -> None:
-        """The user's code has failed. The caller limits how often that may happen."""
-        if (attempt := self._attempts.end(number)) and not attempt.is_cancelled:
+        """End an attempt in which the user's code has failed, and retry at time ``retry_at``.
+
+        The caller limits the number of such retries.
+        """
+        attempt = self._attempts.end(number)
+        if attempt is not None and not attempt.is_cancelled:
             self._retry_at[attempt.task] = retry_at
 
     def disk_full(self, number: int, reason: str) -> None:
-        """An attempt has failed for lack of space. Its worker frees some, or is excluded."""
+        """End an attempt that ran out of disk space. The worker frees some, or is excluded."""
         attempt = self._attempts.by_number.get(number)
-        if attempt is None or not self._fail(number, reason):
+        if attempt is None or not self._fail_attempt(number, reason):
             return
         worker = attempt.worker
-        if number >= worker.evicted_before and not self._evict(worker) and not worker.is_full:
-            worker.is_full, self._next_check = True, -math.inf
-            self._workers.changed(worker)
+        if number < worker.evicted_before:
+            return  # space has been freed since the attempt started
+        has_freed_space = self._evict_consumed(worker)
+        if not has_freed_space and not worker.is_full:
+            worker.is_full = True
+            self._workers.refresh(worker)
+            self._next_check_at = _IMMEDIATELY
             self._orders.append(Exclude(worker.name))
 
     def outputs_lost(self, outputs: Iterable[H], reason: str) -> None:
-        """They cannot be read."""
+        """Drop outputs that cannot be read. Each is computed again only if it is needed."""
         for output in outputs:
-            if task := self._holders.tasks.get(output):
-                self._retries.set_back(task.id, reason)
+            if task := self._holders.producers.get(output):
+                self._retries.record_setback(task.id, reason)
                 self._drop(output)
 
     def copy_ended(self, number: int, copy: H | None) -> None:
-        """``copy`` is None if it has failed."""
+        """Take the result of a ``Copy`` order: the new output, or None after a failure."""
         if task := self._holders.end_copy(number, copy, self._attempts.next_number):
             self._lineage.set_output(task, copy)
 
     # -- decisions ---------------------------------------------------------------------------
 
     def orders(self, now: float) -> list[Order[H]]:
-        """What to do about the events so far. Skip the orders for a worker that is gone."""
-        while self._lineage.needless:
-            task = self._lineage.needless.pop()
+        """Decide what to do about the events so far.
+
+        The caller must skip the orders for a worker that is gone.
+        """
+        if self._lineage.unneeded_tasks:
+            self._cancel_unneeded_tasks()
+        is_check_due = now >= self._next_check_at
+        if is_check_due:
+            self._next_check_at = now + CHECK_INTERVAL_S
+            self._readmit_excluded_workers()
+            self._end_backoffs(now)
+            self._workers.end_pauses(now)
+            self._placement.assignments.withdraw_inactive()
+            self._drain_workers()
+        self._holders.start_copies()
+        has_started_all = self._placement.start_waiting(now)
+        if has_started_all and is_check_due:
+            self._start_second_attempts(now)
+        self._report_complete_stages()
+        orders = self._orders.copy()
+        self._orders.clear()  # in place, because the scheduler's parts append to this list
+        return orders
+
+    def _cancel_unneeded_tasks(self) -> None:
+        while self._lineage.unneeded_tasks:
+            task = self._lineage.unneeded_tasks.pop()
             if task.is_running and not task.is_needed:
                 self._attempts.cancel(task)
                 self._lineage.set_running(task, False)
-        if is_due := now >= self._next_check:
-            self._next_check = now + CHECK_INTERVAL_S
-            self._readmit()
-            self._end_pauses(now)
-            self._workers.resume(now)
-            self._assignments.withdraw_inactive()
-            self._drain()
-        self._holders.start_copies()
-        if not self._has_failed and self._start_waiting(now) and is_due:
-            self._start_second_attempts(now)
-        for stage in [it for it in self._incomplete if self._lineage.is_complete(it)]:
-            del self._incomplete[stage]
-            every_task = Input(stage, range(len(self._lineage.tasks[stage])))
-            self._orders.append(Complete(stage, tuple(self.outputs(every_task))))
-        orders, self._orders[:] = self._orders.copy(), []
-        return orders
 
-    def _start_waiting(self, now: float) -> bool:
-        """Returns whether no task is left that waits for a slot."""
-        postponed: list[Task[H]] = []
-        for worker in self._assignments.workers_among(self._workers.free):
-            self._start_assigned(worker, now)
-        while task := self._lineage.next_startable() or self._steal_assigned(now):
-            if task.stage.replaces_inputs and self._assign(task, now):
-                continue
-            if refusal := self._retries.refusal(task.id):
-                self._orders.append(refusal)
-                self._has_failed = True
-                break
-            if task.stage.is_exclusive and task in self._attempts.by_task:
-                postponed.append(task)  # until its cancelled attempt has ended
-            else:
-                alone = task.stage.runs_alone or self._retries.runs_alone(task.id)
-                chosen = self._workers.newest_idle() if alone else self._workers.least_busy()
-                if chosen is None and not alone and self._may_queue(task):
-                    chosen = self._workers.shortest_queue()
-                if chosen is None:
-                    break
-                task = self._claimed(task, chosen)
-                self._attempts.start(task, chosen, now, alone=alone)
-            self._lineage.set_running(task, True)
-        for skipped in postponed:
-            self._lineage.set_running(skipped, False)
-        return task is None
+    def _readmit_excluded_workers(self) -> None:
+        """As a last resort, use the excluded workers whose outputs have been consumed since."""
+        if self.usable_workers:
+            return
+        for worker in self._workers:
+            if worker.is_full and self._evict_consumed(worker):
+                worker.is_full = False
+                self._workers.refresh(worker)
 
-    def _may_queue(self, task: Task[H]) -> bool:
-        """The last tasks of a stage go to whichever worker is free first."""
-        return task.stage.prefetches and len(task.group.waiting) >= len(self._workers.by_name)
-
-    def _is_ordinary(self, task: Task[H]) -> bool:
-        """Whether any free slot can start ``task``, without a further condition."""
-        return not (
-            task.stage.runs_alone
-            or (task.stage.is_exclusive and task in self._attempts.by_task)
-            or self._retries.runs_alone(task.id)
-            or self._retries.refusal(task.id)
-        )
-
-    def _claimed(self, task: Task[H], worker: Worker[H]) -> Task[H]:
-        """The task to start on ``worker`` in place of ``task``, to keep bundles together."""
-        claims = self._claims.get(task.id.stage)
-        is_urgent = task.is_finished or self._retries.was_set_back(task.id)  # a rerun
-        if claims is None or is_urgent or task.size_bytes > task.stage.outsized_bytes:
-            return task
-        for index in claims.tasks_for(worker.name):
-            claimed = self._lineage.tasks[task.id.stage][index]
-            if claimed.is_startable and self._is_ordinary(claimed):
-                return claimed
-        return task
-
-    def _assign(self, task: Task[H], now: float) -> bool:
-        """Leave the group of ``task`` to the worker that has its inputs, if there is one."""
-        worker = self._assignments.assign(task, map(self._holders.holder_of, task.group.sources))
-        if worker is not None:
-            self._start_assigned(worker, now)
-        return worker is not None
-
-    def _start_assigned(self, worker: Worker[H], now: float) -> None:
-        while (task := self._assignments.next_for(worker)) and worker in self._workers.free:
-            self._attempts.start(task, worker, now)
-            self._lineage.set_running(task, True)
-
-    def _steal_assigned(self, now: float) -> Task[H] | None:
-        """Use idle slots for other workers' backlogs; returns a task that this has put back."""
-        while self._workers.free and (group := self._assignments.take_backlog()):
-            worker = next(iter(self._workers.free))
-            self._assignments.give(group, worker)
-            self._start_assigned(worker, now)
-        return self._lineage.next_startable()
-
-    def _start_second_attempts(self, now: float) -> None:
-        for task, attempts in self._attempts.by_task.items():
-            live = self._attempts.live(task)
-            if len(live) != 1 or task.stage.is_exclusive or self._retries.runs_alone(task.id):
-                continue
-            if task in self._retry_at:
-                continue
-            expected_s = self._durations[task.id.stage].expected_s(task.size_bytes)
-            if live[0].worker.paused_until is not None:
-                expected_s = 0
-            if task.has_inputs and is_slow(now - live[0].started_at, expected_s):
-                alone = task.stage.runs_alone
-                choose = self._workers.newest_idle if alone else self._workers.least_busy
-                if worker := choose([attempt.worker for attempt in attempts]):
-                    self._attempts.start(task, worker, now, alone=alone)
-
-    def _end_pauses(self, now: float) -> None:
-        for task in [task for task, retry_at in self._retry_at.items() if retry_at <= now]:
+    def _end_backoffs(self, now: float) -> None:
+        due_tasks = [task for task, retry_at in self._retry_at.items() if retry_at <= now]
+        for task in due_tasks:
             del self._retry_at[task]
             self._lineage.set_running(task, bool(self._attempts.live(task)))
 
-    def _drain(self) -> None:
-        for worker in [worker for worker in self._workers if worker.is_draining]:
-            if outputs := self._holders.unconsumed(worker):
-                self._holders.move(outputs)
+    def _drain_workers(self) -> None:
+        """Move outputs off the draining workers, and retire each once no attempt can need it."""
+        draining_workers = [worker for worker in self._workers if worker.is_draining]
+        for worker in draining_workers:
+            if outputs := self._holders.unconsumed_outputs(worker):
+                self._holders.queue_copies(outputs)
             elif not worker.attempts and self._attempts.have_ended_before(worker.moved_before):
                 self._orders.append(Retire(worker.name))
                 self.worker_lost(worker.name, f"{worker.name} was drained", crashed=False)
 
-    def _readmit(self) -> None:
-        """As a last resort, use the excluded workers whose outputs have been consumed since."""
-        for worker in () if self.usable_workers else self._workers:
-            if worker.is_full and self._evict(worker):
-                worker.is_full = False
-                self._workers.changed(worker)
+    def _start_second_attempts(self, now: float) -> None:
+        """Speculative execution: start each straggler again on another worker."""
+        for task, attempts in self._attempts.by_task.items():
+            if not self._needs_second_attempt(task, now):
+                continue
+            current_workers = [attempt.worker for attempt in attempts]
+            if task.stage.runs_alone:
+                worker = self._workers.newest_idle(other_than=current_workers)
+            else:
+                worker = self._workers.least_busy(other_than=current_workers)
+            if worker is not None:
+                self._attempts.start(task, worker, now, alone=task.stage.runs_alone)
 
-    def _fail(self, number: int, reason: str, *, crashed: bool = False) -> bool:
+    def _needs_second_attempt(self, task: Task[H], now: float) -> bool:
+        live_attempts = self._attempts.live(task)
+        if len(live_attempts) != 1 or task.stage.is_exclusive:
+            return False
+        if self._retries.runs_alone(task.id) or task in self._retry_at:
+            return False
+        [attempt] = live_attempts
+        expected_s = self._durations_by_stage[task.id.stage].expected_s(task.size_bytes)
+        if attempt.worker.paused_until is not None:
+            expected_s = 0  # the worker is already known to be slow
+        return task.has_inputs and is_slow(now - attempt.started_at, expected_s)
+
+    def _report_complete_stages(self) -> None:
+        for stage in list(self._incomplete_stages):
+            if self._lineage.is_complete(stage):
+                del self._incomplete_stages[stage]
+                all_tasks = Input(stage, range(len(self._lineage.tasks[stage])))
+                self._orders.append(Complete(stage, tuple(self.outputs(all_tasks))))
+
+    # -- changes of state --------------------------------------------------------------------
+
+    def _fail_attempt(self, number: int, reason: str, *, crashed: bool = False) -> bool:
+        """End an attempt without an output; return whether it was live."""
         attempt = self._attempts.end(number)
         if attempt is None or attempt.is_cancelled:
             return False
-        self._retries.set_back(attempt.task.id, reason, crashed=crashed)
-        self._lineage.set_running(attempt.task, bool(self._attempts.live(attempt.task)))
+        self._retries.record_setback(attempt.task.id, reason, crashed=crashed)
+        has_other_attempt = bool(self._attempts.live(attempt.task))
+        self._lineage.set_running(attempt.task, has_other_attempt)
         return True
+
+    def _invalidate(self, stale_readers: list[Task[H]]) -> None:
+        """Discard the work of tasks that depend on an output whose rerun gave other rows."""
+        for reader in stale_readers:
+            self._attempts.cancel(reader)
+            if reader.output is not None:
+                self._holders.drop(reader.output)
+        self._lineage.reset(stale_readers)
 
     def _pause(self, worker: Worker[H], now: float) -> None:
         self._workers.pause(worker, now)
-        self._next_check = -math.inf
+        self._next_check_at = _IMMEDIATELY
 
     def _drop(self, output: H) -> None:
-        self._lineage.set_output(self._holders.tasks[output], None)
+        self._lineage.set_output(self._holders.producers[output], None)
         self._holders.drop(output)
 
-    def _evict(self, worker: Worker[H]) -> bool:
-        """Drop its consumed outputs; returns whether it had any."""
-        consumed = [it for it in worker.outputs if self._holders.tasks[it].is_consumed]
-        for output in consumed:
+    def _drop_replaced_inputs(self, group: Group[H]) -> None:
+        """Free the inputs of a group of merges or sorts, once its last task has finished."""
+        if group.running_count or group.waiting:
+            return
+        for source in group.sources:
+            if source.output is not None and source.is_consumed:
+                self._drop(source.output)
+
+    def _evict_consumed(self, worker: Worker[H]) -> bool:
+        """Drop the consumed outputs of ``worker``; return whether it had any."""
+        producers = self._holders.producers
+        consumed_outputs = [output for output in worker.outputs if producers[output].is_consumed]
+        if not consumed_outputs:
+            return False
+        for output in consumed_outputs:
             self._drop(output)
-            worker.evicted_before = self._attempts.next_number
-        return bool(consumed)
+        worker.evicted_before = self._attempts.next_number
+        return True

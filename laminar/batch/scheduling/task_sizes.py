@@ -1,44 +1,71 @@
-"""How many tasks a stage has, and which pieces of its input each one gets. Pure."""
+"""Decides how many tasks a stage has, and which pieces of the input each task gets. Pure."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from itertools import accumulate, groupby, pairwise
+from itertools import accumulate, pairwise
 from typing import Final
 
 from laminar.batch.request.sizing import PARTITIONS_MAX
 
 SCAN_TASK_BYTES: Final = 128 << 20
-"""The most that a task reads from files, as rows in memory. A loss repeats little of the work."""
+"""The most that a task reads from files, as rows in memory, so that a loss repeats little work."""
 
 FETCH_BYTES: Final = 512 << 10
 """A task processes about this much in the time that one fetch of its output costs."""
 
 
 def least_bytes(cores: int) -> int:
-    """Every core may fetch the output of a task. Below this size, an idle core costs less."""
+    """The smallest worthwhile size of a task in a cluster with ``cores`` cores.
+
+    Every core may fetch the task's output. Below this size, an idle core costs less than that.
+    """
     return cores * FETCH_BYTES
 
 
 def task_count(size_bytes: float, bytes_max: float, cores: int, bytes_min: float) -> int:
-    """Tasks of at most ``bytes_max``, and smaller ones where that lets all cores end together."""
-    count = math.ceil(size_bytes / max(1, bytes_max))
-    filling = math.ceil(max(1, count) / cores) * cores
-    return min(PARTITIONS_MAX, max(1, count, min(filling, int(size_bytes / max(1, bytes_min)))))
+    """The number of tasks for ``size_bytes`` of input, from 1 to ``PARTITIONS_MAX``.
+
+    Tasks have at most ``bytes_max``. The count is rounded up to a multiple of ``cores``, so that
+    all cores finish together, but only as far as the tasks keep ``bytes_min``.
+    """
+    required = max(1, math.ceil(size_bytes / max(1, bytes_max)))
+    waves = math.ceil(required / cores)
+    worthwhile = int(size_bytes / max(1, bytes_min))
+    preferred = min(waves * cores, worthwhile)
+    return min(PARTITIONS_MAX, max(required, preferred))
 
 
 def evenly(items: int, count: int) -> list[range]:
-    """Divide the positions of ``items`` into ``count`` runs of about equal length."""
-    return [range(*ends) for ends in pairwise(items * n // count for n in range(count + 1))]
+    """Divide ``range(items)`` into ``count`` ranges of about equal length.
+
+    ``evenly(5, 2)`` is ``[range(0, 2), range(2, 5)]``.
+    """
+    boundaries = [items * index // count for index in range(count + 1)]
+    return _ranges_between(boundaries)
 
 
 def consecutive(sizes: Sequence[float], count: int) -> list[range]:
-    """Divide all pieces into at most ``count`` runs of about equal size; at least one."""
+    """Divide the indices of ``sizes`` into 1 to ``count`` ranges of about equal total size.
+
+    ``consecutive([6, 2, 2, 2], 2)`` is ``[range(0, 1), range(1, 4)]``.
+    """
     if count >= len(sizes):
-        return [range(n, n + 1) for n in range(len(sizes))] or [range(0)]
-    share = sum(sizes) / count or 1
-    middles = (end - size / 2 for end, size in zip(accumulate(sizes), sizes, strict=True))
-    numbers = [min(count - 1, int(middle / share)) for middle in middles]
-    runs = (list(run) for _, run in groupby(range(len(sizes)), numbers.__getitem__))
-    return [range(run[0], run[-1] + 1) for run in runs]
+        single_pieces = _ranges_between(range(len(sizes) + 1))
+        return single_pieces or [range(0)]
+    # Lay the pieces end to end over equal bins. A piece goes to the bin that holds its middle.
+    bin_size = sum(sizes) / count or 1
+    starts = []
+    previous_bin = None
+    for index, end in enumerate(accumulate(sizes)):
+        middle = end - sizes[index] / 2
+        current_bin = min(count - 1, int(middle / bin_size))
+        if current_bin != previous_bin:
+            starts.append(index)
+            previous_bin = current_bin
+    return _ranges_between([*starts, len(sizes)])
+
+
+def _ranges_between(boundaries: Sequence[int]) -> list[range]:
+    return [range(start, stop) for start, stop in pairwise(boundaries)]
