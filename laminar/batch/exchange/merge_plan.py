@@ -1,7 +1,8 @@
 """Decides whether the outputs of a stage are merged, and how. Pure.
 
 Invariant: the number of pieces that are written, described and fetched follows the bytes of a job,
-and not its tasks times its partitions.
+and not its tasks times its partitions. A *piece* is the part of one output that one task reads,
+which Spark calls a shuffle block.
 
 The tasks of a large stage sort their rows only into a few wide *ranges* of partitions. Once a
 *bundle* of consecutive tasks has finished, each thread of its worker sorts one *band* of those
@@ -24,23 +25,26 @@ from laminar.batch.scheduling.task_sizes import evenly
 from laminar.hosting.cores import WorkerSize
 
 UNMERGED_READERS_MAX: Final = 512
-"""With so many reading tasks, an output of 128 MiB has pieces of 256 KiB. Fetching those costs less
-than sorting and storing all rows again."""
+"""A stage with at most this many reading tasks is not merged. An output of 128 MiB then has pieces
+of 256 KiB, and fetching those costs less than sorting and storing all rows again."""
 
 UNMERGED_PIECES_MAX: Final = 1 << 18
-"""A stage with no more pieces is small, whatever their size."""
+"""A stage with at most this many pieces is not merged, however small the pieces are."""
 
 PIECE_BYTES: Final = 512 << 10
+"""The target for the bytes that a bundle has for each reader."""
+
 PIECE_BYTES_MIN: Final = 128 << 10
-"""What a bundle should have for each reader, and what is enough if that keeps it on one worker."""
+"""Pieces may shrink to this size if that keeps each bundle on one worker."""
 
 BUNDLE_TASKS_MIN: Final = 8
 BUNDLE_TASKS_MAX: Final = 512
 BUNDLE_WORKERS_MAX: Final = 4
-"""Beyond its minimum, a bundle has the tasks of at most so many workers."""
+"""A bundle spans at most this many workers, unless it needs more to reach ``BUNDLE_TASKS_MIN``."""
 
 PARALLEL_BUNDLES: Final = 16
-"""With up to so many workers, each has a bundle: a reader's own cost exceeds that of its pieces."""
+"""With up to this many workers, each gets a bundle however small the pieces become, because the
+fixed cost of a reading task exceeds the cost of so few pieces."""
 
 RANGES_MAX: Final = 512
 RANGE_SHARE: Final = 2 / 3
@@ -48,7 +52,8 @@ RANGE_SHARE: Final = 2 / 3
 
 WINDOW_BYTES_MAX: Final = 64 << 20
 WINDOWS_IN_MEMORY: Final = 16
-"""A merge sorts this fraction of its thread's memory at once, and copies it twice to do so."""
+"""A *window* is the rows that a merge sorts at once, which it copies twice to do so. This many
+windows fit in the memory of one thread."""
 
 
 class Ranging(NamedTuple):
@@ -64,15 +69,18 @@ class Ranging(NamedTuple):
 
     def partitions_of(self, ranges: range) -> range:
         """The partitions in consecutive ``ranges``."""
-        return range(ranges.start * self.width, min(self.partitions, ranges.stop * self.width))
+        stop = min(self.partitions, ranges.stop * self.width)
+        return range(ranges.start * self.width, stop)
 
 
 class MergePlan(NamedTuple):
-    """There is a merging task for each bundle and band."""
+    """The layout of a merged stage, which has a merge task for each bundle and band."""
 
     ranging: Ranging
     bundles: list[range]
+    """The writing tasks in each bundle."""
     bands: list[range]
+    """The ranges in each band."""
     window_bytes: int
 
 
@@ -83,22 +91,37 @@ def plan_merge(
     has_small_pieces = readers > UNMERGED_READERS_MAX and tasks * readers > UNMERGED_PIECES_MAX
     if tasks < BUNDLE_TASKS_MIN or not has_small_pieces:
         return None
-    bundles = _bundle_count(tasks, size_bytes / readers, cluster.workers)
+    bundle_count = _bundle_count(tasks, size_bytes / readers, cluster.workers)
+    bundle_bytes = size_bytes / bundle_count
     thread_bytes = cluster.memory_limit_bytes // cluster.threads
     window_bytes = min(WINDOW_BYTES_MAX, thread_bytes // WINDOWS_IN_MEMORY)
-    fitting = math.ceil(size_bytes / bundles / (RANGE_SHARE * window_bytes))
-    ranges = min(RANGES_MAX, max(cluster.threads, fitting))
-    ranging = Ranging(partitions, math.ceil(partitions / ranges))
-    bands = evenly(ranging.ranges, min(cluster.threads, ranging.ranges))
-    return MergePlan(ranging, evenly(tasks, bundles), bands, window_bytes)
+
+    # Each range of a bundle should fit in a window, and each thread should get a range.
+    ranges_to_fit_window = math.ceil(bundle_bytes / (RANGE_SHARE * window_bytes))
+    range_count = min(RANGES_MAX, max(cluster.threads, ranges_to_fit_window))
+    ranging = Ranging(partitions, width=math.ceil(partitions / range_count))
+    band_count = min(cluster.threads, ranging.ranges)
+    return MergePlan(
+        ranging,
+        bundles=evenly(tasks, bundle_count),
+        bands=evenly(ranging.ranges, band_count),
+        window_bytes=window_bytes,
+    )
 
 
 def _bundle_count(tasks: int, reader_bytes: float, workers: int) -> int:
-    """Each reader gets a piece of its ``reader_bytes`` from every bundle."""
-    wanted = max(reader_bytes / PIECE_BYTES, tasks / BUNDLE_TASKS_MAX)
-    if wanted >= workers:
-        count = workers * round(wanted / workers)
+    """The number of bundles. Each reader fetches its ``reader_bytes`` as one piece per bundle."""
+    ideal_count = max(reader_bytes / PIECE_BYTES, tasks / BUNDLE_TASKS_MAX)
+    if ideal_count >= workers:
+        bundles_per_worker = round(ideal_count / workers)
+        count = workers * bundles_per_worker
     else:
-        enough = max(wanted, reader_bytes / PIECE_BYTES_MIN, workers / BUNDLE_WORKERS_MAX)
-        count = min(workers, max(math.ceil(enough), PARALLEL_BUNDLES))
+        # Accept smaller pieces, to get closer to one bundle per worker.
+        acceptable_count = max(
+            ideal_count,
+            reader_bytes / PIECE_BYTES_MIN,
+            workers / BUNDLE_WORKERS_MAX,
+            PARALLEL_BUNDLES,
+        )
+        count = min(workers, math.ceil(acceptable_count))
     return min(count, tasks // BUNDLE_TASKS_MIN)

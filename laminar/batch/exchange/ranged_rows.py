@@ -1,4 +1,8 @@
-"""Rows that wait for a merge: sorted by range, with their partition in an extra, last column."""
+"""Prepares the output of a task for a merge; see :mod:`.merge_plan`.
+
+The rows are stored by range of partitions, not by partition. Each row carries its partition number
+in an extra, last column, by which the merge sorts it later.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +20,16 @@ from laminar.partition.numbered_partitioner import COLUMN, numbers_of
 
 
 class RangedRows:
-    """Replaces the ``placement`` of a stage's rows, which has options of ``write_shuffle``."""
+    """Turns the options of ``write_shuffle`` that place rows by partition into options by range.
+
+    Pass each batch through :meth:`numbered`, and write it with the options in :attr:`placement`.
+    """
 
     def __init__(self, ranging: Ranging, placement: dict[str, Any]) -> None:
         self._width = np.uint32(ranging.width)
         self._dtype = np.min_scalar_type(ranging.partitions - 1)
         self._field = pa.field(COLUMN, pa.from_numpy_dtype(self._dtype))
-        self._partitions_of = placement.get("partition") or _hashing(placement)
+        self._partitions_of = placement.get("partition") or _hash_partitioning(placement)
         self.placement = {
             "schema": placement["schema"].append(self._field),
             "partitions": ranging.ranges,
@@ -30,7 +37,7 @@ class RangedRows:
         }
 
     def numbered(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """``batch`` with the column of partitions."""
+        """Return ``batch`` with a last column that holds the partition number of each row."""
         numbers = self._partitions_of(batch).astype(self._dtype)
         return batch.append_column(self._field, array_of(numbers))
 
@@ -39,11 +46,13 @@ class RangedRows:
         return ranges
 
 
-def _hashing(placement: dict[str, Any]) -> Callable[[pa.RecordBatch], Numbers]:
-    count, function = placement["partitions"], placement.get("hash", "laminar")
-    on_one_node = np.zeros(count, np.uint8)
+def _hash_partitioning(placement: dict[str, Any]) -> Callable[[pa.RecordBatch], Numbers]:
+    """A function that gives the partition of each row by hashing the keys in ``placement``."""
+    partitions = placement["partitions"]
+    hash_name = placement.get("hash", "laminar")
+    on_one_node = np.zeros(partitions, np.uint8)  # only the partitions matter, not their owners
     partitioner = HashPartitioner(
-        placement["by"], ["all"], count, placement=on_one_node, hash=function
+        placement["by"], ["all"], partitions, placement=on_one_node, hash=hash_name
     )
     partitioner.check(placement["schema"])
     return partitioner.vnodes

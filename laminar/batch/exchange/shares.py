@@ -1,7 +1,11 @@
-"""The share of a stage's handles that one task needs. Pure.
+"""Divides the metadata of a stage's outputs among the tasks that read them. Pure.
 
-A worker gets each handle once, without its sizes by partition. A task gets only the sizes of its
-own partitions, from which the worker builds the handles to read.
+The *handle* of an output has its location, and the size of each partition. A worker gets each
+handle once and *bare*, without the sizes. A task gets a *share*: only the sizes of its own
+partitions. From both, the worker builds the handles to read::
+
+    share = SizeTable(handles).share(range(8, 12))   # on the driver
+    handles_of(share, bare_handles)                  # on the worker
 """
 
 from __future__ import annotations
@@ -18,112 +22,133 @@ from laminar.shuffle.retained.handle import ShuffleOutput
 
 
 class Portion(NamedTuple):
-    """What a task reads of an input."""
+    """The partitions of an input that one task reads."""
 
     source: Input
     partitions: range | None = None
-    """None for all partitions."""
+    """The partitions to read; None reads all."""
 
 
 class Tile(NamedTuple):
-    """The sizes of some partitions in some outputs, with a row per partition."""
+    """The sizes of some partitions in some outputs: a rectangle from the matrix of all sizes."""
 
     partitions: Numbers
     outputs: Numbers
     """The positions of the outputs in their input."""
     rows: Numbers
+    """The row counts, with the shape ``(partitions, outputs)``."""
     row_bytes: Numbers
     """The mean size of the rows of each partition. A read needs exact rows, but not exact sizes."""
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Every task has tiles, and numpy takes several times as long to pickle its arrays."""
-        return _unpickled_tile, tuple(
-            (array.shape, array.dtype.str, array.tobytes()) for array in self
-        )
+        """Pickle raw bytes: every task has tiles, and numpy's pickling is several times slower."""
+        arrays = tuple((array.shape, array.dtype.str, array.tobytes()) for array in self)
+        return _unpickled_tile, arrays
 
 
-def _unpickled_tile(*arrays: tuple[tuple[int, ...], str, bytes]) -> Tile:
-    return Tile(*(np.frombuffer(data, dtype).reshape(shape) for shape, dtype, data in arrays))
+def _unpickled_tile(*pickled_arrays: tuple[tuple[int, ...], str, bytes]) -> Tile:
+    arrays = []
+    for shape, dtype, data in pickled_arrays:
+        arrays.append(np.frombuffer(data, dtype).reshape(shape))
+    return Tile(*arrays)
 
 
 Share: TypeAlias = list[Tile]
+"""The sizes of one portion."""
 
 
 class SizeTable:
-    """The sizes in ``handles``, each of which describes a range of partitions."""
+    """The sizes of all partitions in all outputs of one input.
+
+    Each handle describes a range of partitions: all of them, or one band after a merge. Consecutive
+    handles with the same range form a tile.
+    """
 
     def __init__(self, handles: Sequence[ShuffleOutput]) -> None:
+        def partitions_at(position: int) -> range:
+            return _partition_range(handles[position])
+
         self._tiles: list[tuple[range, Tile]] = []
-        for partitions, run in groupby(range(len(handles)), lambda at: _range_of(handles[at])):
-            positions = list(run)
-            own = [handles[at] for at in positions]
-            rows = np.array([handle._rows for handle in own]).T
-            sizes = np.zeros(len(partitions), np.int64)
-            for handle in own:
-                sizes += handle._sizes
-            row_bytes = (sizes / np.maximum(1, rows.sum(axis=1))).astype(np.float32)
-            numbers = narrowed(np.arange(partitions.start, partitions.stop))
-            tile = Tile(numbers, narrowed(np.array(positions)), rows, row_bytes)
-            self._tiles.append((partitions, tile))
+        for partitions, positions in groupby(range(len(handles)), partitions_at):
+            self._tiles.append((partitions, _build_tile(handles, list(positions), partitions)))
 
     def share(self, wanted: range) -> Share:
         """The sizes of the ``wanted`` partitions, without empty partitions and outputs."""
         share = []
         for partitions, tile in self._tiles:
-            start, stop = max(wanted.start, partitions.start), min(wanted.stop, partitions.stop)
+            start = max(wanted.start, partitions.start)
+            stop = min(wanted.stop, partitions.stop)
             if start >= stop:
                 continue
-            span = slice(start - partitions.start, stop - partitions.start)
-            part = Tile(
-                tile.partitions[span], tile.outputs, tile.rows[span].copy(), tile.row_bytes[span]
-            )
-            share.append(part if part.rows.all() else _without_empty(part))
+            overlap = slice(start - partitions.start, stop - partitions.start)
+            rows = tile.rows[overlap].copy()
+            part = Tile(tile.partitions[overlap], tile.outputs, rows, tile.row_bytes[overlap])
+            if not rows.all():
+                part = _without_empty(part)
+            share.append(part)
         return share
 
 
-def _without_empty(tile: Tile) -> Tile:
-    partitions, outputs = tile.rows.any(axis=1), tile.rows.any(axis=0)
-    cells = np.ix_(partitions, outputs)
+def _build_tile(handles: Sequence[ShuffleOutput], positions: list[int], partitions: range) -> Tile:
+    """The tile of the handles at ``positions``, which all describe ``partitions``."""
+    rows = np.array([handles[position]._rows for position in positions]).T
+    partition_bytes = np.zeros(len(partitions), np.int64)
+    for position in positions:
+        partition_bytes += handles[position]._sizes
+    mean_row_bytes = partition_bytes / np.maximum(1, rows.sum(axis=1))
     return Tile(
-        tile.partitions[partitions],
-        tile.outputs[outputs],
-        tile.rows[cells],
-        tile.row_bytes[partitions],
+        partitions=narrowed(np.arange(partitions.start, partitions.stop)),
+        outputs=narrowed(np.array(positions)),
+        rows=rows,
+        row_bytes=mean_row_bytes.astype(np.float32),
     )
 
 
-def _range_of(handle: ShuffleOutput) -> range:
+def _without_empty(tile: Tile) -> Tile:
+    """Remove the partitions and the outputs that have no rows in ``tile``."""
+    partition_has_rows = tile.rows.any(axis=1)
+    output_has_rows = tile.rows.any(axis=0)
+    return Tile(
+        tile.partitions[partition_has_rows],
+        tile.outputs[output_has_rows],
+        tile.rows[np.ix_(partition_has_rows, output_has_rows)],
+        tile.row_bytes[partition_has_rows],
+    )
+
+
+def _partition_range(handle: ShuffleOutput) -> range:
+    """The partitions that ``handle`` describes, which must be consecutive."""
     if handle._selected is None:
         return range(handle.partitions)
     return range(int(handle._selected[0]), int(handle._selected[-1]) + 1)
 
 
 def handles_of(share: Share, bare: Sequence[ShuffleOutput]) -> list[ShuffleOutput]:
-    """The handles that describe ``share``, from the ``bare`` handles of its input."""
+    """Build the handles that describe ``share`` from the ``bare`` handles of its input."""
     handles = []
     for tile in share:
-        all_sizes = np.ceil(tile.rows.T * tile.row_bytes).astype(np.int64)
-        for position, rows, sizes in zip(
-            tile.outputs.tolist(), tile.rows.T, all_sizes, strict=True
-        ):
+        positions = tile.outputs.tolist()
+        rows_by_output = tile.rows.T
+        sizes_by_output = np.ceil(rows_by_output * tile.row_bytes).astype(np.int64)
+        for position, rows, sizes in zip(positions, rows_by_output, sizes_by_output, strict=True):
             handles.append(bare[position]._describing(tile.partitions, rows, sizes))
     return handles
 
 
 def without_empty_partitions(handle: ShuffleOutput) -> ShuffleOutput:
-    """An equal handle whose size follows its rows, for a task that reads all of them."""
+    """An equal but smaller handle without empty partitions, for a task that reads all rows."""
     if handle._rows.all():
         return handle
     partitions, rows, sizes = handle._of(None)
-    (filled,) = rows.nonzero()
-    return handle._describing(narrowed(partitions[filled]), rows[filled], sizes[filled])
+    (nonempty,) = rows.nonzero()
+    return handle._describing(narrowed(partitions[nonempty]), rows[nonempty], sizes[nonempty])
 
 
 def partition_totals(handles: Iterable[ShuffleOutput], partitions: int) -> tuple[Numbers, Numbers]:
-    """The rows and the bytes of each partition, over handles as their tasks returned them."""
+    """Sum the rows and the bytes of each partition. The handles must be as tasks returned them."""
     rows, sizes = np.zeros((2, partitions), np.int64)
     for handle in handles:
-        own = _range_of(handle)
-        rows[own.start : own.stop] += handle._rows
-        sizes[own.start : own.stop] += handle._sizes
+        covered = _partition_range(handle)
+        rows[covered.start : covered.stop] += handle._rows
+        sizes[covered.start : covered.stop] += handle._sizes
     return rows, sizes
