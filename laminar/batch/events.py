@@ -7,7 +7,7 @@ events_log = logging.getLogger(__name__)
 
 
 def log_new_events(events: Sequence[str], logged: int) -> int:
-    """Log the events after the first ``logged``; returns how many are logged now."""
+    """Log all but the first ``logged`` events, and return ``logged`` for the next call."""
     for text in events[logged:]:
         events_log.warning("%s", text)
     return len(events)

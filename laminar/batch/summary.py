@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 from laminar.io.commit.replacement import Removal
 from laminar.support.redaction import without_secrets
+from laminar.support.units import plural
 
 _log = logging.getLogger(__name__)
 
@@ -40,7 +41,10 @@ class WorkerProgress:
 
 
 def report_interval_min_s(peers: int) -> float:
-    """A report collects the statistics of every peer, so more workers report less often."""
+    """The shortest interval between the reports of a worker.
+
+    A report collects the statistics of every peer, so more workers report less often.
+    """
     return min(1.0, peers / PEERS_PER_S_MAX)
 
 
@@ -51,7 +55,10 @@ def packed(numbers: Mapping[int, float]) -> str:
 
 def unpacked(text: str) -> dict[int, Any]:
     """The inverse of :func:`packed`; empty text gives an empty mapping."""
-    return dict(zip(*json.loads(text), strict=True)) if text else {}
+    if not text:
+        return {}
+    keys, values = json.loads(text)
+    return dict(zip(keys, values, strict=True))
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,44 +67,52 @@ class StageProgress:
 
     number: int
     description: str
-    """Its inputs and its output, like ``orders, stage 1 → hash by o_custkey``."""
+    """The stage's inputs and output, like ``orders, stage 1 → hash by o_custkey``."""
     rows: int = 0
+    """The rows that the stage has emitted."""
     size_bytes: int = 0
-    """The rows that it has emitted, and their size in memory."""
+    """In-memory size of the emitted rows."""
     spilled_bytes: int = 0
-    """What shuffles and operators wrote to disk while it ran."""
+    """Bytes that shuffles and operators wrote to disk while the stage ran."""
     seconds: float = 0.0
     is_finished: bool = False
     tasks: int = 0
     tasks_finished: int = 0
     inputs: tuple[int, ...] = ()
-    """The stages that it reads."""
+    """The numbers of the stages that this stage reads."""
     function: str = ""
-    """The names of the user's functions that it calls."""
+    """The names of the user's functions that the stage calls."""
     started_s: float = 0.0
+    """When the stage was added, in seconds since the start of the job."""
     waiting_s: float = 0.0
-    """When it was added to the job, and how long it then waited for its first worker."""
+    """How long the stage waited for its first worker."""
     median_s: float = 0.0
+    """The duration of the median task."""
     largest_s: float = 0.0
+    """The duration of the longest task."""
     largest_task: str = ""
-    """The times of its median and its longest task, and what that one worked on."""
+    """What the longest task worked on."""
     reading_s: float = 0.0
+    """Total time that finished tasks spent reading input files."""
     fetching_s: float = 0.0
+    """Total time that finished tasks spent fetching the rows of other tasks."""
     computing_s: float = 0.0
+    """Total time that finished tasks spent computing."""
     writing_s: float = 0.0
-    """Sums over its finished tasks. They read input files, and fetch the rows of other tasks."""
+    """Total time that finished tasks spent writing their output."""
     store_wait_s: float = 0.0
     """The part of reading and writing that was spent waiting for object storage."""
     retries: int = 0
     lost_s: float = 0.0
     """The time of the attempts that failed, or whose output was lost."""
     hot_key: str = ""
+    """A key with a large share of the rows. Keys are sampled for a report or a dashboard."""
     hot_key_share: float = 0.0
-    """A key with a large share of its rows. Keys are sampled for a report or a dashboard."""
+    """The fraction of the sampled rows that have ``hot_key``."""
 
     @property
     def task_seconds(self) -> float:
-        """The time of all its finished tasks."""
+        """Total time of the stage's finished tasks."""
         return self.reading_s + self.fetching_s + self.computing_s + self.writing_s
 
 
@@ -115,9 +130,9 @@ class TaskAttempt:
     state: Literal["running", "finished", "failed", "cancelled"] = "running"
     ended_s: float | None = None
     is_lost: bool = False
-    """Whether it failed because its worker was lost."""
+    """Whether the attempt failed because its worker was lost."""
     count: int = 1
-    """In a timeline, the number of similar attempts that it stands for."""
+    """In a timeline, the number of similar attempts that this entry stands for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +162,7 @@ class Snapshot:
     stages: tuple[StageProgress, ...] = ()
     """For ``laminar.sql``: the stages so far."""
     attempts: tuple[TaskAttempt, ...] = ()
-    """For ``laminar.sql`` and ``map_partitions``: the latest 2,000, in the order of their start."""
+    """For ``laminar.sql`` and ``map_partitions``: the latest 2,000 attempts, oldest first."""
     all_stages: tuple[StageProgress, ...] = ()
     """The stages so far, for every kind of job."""
     timeline: tuple[TaskAttempt, ...] = ()
@@ -172,19 +187,20 @@ class Snapshot:
     def partition_rows(self) -> Mapping[int, int]:
         """Rows received per partition, including those in finished files."""
         rows: Counter[int] = Counter()
-        for worker in filter(None, self.workers):
-            rows.update(unpacked(worker.partition_rows))
+        for worker in self.workers:
+            if worker is not None:
+                rows.update(unpacked(worker.partition_rows))
         return rows
 
     @property
     def waited_s(self) -> Mapping[tuple[int, int], float]:
         """Total seconds of backpressure, by ``(sender, receiver)``."""
-        return {
-            (number, other): seconds
-            for number, worker in enumerate(self.workers)
-            if worker
-            for other, seconds in unpacked(worker.waited_s).items()
-        }
+        waited_s = {}
+        for sender, worker in enumerate(self.workers):
+            if worker is not None:
+                for receiver, seconds in unpacked(worker.waited_s).items():
+                    waited_s[sender, receiver] = seconds
+        return waited_s
 
 
 OnProgress = Callable[[Snapshot], None]
@@ -231,7 +247,10 @@ class Summary:
 
 
 def log_notes(summary: Summary, logged: Container[str] = ()) -> Summary:
-    """Log its notes: they can be about skipped input, and few callers read the summary."""
+    """Log the notes of ``summary`` that are not in ``logged``, and return ``summary``.
+
+    A note can be about skipped input, and few callers read the summary.
+    """
     for note in summary.notes:
         if note not in logged:
             _log.warning("%s", note)
@@ -239,15 +258,15 @@ def log_notes(summary: Summary, logged: Container[str] = ()) -> Summary:
 
 
 def with_removal(summary: Summary, removal: Removal | None, table: str | None) -> Summary:
-    """``summary`` of a run whose commit has removed rows from ``table``, or else the output."""
+    """Add to ``summary`` what the commit removed from ``table``, or else from the output."""
     if removal is None:
         return summary
-    rows = (
-        f"{'' if removal.is_exact else 'at most '}{removal.rows:,} row{'s' * (removal.rows != 1)}"
-    )
+    removed = plural(removal.rows, "row")
+    if not removal.is_exact:
+        removed = f"at most {removed}"
     if removal.uncounted:
-        rows += f" and {removal.uncounted:,} unreadable file{'s' * (removal.uncounted > 1)}"
-    note = f"removed {rows} from {table or summary.output} and added {summary.rows:,}"
+        removed += f" and {plural(removal.uncounted, 'unreadable file')}"
+    note = f"removed {removed} from {table or summary.output} and added {summary.rows:,}"
     if table is not None:
         undo = "restore version" if table.startswith("delta:") else "roll back to snapshot"
         note += f"; to undo this, {undo} {removal.version}"

@@ -100,8 +100,8 @@ def test_pauses_double_up_to_a_minute(monkeypatch):
     monkeypatch.undo()
     policy = call_policy.CallPolicy(9, None, 1, random.Random(0))
     for longest in (1, 2, 4, 8, 16, 32, 60, 60, 60):
-        assert longest / 2 <= policy.failed(TaskId(1, 0), 0)[1] <= longest
-    assert policy.failed(TaskId(1, 0), 0) == (10, None)
+        assert longest / 2 <= policy.record_failure(TaskId(1, 0), 0)[1] <= longest
+    assert policy.record_failure(TaskId(1, 0), 0) == (10, None)
 
 
 def test_a_query_retries_the_errors_of_its_functions_and_no_others(context, calls, caplog):
@@ -207,7 +207,7 @@ def test_a_call_that_stands_out_is_logged_while_it_runs(
 def test_calls_that_are_all_slow_do_not_stand_out():
     policy, task = call_policy.CallPolicy(0, None, 1 << 30, random.Random(0)), TaskId(1, 0)
     assert not list(policy.warnings(task, RunningCall(0, 200), 1 << 30))
-    policy.finished(task, 200)
+    policy.record_duration(task, 200)
     assert [
         len(list(policy.warnings(task, RunningCall(1, age), 0))) for age in (900, 2000, 3000)
     ] == [0, 1, 0]

@@ -21,7 +21,8 @@ driver = os.getpid()
 def kill_driver(value):
     if not os.path.exists(pids):
         with open(pids, "a") as file:
-            print(*(it.pid for it in psutil.Process(driver).children(recursive=True)), file=file)
+            children = psutil.Process(driver).children(recursive=True)
+            print(*(child.pid for child in children), file=file)
         os.kill(driver, signal.SIGKILL)
     return value
 

@@ -36,9 +36,9 @@ def marks(tmp_path):
 
         def wait(self, name, seconds=60):
             deadline = time.monotonic() + seconds
-            while not (found := (tmp_path / name).exists()) and time.monotonic() < deadline:
+            while not (is_set := (tmp_path / name).exists()) and time.monotonic() < deadline:
                 time.sleep(0.005)
-            return found
+            return is_set
 
     return Marks()
 
@@ -77,7 +77,7 @@ def test_after_sigterm_the_outputs_move_and_no_task_runs_again(numbers, tmp_path
         return t
 
     def watch(snapshot):
-        if any("received SIGTERM, and has handed over" in it for it in snapshot.losses):
+        if any("received SIGTERM, and has handed over" in event for event in snapshot.losses):
             marks.take("handed over")
 
     options = {"by": "id", "out": tmp_path / "out", "workers": 2, "partitions": 200}

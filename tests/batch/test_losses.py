@@ -63,7 +63,13 @@ def run_map(function, inputs, out, host, partitions=12):
 
 
 def flat(values):
-    return [it for value in values for it in (flat(value) if isinstance(value, list) else [value])]
+    leaves = []
+    for value in values:
+        if isinstance(value, list):
+            leaves.extend(flat(value))
+        else:
+            leaves.append(value)
+    return leaves
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -83,10 +89,10 @@ def test_finished_partitions_of_a_map_stay_finished(seed, numbers, tmp_path):
     hook, victims = kills(seed, 0.2, 6)
     summary, attempts = run_map(lambda t: t, numbers, tmp_path / "out", ThreadHost(3, hook, hook))
     assert sorted(ds.dataset(tmp_path / "out").to_table()["id"].to_pylist()) == IDS
-    last = {(it.stage, it.task): it for it in attempts}
-    calls = [it for it in attempts if it.stage == 2 and it.state == "finished"]
-    assert sorted(it.task for it in calls) == list(range(12))
-    assert all(last[it.stage, it.task] == it for it in calls)
+    last = {(attempt.stage, attempt.task): attempt for attempt in attempts}
+    calls = [attempt for attempt in attempts if attempt.stage == 2 and attempt.state == "finished"]
+    assert sorted(attempt.task for attempt in calls) == list(range(12))
+    assert all(last[attempt.stage, attempt.task] == attempt for attempt in calls)
     assert summary.retries == len(attempts) - len(last) > 0
     assert victims
 
@@ -100,9 +106,11 @@ def test_a_loss_reruns_only_the_outputs_of_that_worker(numbers, tmp_path):
             worker.kill("was reclaimed")
 
     _, attempts = run_map(lambda t: t, numbers, tmp_path / "out", ThreadHost(3, kill_at_a_call))
-    reads = [it for it in attempts if it.stage == 1 and it.state == "finished"]
-    holders = {it.task: it.worker for it in reversed(reads)}
-    again = {task for task, count in Counter(it.task for it in reads).items() if count > 1}
+    reads = [attempt for attempt in attempts if attempt.stage == 1 and attempt.state == "finished"]
+    holders = {attempt.task: attempt.worker for attempt in reversed(reads)}
+    again = {
+        task for task, count in Counter(attempt.task for attempt in reads).items() if count > 1
+    }
     assert again == {task for task, worker in holders.items() if worker == victims[0]}
     assert len(again) < len(holders)
 
@@ -141,7 +149,8 @@ def test_a_worker_without_disk_space_is_excluded_by_name(numbers, tmp_path):
     (note,) = summary.notes
     assert note.startswith("worker 1 ")
     assert "gets no more tasks" in note
-    assert [it.state for it in attempts if it.worker == 1 and it.stage].count("failed") == 1
+    states = [attempt.state for attempt in attempts if attempt.worker == 1 and attempt.stage]
+    assert states.count("failed") == 1
 
 
 def test_a_job_fails_if_no_worker_has_disk_space(numbers, tmp_path):
@@ -155,6 +164,11 @@ def test_workers_without_the_drivers_folder_send_the_result(numbers, monkeypatch
     monkeypatch.setattr(results, "os", SimpleNamespace(access=lambda *_: False, W_OK=os.W_OK))
     monkeypatch.setattr(results, "PIECE_BYTES", 1000)
     pieces = []
-    host = ThreadHost(2, on_report=lambda _, it: pieces.append(isinstance(it, protocol.FilePiece)))
+
+    def collect_pieces(_, message):
+        if isinstance(message, protocol.FilePiece):
+            pieces.append(message)
+
+    host = ThreadHost(2, on_report=collect_pieces)
     assert run("select id from t order by id", numbers, host=host).table["id"].to_pylist() == IDS
-    assert sum(pieces) > 30
+    assert len(pieces) > 30

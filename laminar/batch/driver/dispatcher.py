@@ -1,4 +1,12 @@
-"""Translates between the scheduler and the workers: messages to events, orders to commands."""
+"""Translates between the pure scheduler and the worker processes.
+
+::
+
+    worker ── message (Finished) ──▶ receive()  ── event (attempt_finished) ──▶ scheduler
+    worker ◀── command (RunTask) ─── dispatch() ◀───────── order (Run) ──────── scheduler
+
+On the way, the dispatcher reports progress, complete stages and errors to the current job.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +24,7 @@ from laminar.batch.driver.task_inputs import TaskInputs
 from laminar.batch.protocol import Calling, CallsFinished, Failed, FromWorker, Output, RunningCall
 from laminar.batch.scheduling import orders
 from laminar.batch.scheduling.scheduler import Scheduler
+from laminar.batch.scheduling.stages import TaskId
 from laminar.errors import NAMED_MAX, FunctionError
 from laminar.hosting.supervisor import WorkerSupervisor
 from laminar.shuffle.retained.handle import ShuffleOutput
@@ -26,60 +35,73 @@ LEFTOVER_MAX_S: Final = 10.0
 
 
 class Dispatcher:
-    """None of its methods waits."""
+    """Connects a pool's workers, its scheduler and its current job. No method waits."""
 
     def __init__(self, members: Members, supervisor: WorkerSupervisor, threads: int) -> None:
         self.scheduler: Scheduler[Output] = Scheduler()
         self.job: Job | None = None
-        self._members, self._supervisor, self._threads = members, supervisor, threads
-        self._outputs: dict[ShuffleOutput, Output] = {}
-        self._copied: dict[int, Output] = {}
+        self._members = members
+        self._supervisor = supervisor
+        self._threads = threads
+        self._draining: set[Member] = set()
+        """The workers that have received SIGTERM and still have work to hand over."""
+
+        # The state of the current job:
+        self._working_directory = ""
+        self._outputs_by_handle: dict[ShuffleOutput, Output] = {}
+        self._copy_originals: dict[int, Output] = {}
+        """The output that each running copy duplicates, by the number of the copy."""
         self._inputs = TaskInputs(self.scheduler)
         self._disk_failure: Failed | None = None
-        self._excluded: dict[str, None] = {}
-        self._draining: set[Member] = set()
-        """Those that still have work to hand over."""
-        self._folder = ""
+        """The latest failure for lack of disk space."""
+        self._excluded_names: dict[str, None] = {}
+        """The workers that were excluded for a full disk, as an ordered set."""
 
     # -- jobs --------------------------------------------------------------------------------
 
     def begin(self, job: Job) -> None:
-        """Workers learn of it with their first task."""
-        self.job, self._folder = job, os.getcwd()
+        """Make ``job`` the current job. A worker learns of the job with its first task."""
+        self._working_directory = os.getcwd()
+        self.job = job
         for member in self._members:
             member.progress = None
 
     def end(self) -> None:
-        """Cancel the attempts of the job, and free its outputs."""
+        """Cancel the attempts of the current job, and free its outputs."""
         self.scheduler.end_job()
         self.dispatch()
         for member in self._members:
-            deadline = anyio.current_time() + LEFTOVER_MAX_S
-            member.attempts = {number: min(at, deadline) for number, at in member.attempts.items()}
+            member.limit_attempts(anyio.current_time() + LEFTOVER_MAX_S)
             if self.job and member.job == self.job.number:
                 for attempt in self.job.flushing.intersection(member.attempts):
                     member.send(protocol.CancelTask(attempt))
                 member.send(protocol.EndJob())
-        self.job = self._disk_failure = None
-        self._outputs, self._copied, self._excluded = {}, {}, {}
+        self.job = None
+        self._outputs_by_handle = {}
+        self._copy_originals = {}
         self._inputs = TaskInputs(self.scheduler)
+        self._disk_failure = None
+        self._excluded_names = {}
 
-    # -- events ------------------------------------------------------------------------------
+    # -- messages of workers -----------------------------------------------------------------
 
     def receive(self, member: Member, message: FromWorker) -> None:
-        """Raises :class:`~laminar.errors.WorkerError` if a link stays down."""
+        """Handle a message of a worker, and carry out the orders that follow from it.
+
+        Raises :class:`~laminar.errors.WorkerError` if a link between workers stays down.
+        """
         job = self.job
-        match message:
+        match message:  # the cases that return cannot change the schedule
             case protocol.Report():
-                member.update(message)
+                member.update_progress(message)
                 return
             case protocol.FilePiece() if job and job.number == message.job:
-                job.keep(message)
+                job.append_to_result(message)
                 return
             case protocol.Notice() if job and job.number == message.job:
                 job.warn(message.text)
             case protocol.Ready(address):
-                self._members.arrived(member, address)
+                self._members.mark_ready(member, address)
                 self.scheduler.worker_arrived(member.node, self._threads)
             case protocol.Draining():
                 self._draining.add(member)
@@ -91,203 +113,271 @@ class Dispatcher:
                 self.scheduler.attempt_flushing(attempt)
                 job.flushing.add(attempt)
             case protocol.Calling() | protocol.CallsFinished():
-                self._follow_call(member, message)
+                self._handle_call_report(member, message)
                 return
             case protocol.Finished():
-                self._finished(member, message)
+                self._handle_finished(member, message)
             case protocol.Failed():
-                self._forget(member, message.attempt)
-                self._failed(member, message)
-            case protocol.Copied(number, handle):
-                original = self._copied.pop(number, Output())
-                copy = self._known(replace(original, handle=handle)) if handle else None
-                self.scheduler.copy_ended(number, copy)
+                self._handle_failed(member, message)
+            case protocol.Copied():
+                self._handle_copied(message)
         self.dispatch()
 
-    def _follow_call(self, member: Member, message: Calling | CallsFinished) -> None:
+    def _handle_finished(self, member: Member, report: protocol.Finished) -> None:
         job = self.job
-        task = job.progress.task_of(message.attempt) if job else None
-        if isinstance(message, CallsFinished):
-            if job and task:
-                job.calls_finished(task, message.results)
-        elif (call := message.call) is None:
-            member.calls.pop(message.attempt, None)
-        else:
-            member.calls[message.attempt] = call, anyio.current_time()
-            if job and task and job.stages[task.stage].function:
-                for text in job.calls.warnings(task, call, message.rss_bytes):
-                    job.announce(f"{job.call_name(task, call)} {text}{_where(member, call)}")
-
-    def end_hung_calls(self) -> None:
-        """A thread cannot be stopped, so its worker is killed."""
-        job, now = self.job, anyio.current_time()
-        for member in self._members:
-            for attempt, (call, reported_at) in list(member.calls.items()):
-                if job is None or attempt not in member.attempts:
-                    del member.calls[attempt]
-                elif attempt not in member.retry_at and job.calls.has_timed_out(
-                    call, now - reported_at
-                ):
-                    member.retry_at[attempt] = now + self._timed_out(job, member, attempt, call)
-                    member.worker.process.kill("was stopped to end a call that had timed out")
-
-    def _timed_out(self, job: Job, member: Member, attempt: int, call: RunningCall) -> float:
-        if (task := job.progress.task_of(attempt)) is None:  # another attempt has won
-            return 0.0
-        problem = f"timed out after {job.calls.timeout_s:g} s (task_timeout_s)"
-        error = FunctionError(f"{job.call_name(task, call)} {problem}{_where(member, call)}")
-        if (pause_s := job.call_failed(task, call, error)) is None:
-            job.progress.attempt_ended(attempt, "failed", job.seconds)
-        return pause_s or 0.0
-
-    def _finished(self, member: Member, report: protocol.Finished) -> None:
-        attempt, output = report.attempt, report.output
-        self._forget(member, attempt)
-        if (job := self.job) and (task := job.progress.task_of(attempt)):
-            self._known(output)
-            job.finished(task, report)
-            if (spec := job.stages[task.stage].spec).replaces_inputs:
+        output = report.output
+        self._end_attempt(member, report.attempt)
+        task = self._task_of(report.attempt)
+        if job and task:
+            self._register_output(output)
+            job.task_finished(task, report)
+            spec = job.stages[task.stage].spec
+            if spec.replaces_inputs:
                 self._inputs.forget(spec.tasks[task.task].inputs)
-        self.scheduler.attempt_finished(attempt, output, output.digest, anyio.current_time())
+        self.scheduler.attempt_finished(report.attempt, output, output.digest, anyio.current_time())
 
-    def _forget(self, member: Member, attempt: int) -> None:
+    def _handle_failed(self, member: Member, failure: Failed) -> None:
+        """Fail the job, unless the cause is a full disk, a lost input or a call with retries."""
+        job = self.job
+        attempt = failure.attempt
+        self._end_attempt(member, attempt)
+        task = self._task_of(attempt)
+        if job is None or task is None:
+            self.scheduler.attempt_failed(attempt, failure.message)
+            return
+        job.progress.attempt_ended(attempt, "failed", job.seconds)
+        reason = f"{member.name} failed: {failure.message}"
+        if failure.is_disk_full:
+            self._disk_failure = failure
+            self.scheduler.disk_full(attempt, reason)
+        elif failure.lost:
+            self.scheduler.attempt_failed(attempt, reason)
+            outputs = self._outputs_by_handle
+            lost_outputs = (outputs[handle] for handle in failure.lost if handle in outputs)
+            self.scheduler.outputs_lost(lost_outputs, reason)
+        elif failure.raised_by is not None:
+            backoff_s = job.call_failed(task, failure.raised_by, failure.error()) or 0.0
+            self.scheduler.attempt_raised(attempt, anyio.current_time() + backoff_s)
+        else:
+            was_live = self.scheduler.attempt_failed(attempt, reason)
+            if was_live:
+                job.fail(failure.error())
+
+    def _handle_copied(self, report: protocol.Copied) -> None:
+        # A copy from an earlier job has no original, but the scheduler still has to drop it.
+        original = self._copy_originals.pop(report.copy, Output())
+        copy = None
+        if report.output:
+            copy = replace(original, handle=report.output)
+            self._register_output(copy)
+        self.scheduler.copy_ended(report.copy, copy)
+
+    def _task_of(self, attempt: int) -> TaskId | None:
+        """The task of ``attempt``, or None unless that is a live attempt of the current job."""
+        if self.job is None:
+            return None
+        return self.job.progress.task_of(attempt)
+
+    def _end_attempt(self, member: Member, attempt: int) -> None:
         member.attempts.pop(attempt, None)
         if self.job:
             self.job.attempt_ended(attempt)
 
-    def _known(self, output: Output) -> Output:
+    def _register_output(self, output: Output) -> None:
+        """Index ``output`` by its handle, which is how a worker names an input that is lost."""
         if output.handle is not None and self.job is not None:
-            self._outputs[output.handle] = output
-        return output
+            self._outputs_by_handle[output.handle] = output
 
-    def _failed(self, member: Member, failure: Failed) -> None:
-        job, scheduler = self.job, self.scheduler
-        if job is None or not (task := job.progress.task_of(failure.attempt)):
-            scheduler.attempt_failed(failure.attempt, failure.message)
+    # -- calls of the user's functions -------------------------------------------------------
+
+    def _handle_call_report(self, member: Member, message: Calling | CallsFinished) -> None:
+        job = self.job
+        task = self._task_of(message.attempt)
+        if isinstance(message, CallsFinished):
+            if job and task:
+                job.calls_finished(task, message.results)
             return
-        job.progress.attempt_ended(failure.attempt, "failed", job.seconds)
-        reason = f"{member.name} failed: {failure.message}"
-        if failure.is_disk_full:
-            self._disk_failure = failure
-            scheduler.disk_full(failure.attempt, reason)
-        elif failure.lost:
-            scheduler.attempt_failed(failure.attempt, reason)
-            lost = (self._outputs[handle] for handle in failure.lost if handle in self._outputs)
-            scheduler.outputs_lost(lost, reason)
-        elif failure.raised_by is not None:
-            pause_s = job.call_failed(task, failure.raised_by, failure.error())
-            scheduler.attempt_raised(failure.attempt, anyio.current_time() + (pause_s or 0.0))
-        elif scheduler.attempt_failed(failure.attempt, reason):
-            job.fail(failure.error())
+        call = message.call
+        if call is None:  # the call has returned
+            member.calls.pop(message.attempt, None)
+            return
+        member.calls[message.attempt] = (call, anyio.current_time())
+        if job and task and job.stages[task.stage].function:
+            for warning in job.call_policy.warnings(task, call, message.rss_bytes):
+                job.announce(f"{job.call_name(task, call)} {warning}{_call_location(member, call)}")
+
+    def end_hung_calls(self) -> None:
+        """Kill each worker with a call that has timed out, because a thread cannot be stopped."""
+        job = self.job
+        now = anyio.current_time()
+        for member in self._members:
+            for attempt, (call, reported_at) in list(member.calls.items()):
+                if job is None or attempt not in member.attempts:
+                    del member.calls[attempt]
+                    continue
+                is_being_killed = attempt in member.retry_at
+                if not is_being_killed and job.call_policy.has_timed_out(call, now - reported_at):
+                    backoff_s = self._report_timeout(job, member, attempt, call)
+                    member.retry_at[attempt] = now + backoff_s
+                    member.worker.process.kill("was stopped to end a call that had timed out")
+
+    def _report_timeout(self, job: Job, member: Member, attempt: int, call: RunningCall) -> float:
+        """Count a timeout as a failure of the call; return the seconds until a retry, or 0."""
+        task = job.progress.task_of(attempt)
+        if task is None:  # another attempt has won
+            return 0.0
+        problem = f"timed out after {job.call_policy.timeout_s:g} s (task_timeout_s)"
+        location = _call_location(member, call)
+        error = FunctionError(f"{job.call_name(task, call)} {problem}{location}")
+        backoff_s = job.call_failed(task, call, error)
+        if backoff_s is None:
+            job.progress.attempt_ended(attempt, "failed", job.seconds)
+            return 0.0
+        return backoff_s
+
+    # -- lost and unresponsive workers -------------------------------------------------------
 
     def lost(self, member: Member, reason: str) -> None:
-        """Its process has exited."""
+        """Remove a worker whose process has exited, and reschedule its work."""
         self._members.remove(member)
         self._draining.discard(member)
         for attempt, retry_at in member.retry_at.items():
             self.scheduler.attempt_raised(attempt, retry_at)
         self.scheduler.worker_lost(member.node, reason, crashed=member.worker.process.has_crashed)
-        if job := self.job:
-            tasks = list(filter(None, map(job.progress.task_of, member.attempts)))
-            for attempt in member.attempts:
-                is_lost = attempt not in member.retry_at
-                job.progress.attempt_ended(attempt, "failed", job.seconds, is_lost=is_lost)
-                job.attempt_ended(attempt)
-            if member.is_retired:
-                job.warn(f"{member.name} received SIGTERM, and has handed over its work")
-            else:
-                what = f" (while {job.activity(tasks[-1])})" if tasks else ""
-                text = without_secrets(f"{reason}{what}; starting a replacement")
-                job.progress.worker_lost(text, member.progress)
+        if self.job:
+            self._report_loss(self.job, member, reason)
         member.progress = None
         self.dispatch()
 
-    def stalled(self, member: Member) -> None:
-        """It is silent. A function with side effects may merely hold the GIL, and has no rival."""
-        job = self.job
-        tasks = filter(None, map(job.progress.task_of, member.attempts)) if job else ()
-        if job and not any(job.stages[task.stage].spec.is_exclusive for task in tasks):
-            self.scheduler.worker_stalled(member.node, anyio.current_time())
+    def _report_loss(self, job: Job, member: Member, reason: str) -> None:
+        interrupted_tasks = self._live_tasks_on(member)
+        for attempt in member.attempts:
+            has_timed_out = attempt in member.retry_at
+            job.progress.attempt_ended(attempt, "failed", job.seconds, is_lost=not has_timed_out)
+            job.attempt_ended(attempt)
+        if member.is_retired:
+            job.warn(f"{member.name} received SIGTERM, and has handed over its work")
+            return
+        if interrupted_tasks:
+            reason += f" (while {job.activity(interrupted_tasks[-1])})"
+        text = without_secrets(f"{reason}; starting a replacement")
+        job.progress.worker_lost(text, member.progress)
 
-    # -- orders ------------------------------------------------------------------------------
+    def stalled(self, member: Member) -> None:
+        """Pause an unresponsive worker, so that its tasks get second attempts."""
+        if self.job is None:
+            return
+        for task in self._live_tasks_on(member):
+            # A function with side effects may merely hold the GIL, and gets no second attempt.
+            if self.job.stages[task.stage].spec.is_exclusive:
+                return
+        self.scheduler.worker_stalled(member.node, anyio.current_time())
+
+    def _live_tasks_on(self, member: Member) -> list[TaskId]:
+        tasks = map(self._task_of, member.attempts)
+        return [task for task in tasks if task is not None]
+
+    # -- orders of the scheduler -------------------------------------------------------------
 
     def dispatch(self) -> None:
-        """Carry out what the scheduler has decided."""
+        """Ask the scheduler for its orders, and carry them out."""
         job = self.job
         if job and job.failure is not None and job.stages:
             self.scheduler.end_job()  # start nothing more
         for order in self.scheduler.orders(anyio.current_time()):
             if isinstance(order, orders.Complete):
                 if job:
-                    tasks = job.stages[order.stage].spec.tasks
-                    self._inputs.forget(source for task in tasks for source in task.inputs)
-                    job.complete(order)
+                    self._complete_stage(job, order)
             elif isinstance(order, orders.GiveUp):
                 if job:
                     job.give_up(order)
-            elif member := self._members.by_node.get(order.worker or ""):
-                self._carry_out(member, order, job)
-        if self._draining and self._is_stuck():  # a replacement needs the place of one of them
+            elif order.worker in self._members.by_node:
+                self._send_order(self._members.by_node[order.worker], order, job)
+
+        if self._draining and self._is_stuck():
+            # A replacement needs the place of one of the draining workers.
             process = self._draining.pop().worker.process
             process.kill("received SIGTERM, and no other worker could take its outputs")
-        elif job and self._disk_failure and self._excluded and self._is_stuck():
-            names = ", ".join(list(self._excluded)[:NAMED_MAX])
+        elif job and self._disk_failure and self._excluded_names and self._is_stuck():
+            names = ", ".join(list(self._excluded_names)[:NAMED_MAX])
             job.fail(self._disk_failure.error(f" (no worker has room left: {names})"))
 
-    def _is_stuck(self) -> bool:
-        is_active = any(
-            it.attempts or (it.worker.process.pid and not it.address) for it in self._members
-        )
-        return not (self.scheduler.usable_workers or is_active)
+    def _complete_stage(self, job: Job, order: orders.Complete[Output]) -> None:
+        for task in job.stages[order.stage].spec.tasks:
+            self._inputs.forget(task.inputs)
+        job.stage_completed(order)
 
-    def _carry_out(self, member: Member, order: orders.Order[Output], job: Job | None) -> None:
+    def _is_stuck(self) -> bool:
+        """Whether no worker runs a task, is starting, or can take a task."""
+        for member in self._members:
+            is_starting = member.worker.process.pid and not member.address
+            if member.attempts or is_starting:
+                return False
+        return not self.scheduler.usable_workers
+
+    def _send_order(self, member: Member, order: orders.Order[Output], job: Job | None) -> None:
         match order:
             case orders.Run() if job:
                 self._run(member, order, job)
             case orders.Cancel(attempt) if job and job.failure and attempt in job.flushing:
-                pass  # a resumed job can use its result, so it has until the job's end
+                pass  # a resumed job can use the result, so the attempt has until the job's end
             case orders.Cancel(attempt):
                 member.send(protocol.CancelTask(attempt))
                 if job:
                     job.progress.attempt_ended(attempt, "cancelled", job.seconds)
             case orders.Copy(number, _, output) if job and output.handle:
-                self._begin_on(member, job)
-                self._copied[number] = output
+                self._send_job_once(member, job)
+                self._copy_originals[number] = output
                 member.send(protocol.CopyOutput(number, output.handle))
             case orders.Drop(_, output) if output.handle:
-                self._outputs.pop(output.handle, None)
+                self._outputs_by_handle.pop(output.handle, None)
                 member.send(protocol.DropOutput(output.handle._bare()))
             case orders.Exclude() if job and self._disk_failure:
-                self._excluded[member.name] = None
+                self._excluded_names[member.name] = None
                 job.warn(f"{member.name} gets no more tasks: {self._disk_failure.message}")
             case orders.Retire():
                 member.is_retired = True
                 self._draining.discard(member)
                 member.send(b"0\n")  # reads as the end of its input
 
-    def _begin_on(self, member: Member, job: Job) -> None:
+    def _send_job_once(self, member: Member, job: Job) -> None:
         if member.job != job.number:
-            member.job, member.stages, member.input_versions = job.number, set(), {}
-            member.progress, member.plans = None, set()
-            member.send(protocol.BeginJob(job.number, job.request.settings, self._folder))
+            member.begin_job(job.number)
+            settings = job.request.settings
+            member.send(protocol.BeginJob(job.number, settings, self._working_directory))
 
     def _run(self, member: Member, order: orders.Run, job: Job) -> None:
-        self._begin_on(member, job)
-        stage, index = job.stages[order.task.stage], order.task.task
-        if stage.number not in member.stages:
-            member.stages.add(stage.number)
+        """Send a task to a worker, after whichever of job, stage, plan and inputs it lacks."""
+        self._send_job_once(member, job)
+        stage = job.stages[order.task.stage]
+        index = order.task.task
+        if stage.number not in member.known_stages:
+            member.known_stages.add(stage.number)
             member.send(stage.definition)
-        plan = stage.plan_numbers[index] if stage.plans else None
-        if plan is not None and (stage.number, plan) not in member.plans:
-            member.plans.add((stage.number, plan))
-            member.send(protocol.DefinePlan(stage.number, plan, stage.plans[plan]))
-        portions = stage.portions[index] if stage.portions else ()
-        shares = {portion: self._inputs.prepare(member, portion) for portion in portions}
-        argument, finished = stage.arguments[index], job.results.get(order.task)
-        member.send(protocol.RunTask(order.attempt, order.task, shares, argument, plan, finished))
-        member.attempts[order.attempt] = math.inf
+
+        plan = None
+        if stage.plans:
+            plan = stage.plan_numbers[index]
+            if (stage.number, plan) not in member.known_plans:
+                member.known_plans.add((stage.number, plan))
+                member.send(protocol.DefinePlan(stage.number, plan, stage.plans[plan]))
+
+        shares = {}
+        if stage.portions:
+            for portion in stage.portions[index]:
+                shares[portion] = self._inputs.prepare(member, portion)
+
+        argument = stage.arguments[index]
+        finished_calls = job.call_results.get(order.task)
+        member.send(
+            protocol.RunTask(order.attempt, order.task, shares, argument, plan, finished_calls)
+        )
+        member.attempts[order.attempt] = math.inf  # no deadline while the job runs
         job.progress.attempt_started(order.attempt, member.number, order.task, job.seconds)
 
 
-def _where(member: Member, call: RunningCall) -> str:
-    return f"; in {member.name}" + f", it is at:\n{call.stack}" * bool(call.stack)
+def _call_location(member: Member, call: RunningCall) -> str:
+    """The end of a message about a call: its worker, and its stack if that is known."""
+    if call.stack:
+        return f"; in {member.name}, it is at:\n{call.stack}"
+    return f"; in {member.name}"

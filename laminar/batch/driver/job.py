@@ -1,4 +1,13 @@
-"""``Job``: what the code of a kind of job uses to run its stages."""
+"""``Job``: the interface through which a program, such as a SQL query, runs its stages.
+
+A program adds each stage once it knows the sizes of that stage's inputs::
+
+    job.add(scan)
+    scanned = await job.next_completed()
+    job.add(plan_join(scanned.outputs))
+    job.release(scan.number)
+    result = await job.next_completed()
+"""
 
 from __future__ import annotations
 
@@ -6,14 +15,14 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import anyio
 
 from laminar.batch.driver.call_policy import CallPolicy
-from laminar.batch.driver.members import Members
+from laminar.batch.driver.members import Member, Members
 from laminar.batch.driver.stage import Stage, with_merges
 from laminar.batch.events import log_new_events
 from laminar.batch.output.publisher import Destination
@@ -45,11 +54,12 @@ class JobRequest:
     wants_totals: bool
     """Whether to wait for the workers' last reports, which complete the summary."""
     retries: int
+    """How often a failed call of the user's function is repeated."""
     monitor: Monitor | None
 
 
 class Job:
-    """Created by :meth:`~.pool.Pool.job`, which calls the second half of its methods."""
+    """The stages, the progress and the first error of one job; see :meth:`~.pool.Pool.job`."""
 
     def __init__(
         self,
@@ -59,65 +69,68 @@ class Job:
         members: Members,
         dispatch: Callable[[], None],
     ) -> None:
-        self.number, self.request = number, request
+        self.number = number
+        self.request = request
         self.stages: dict[int, Stage] = {}
         self.progress = Progress()
         limit_bytes = request.destination.spec.memory_limit_bytes
         timeout_s = request.settings.call_timeout_s
-        self.calls = CallPolicy(request.retries, timeout_s, limit_bytes, random.Random())
-        self.results: dict[TaskId, dict[int, CallResult]] = {}
+        self.call_policy = CallPolicy(request.retries, timeout_s, limit_bytes, random.Random())
+        self.call_results: dict[TaskId, dict[int, CallResult]] = {}
         """The results of the finished calls of unfinished tasks, by partition."""
         self.flushing: set[int] = set()
         """The attempts that have computed their result, and wait for storage."""
         self.failure: BaseException | None = None
         self.phase = "starting"
         self.present: Callable[[Snapshot], Snapshot] = lambda snapshot: snapshot
-        """Adds what only this kind of job knows."""
-        self._scheduler, self._members, self._dispatch = scheduler, members, dispatch
-        self._completed: deque[Complete[Output]] = deque()
+        """A hook with which the program adds its own figures to each snapshot."""
+        self._scheduler = scheduler
+        self._members = members
+        self._dispatch = dispatch
+        self._completed_stages: deque[Complete[Output]] = deque()
         self._changed = anyio.Event()
-        self._logged = 0
+        self._logged_event_count = 0
 
-    # -- for the job's code ------------------------------------------------------------------
+    # -- called by the program ---------------------------------------------------------------
 
     def add(self, stage: Stage) -> None:
         """Start a stage. The stages that it reads must not be released yet."""
-        self._check()
-        cluster = self.request.destination.spec.size._replace(workers=len(self._members.slots) or 1)
+        self._raise_if_failed()
+        worker_count = len(self._members.slots) or 1
+        cluster = self.request.destination.spec.size._replace(workers=worker_count)
         parts = with_merges(stage, cluster)
         for part in parts:
             self.stages[part.number] = part
             self._scheduler.add_stage(part.number, part.spec)
-        merges = 0
+        merge_count = 0
         if len(parts) > 1:
-            writing, merging = parts
-            self._scheduler.release(writing.number)  # only the merges read its outputs
-            merges = len(merging.arguments)
-        sources = {source.stage for task in stage.spec.tasks for source in task.inputs}
-        planned = StageProgress(
+            write_stage, merge_stage = parts
+            self._scheduler.release(write_stage.number)  # only the merges read its outputs
+            merge_count = len(merge_stage.arguments)
+        initial_progress = StageProgress(
             stage.number,
             stage.description,
             tasks=len(stage.arguments),
-            inputs=(*stage.follows, *sorted(sources)),
+            inputs=(*stage.follows, *stage.input_stages()),
             function=stage.function,
             started_s=self.seconds,
         )
-        self.progress.stage_added(planned, stage.name_of, merges)
+        self.progress.stage_added(initial_progress, stage.name_of, merge_count)
         self.show()
         self._dispatch()
 
     def release(self, stage: int) -> None:
-        """No further stage will read ``stage``."""
-        self._check()
+        """Declare that no stage added from now on will read ``stage``."""
+        self._raise_if_failed()
         self._scheduler.release(stage)
 
     async def next_completed(self) -> Complete[Output]:
         """Wait until another stage has all its outputs. Raises the error that ends the job."""
-        while self.failure is None and not self._completed:
+        while self.failure is None and not self._completed_stages:
             self._changed = anyio.Event()
             await self._changed.wait()
-        self._check()
-        return self._completed.popleft()
+        self._raise_if_failed()
+        return self._completed_stages.popleft()
 
     async def wait_for_flushes(self) -> None:
         """After a failure, wait until the results that were already computed are stored."""
@@ -125,37 +138,11 @@ class Job:
             self._changed = anyio.Event()
             await self._changed.wait()
 
-    def summary(
-        self, rows: int, bytes_written: int, partitions: int, notes: Sequence[str]
-    ) -> Summary:
-        """The statistics of the job, which has ended."""
-        seconds, to = self.seconds, self.request.destination
-        stages = self.progress.stages(seconds)
-        reports = [*self.progress.lost, *(it.progress for it in self._members if it.progress)]
-        return Summary(
-            rows=rows,
-            seconds=seconds,
-            rows_per_second=rows / seconds,
-            bytes_shuffled=sum(it.size_bytes for it in stages if not self._is_durable(it.number)),
-            bytes_sent=sum(report.bytes_sent for report in reports),
-            bytes_unencoded=sum(report.bytes_unencoded for report in reports),
-            bytes_written=0 if to.is_private else bytes_written,
-            bytes_spilled=sum(stage.spilled_bytes for stage in stages),
-            workers=len(self._members.slots),
-            threads=to.spec.threads,
-            partitions=partitions,
-            peak_rss_bytes=max((report.peak_rss_bytes for report in reports), default=0),
-            output="" if to.is_private else display_name(to.spec.out),
-            notes=(*notes, *self.progress.notes),
-            stages=stages,
-            retries=self.progress.retries,
-        )
-
-    def enter(self, phase: str) -> None:
+    def enter_phase(self, phase: str) -> None:
         """Show a new phase. Raises the error of the progress callback."""
         self.phase = phase
         self.show()
-        self._check()
+        self._raise_if_failed()
 
     def warn(self, text: str) -> None:
         """Show a warning now, and in the summary."""
@@ -167,147 +154,203 @@ class Job:
         self.progress.events.append(without_secrets(text))
         self.show()
 
-    # -- for the pool ------------------------------------------------------------------------
+    def _raise_if_failed(self) -> None:
+        if self.failure is not None:
+            raise self.failure
 
-    @property
-    def seconds(self) -> float:
-        """Since the user's call began."""
-        return time.perf_counter() - self.request.started
+    # -- called by the dispatcher and the pool -----------------------------------------------
 
-    def finished(self, task: TaskId, report: Finished) -> None:
-        """An attempt that was not cancelled has an output."""
+    def task_finished(self, task: TaskId, report: Finished) -> None:
+        """Record the output of an attempt that was not cancelled, and let its stage check it."""
         output = report.output
         result = TaskResult(output.rows, output.size_bytes, output.spilled_bytes)
         self.progress.attempt_finished(report.attempt, result, report.times, self.seconds)
-        self.results.pop(task, None)
+        self.call_results.pop(task, None)
         if report.sample is not None:
             self.progress.sampled(task.stage, report.sample)
         if report.calls:
-            self.calls.finished(task, report.times.computing / report.calls)
-        self._pass_on(self.stages[task.stage].check, task.task, output)
+            self.call_policy.record_duration(task, report.times.computing / report.calls)
+        self._run_hook(self.stages[task.stage].check, task.task, output)
 
     def attempt_ended(self, attempt: int) -> None:
-        """The attempt has finished or failed, or its worker is lost."""
+        """Stop waiting for an attempt that has finished, has failed, or has lost its worker."""
         self.flushing.discard(attempt)
         if self.failure is not None:
             self._changed.set()
 
     def calls_finished(self, task: TaskId, results: Mapping[int, CallResult]) -> None:
-        """A later attempt of ``task`` need not repeat these calls."""
-        self.results.setdefault(task, {}).update(results)
+        """Keep the results of calls, so that a later attempt of ``task`` need not repeat them."""
+        self.call_results.setdefault(task, {}).update(results)
         for partition, result in results.items():
-            self._pass_on(self.stages[task.stage].on_result, partition, result.value)
+            self._run_hook(self.stages[task.stage].on_result, partition, result.value)
 
-    def _pass_on(self, take: Callable[[int, Any], None] | None, key: int, value: object) -> None:
+    def _run_hook(self, hook: Callable[[int, Any], None] | None, index: int, value: object) -> None:
+        """Call a stage's optional hook for a task or a partition. An error fails the job."""
+        if hook is None:
+            return
         try:
-            if take is not None:
-                take(key, value)
+            hook(index, value)
         except LaminarError as error:
             self.fail(error)
 
-    def call_name(self, task: TaskId, call: RunningCall) -> str:
-        """The subject of a message about ``call``."""
-        function = self.stages[task.stage].function
-        if call.partition is not None:
-            return f"the call of {function} on partition {call.partition}"
-        calling = f", which calls {function}," * bool(function)
-        return f"task {task.task} of stage {abs(task.stage)}{calling}"
-
     def call_failed(self, task: TaskId, call: RunningCall, error: LaminarError) -> float | None:
-        """The pause before its retry. Without one, the job fails with ``error``."""
-        failures, pause_s = self.calls.failed(task, call.partition)
-        if pause_s is None:
-            self.fail(type(error)(f"after {failures} attempts, {error}") if failures > 1 else error)
-        else:
-            self.progress.paused(task.stage, pause_s)
-            self.announce(
-                f"retry {failures} of {self.calls.retries} in {duration(pause_s)}: {error}"
-            )
-        return pause_s
+        """Count a failure of ``call``, and return the seconds until its retry.
 
-    def complete(self, order: Complete[Output]) -> None:
-        """A stage has all its outputs."""
+        If no retry is left, fail the job with ``error`` and return None.
+        """
+        failures, backoff_s = self.call_policy.record_failure(task, call.partition)
+        if backoff_s is None:
+            if failures > 1:
+                error = type(error)(f"after {failures} attempts, {error}")
+            self.fail(error)
+            return None
+        self.progress.backoff_started(task.stage, backoff_s)
+        retries = self.call_policy.retries
+        self.announce(f"retry {failures} of {retries} in {duration(backoff_s)}: {error}")
+        return backoff_s
+
+    def stage_completed(self, order: Complete[Output]) -> None:
+        """Hand a stage that has all its outputs to :meth:`next_completed`."""
         self.progress.stage_completed(order.stage, self.seconds)
-        self._completed.append(order)
+        self._completed_stages.append(order)
         self._changed.set()
 
     def fail(self, error: BaseException) -> None:
-        """The first error is the one to report."""
+        """Fail the job with ``error``, unless an earlier error has already done so."""
         self.failure = self.failure or error
         self._changed.set()
 
     def give_up(self, order: GiveUp) -> None:
-        """Fail with the task that is to blame."""
+        """Fail the job with a message that names the task that is out of retries."""
         activity = self.activity(order.task)
         if order.kills_workers:
-            what = f"{order.attempts} workers in a row died while {activity}"
+            problem = f"{order.attempts} workers in a row died while {activity}"
             remedy = "if they ran out of memory, add memory or raise --partitions"
         else:
-            what = f"{order.attempts} attempts were lost while {activity}, without any progress"
+            problem = f"{order.attempts} attempts were lost while {activity}, without any progress"
             remedy = "use machines that stay for longer, or check their links"
-        self.fail(WorkerError(f"{order.reason}; {what}: {remedy}"))
+        self.fail(WorkerError(f"{order.reason}; {problem}: {remedy}"))
 
-    def activity(self, task: TaskId) -> str:
-        """See :class:`Stage`."""
-        return self.stages[task.stage].activity(task.task)
-
-    def keep(self, piece: FilePiece) -> None:
-        """Append to a file of the result."""
-        place = self.request.destination.place
+    def append_to_result(self, piece: FilePiece) -> None:
+        """Append to a file of the result, for a worker that does not share the driver's folder."""
+        folder = self.request.destination.place
         try:
-            with Path(place, Path(piece.name).name).open("ab") as file:
+            with Path(folder, Path(piece.name).name).open("ab") as file:
                 file.write(piece.data)
         except OSError as error:
-            self.fail(cannot_keep(place, error))
+            self.fail(cannot_keep(folder, error))
+
+    # -- messages, snapshots and the summary -------------------------------------------------
+
+    @property
+    def seconds(self) -> float:
+        """The time since the user's call began."""
+        return time.perf_counter() - self.request.started
+
+    def activity(self, task: TaskId) -> str:
+        """What ``task`` does, to follow "while" in a message: "computing partition 3"."""
+        return self.stages[task.stage].activity(task.task)
+
+    def call_name(self, task: TaskId, call: RunningCall) -> str:
+        """The subject of a message about ``call``: "the call of enrich on partition 3"."""
+        function = self.stages[task.stage].function
+        if call.partition is not None:
+            return f"the call of {function} on partition {call.partition}"
+        name = f"task {task.task} of stage {abs(task.stage)}"  # with_merges negates the number
+        if function:
+            name += f", which calls {function},"
+        return name
 
     def show(self) -> None:
-        """Log new events, and pass a snapshot to the callback, whose error ends the job."""
-        on_progress, monitor = self.request.on_progress, self.request.monitor
-        self._logged = log_new_events(self.progress.events, self._logged)
-        if on_progress is None and not (monitor and monitor.is_watched):
+        """Log new events, and pass a snapshot to ``on_progress``, whose error fails the job."""
+        self._logged_event_count = log_new_events(self.progress.events, self._logged_event_count)
+        on_progress = self.request.on_progress
+        monitor = self.request.monitor
+        is_watched = monitor is not None and monitor.is_watched
+        if on_progress is None and not is_watched:
             return
         snapshot = self.record()
+        if on_progress is None or self.failure is not None:
+            return
         try:
-            if on_progress is not None and self.failure is None:
-                on_progress(snapshot)
+            on_progress(snapshot)
         except BaseException as error:  # noqa: BLE001 - raised in the job's own task
             self.fail(error)
 
     def record(self) -> Snapshot:
-        """Take a snapshot, and give it to the monitor."""
-        slots, seconds = self._members.slots, self.seconds
-        silences = (
-            0.0 if it.worker.exited or not it.address else it.worker.silent_s for it in slots
-        )
-        snapshot = Snapshot(
-            self.phase,
-            seconds,
-            None,
-            0,
-            0,
-            workers=tuple(member.progress for member in slots),
-            pids=tuple(0 if it.worker.exited else it.worker.process.pid for it in slots),
-            silent_s=tuple(it * (it >= TIMEOUTS.warning_s) for it in silences),
-        )
+        """Take a snapshot of the job's progress, and give it to the monitor."""
+        members = self._members.slots
+        seconds = self.seconds
         stages = self.progress.stages(seconds)
-        snapshot = self.present(
-            replace(
-                snapshot,
-                lost=tuple(self.progress.lost),
-                losses=tuple(self.progress.events),
-                stages=stages,
-                attempts=self.progress.attempts,
-                all_stages=stages,
-                timeline=self.progress.timeline,
-            )
+        snapshot = Snapshot(
+            phase=self.phase,
+            seconds=seconds,
+            rows_total=None,
+            bytes_total=0,
+            files=0,
+            workers=tuple(member.progress for member in members),
+            pids=tuple(map(_live_pid, members)),
+            silent_s=tuple(map(_unresponsive_s, members)),
+            lost=tuple(self.progress.lost_workers),
+            losses=tuple(self.progress.events),
+            stages=stages,
+            attempts=self.progress.attempts,
+            all_stages=stages,
+            timeline=self.progress.timeline,
         )
+        snapshot = self.present(snapshot)
         if self.request.monitor is not None:
             self.request.monitor.record(snapshot)
         return snapshot
 
-    def _check(self) -> None:
-        if self.failure is not None:
-            raise self.failure
+    def summary(
+        self, rows: int, bytes_written: int, partitions: int, notes: Sequence[str]
+    ) -> Summary:
+        """The statistics of the job, which must have ended."""
+        seconds = self.seconds
+        stages = self.progress.stages(seconds)
+        bytes_shuffled = 0
+        for stage in stages:
+            if not self.stages[stage.number].spec.is_durable:
+                bytes_shuffled += stage.size_bytes
+        reports = list(self.progress.lost_workers)
+        for member in self._members:
+            if member.progress is not None:
+                reports.append(member.progress)
+        destination = self.request.destination
+        if destination.is_private:  # the result goes to the caller
+            output = ""
+            bytes_written = 0
+        else:
+            output = display_name(destination.spec.out)
+        return Summary(
+            rows=rows,
+            seconds=seconds,
+            rows_per_second=rows / seconds,
+            bytes_shuffled=bytes_shuffled,
+            bytes_sent=sum(report.bytes_sent for report in reports),
+            bytes_unencoded=sum(report.bytes_unencoded for report in reports),
+            bytes_written=bytes_written,
+            bytes_spilled=sum(stage.spilled_bytes for stage in stages),
+            workers=len(self._members.slots),
+            threads=destination.spec.threads,
+            partitions=partitions,
+            peak_rss_bytes=max((report.peak_rss_bytes for report in reports), default=0),
+            output=output,
+            notes=(*notes, *self.progress.notes),
+            stages=stages,
+            retries=self.progress.retries,
+        )
 
-    def _is_durable(self, stage: int) -> bool:
-        return self.stages[stage].spec.is_durable
+
+def _live_pid(member: Member) -> int:
+    """The process id of a worker; 0 once it has exited."""
+    return 0 if member.worker.exited else member.worker.process.pid
+
+
+def _unresponsive_s(member: Member) -> float:
+    """How long a running worker has been silent; 0 unless that is long enough for a warning."""
+    if member.worker.exited or not member.address:
+        return 0.0
+    silent_s = member.worker.silent_s
+    return silent_s if silent_s >= TIMEOUTS.warning_s else 0.0

@@ -1,4 +1,4 @@
-"""The worker processes of a pool, and the messages to them."""
+"""The members of a pool: starts the worker processes, and queues the commands for each."""
 
 from __future__ import annotations
 
@@ -20,38 +20,63 @@ from laminar.hosting.supervisor import SupervisedWorker, WorkerSupervisor
 
 
 class Member:
-    """A worker process. Its replacement has the same ``number``, and another ``node`` id."""
+    """The driver's record of one worker process.
+
+    A replacement has the same ``number``, which users see, but another ``node`` id.
+    """
 
     def __init__(self, number: int, node: str, worker: SupervisedWorker) -> None:
-        self.number, self.node, self.worker = number, node, worker
+        self.number = number
+        self.node = node
+        self.worker = worker
         self.address = ""
-        """Empty until it is ready."""
+        """Where other workers fetch this worker's outputs; empty until the worker is ready."""
         self.attempts: dict[int, float] = {}
-        """Those that have not ended, each with the time by which it must."""
+        """The deadline of each attempt that has not ended. The worker is killed if one passes."""
         self.calls: dict[int, tuple[RunningCall, float]] = {}
-        """By attempt: the latest report of its call, and when that arrived."""
+        """For each attempt, the latest report of its running call, and when that arrived."""
         self.retry_at: dict[int, float] = {}
-        """The attempts for whose timeout it is being killed."""
+        """When to retry each attempt for whose timeout the worker is being killed."""
         self.is_retired = False
-        self.job = 0
-        """The job that it has begun, and to which the fields below belong."""
-        self.stages: set[int] = set()
-        self.input_versions: dict[tuple[Input, bool], int] = {}
-        self.plans: set[tuple[int, int]] = set()
-        self.progress: WorkerProgress | None = None
+        """Whether the worker is drained, and was told to exit."""
         self._unsent, self._outbox = anyio.create_memory_object_stream[bytes](math.inf)
+
+        self.job = 0
+        """The number of the job that the worker is in, or 0. The fields below belong to it."""
+        self.known_stages: set[int] = set()
+        self.known_plans: set[tuple[int, int]] = set()
+        """The plans that the worker has been sent, as ``(stage, number of the plan)``."""
+        self.input_versions: dict[tuple[Input, bool], int] = {}
+        """The version of the handles that the worker has been sent, by ``(input, is_whole)``."""
+        self.progress: WorkerProgress | None = None
 
     @property
     def name(self) -> str:
-        """Its name in messages, with its pid and machine."""
+        """The worker's name in messages, with its pid and machine."""
         return self.worker.process.name
 
-    def update(self, report: Report) -> None:
-        """Take a report, which omits the rows by partition unless it has new ones."""
-        if report.job != self.job or (progress := report.progress) is None:
+    def begin_job(self, number: int) -> None:
+        """Forget what the worker was sent and has reported in its previous job."""
+        self.job = number
+        self.known_stages = set()
+        self.known_plans = set()
+        self.input_versions = {}
+        self.progress = None
+
+    def limit_attempts(self, deadline: float) -> None:
+        """Require all current attempts to end by ``deadline`` at the latest."""
+        for attempt, previous_deadline in self.attempts.items():
+            self.attempts[attempt] = min(previous_deadline, deadline)
+
+    def update_progress(self, report: Report) -> None:
+        """Store the counters of a periodic report, unless they belong to another job."""
+        progress = report.progress
+        if report.job != self.job or progress is None:
             return
-        self.job = 0 if report.is_last else self.job
+        if report.is_last:
+            self.job = 0
         if self.progress is not None and not progress.partition_rows:
+            # A report omits the rows by partition unless it has new ones.
             progress = replace(progress, partition_rows=self.progress.partition_rows)
         self.progress = progress
 
@@ -62,20 +87,21 @@ class Member:
             self._unsent.send_nowait(data)
 
     async def deliver(self) -> None:
-        """Write the commands, until :meth:`close`."""
+        """Write the queued commands to the process in batches, until :meth:`close`."""
         with self._unsent, self._outbox:
             async for data in self._outbox:
-                more = range(self._outbox.statistics().current_buffer_used)
-                commands = [data, *(self._outbox.receive_nowait() for _ in more)]
+                commands = [data]
+                for _ in range(self._outbox.statistics().current_buffer_used):
+                    commands.append(self._outbox.receive_nowait())
                 await self.worker.process.write(b"".join(commands))
 
     def close(self) -> None:
-        """It has exited."""
+        """Stop accepting commands, because the process has exited."""
         self._unsent.close()
 
 
 class Members:
-    """Starts workers that import ``modules``, and tells each where the others are."""
+    """Starts workers that import ``modules``, and sends each the addresses of its peers."""
 
     def __init__(
         self,
@@ -88,7 +114,8 @@ class Members:
         self.by_worker: dict[SupervisedWorker, Member] = {}
         self.slots: list[Member] = []
         """The latest process with each number; it may have exited."""
-        self._supervisor, self._tasks = supervisor, tasks
+        self._supervisor = supervisor
+        self._tasks = tasks
         cluster = f"laminar-batch-{secrets.token_hex(4)}"
         self._arguments = [
             str(size.threads),
@@ -103,34 +130,44 @@ class Members:
         return iter(self.by_node.values())
 
     async def replenish(self, workers: int) -> None:
-        """Start those that are missing. Raises :class:`~laminar.errors.WorkerError`."""
+        """Start a process for each worker number below ``workers`` that has none.
+
+        Raises :class:`~laminar.errors.WorkerError` if a process cannot be started.
+        """
         async with self._starting:
             for number in range(workers):
-                if number < len(self.slots) and self.slots[number].node in self.by_node:
-                    continue
-                node = f"worker-{number}-{next(self._serials)}"
-                with anyio.CancelScope(shield=True):  # the caller's job may end before the pool
-                    worker = await self._supervisor.spawn(
-                        f"worker {number}", [node, *self._arguments]
-                    )
-                member = self.by_node[node] = self.by_worker[worker] = Member(number, node, worker)
-                self.slots[number : number + 1] = [member]
-                self._tasks.start_soon(member.deliver)
+                is_alive = number < len(self.slots) and self.slots[number].node in self.by_node
+                if not is_alive:
+                    await self._spawn(number)
 
-    def arrived(self, member: Member, address: str) -> None:
-        """It is ready."""
-        self._tell_all(Peers({member.node: address}))
+    async def _spawn(self, number: int) -> None:
+        node = f"worker-{number}-{next(self._serials)}"
+        with anyio.CancelScope(shield=True):  # the caller's job may end before the pool
+            worker = await self._supervisor.spawn(f"worker {number}", [node, *self._arguments])
+        member = Member(number, node, worker)
+        self.by_node[node] = member
+        self.by_worker[worker] = member
+        if number < len(self.slots):
+            self.slots[number] = member
+        else:
+            self.slots.append(member)
+        self._tasks.start_soon(member.deliver)
+
+    def mark_ready(self, member: Member, address: str) -> None:
+        """Record the address of a new worker, and exchange addresses with the ready workers."""
+        self._broadcast(Peers({member.node: address}))
         member.address = address
-        member.send(Peers({other.node: other.address for other in self if other.address}))
+        member.send(Peers({peer.node: peer.address for peer in self if peer.address}))
 
     def remove(self, member: Member) -> None:
-        """It has exited."""
-        del self.by_node[member.node], self.by_worker[member.worker]
+        """Forget a worker that has exited, and notify its peers."""
+        del self.by_node[member.node]
+        del self.by_worker[member.worker]
         member.close()
         if member.address:
-            self._tell_all(Peers({member.node: None}))
+            self._broadcast(Peers({member.node: None}))
 
-    def _tell_all(self, command: Peers) -> None:
+    def _broadcast(self, command: Peers) -> None:
         data = encode_command(command)
         for member in self:
             if member.address:

@@ -1,10 +1,10 @@
-"""The course that every job of tasks takes: open its output, run its stages, and publish."""
+"""Runs a program on a pool: opens the output, runs the stages, and publishes the result."""
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -34,28 +34,31 @@ class Outcome:
 
 
 class Program(Protocol):
-    """A kind of job."""
+    """The logic of one kind of job: a SQL query, or ``map_partitions``."""
 
     @property
     def spec(self) -> JobSpec:
-        """Its inputs, its output and the size of its workers."""
+        """The job's inputs, its output and the size of its workers."""
 
     @property
     def writes_files(self) -> bool:
-        """Otherwise ``spec.out`` is a temporary folder, where the result waits for the caller."""
+        """Whether the result is published as files.
+
+        If not, ``spec.out`` is a temporary folder, where the result waits for the caller.
+        """
 
     @property
     def calls(self) -> CallOptions:
-        """What happens to calls of the user's functions that fail or hang."""
+        """The retries and the timeout for calls of the user's functions."""
 
     def settings(self, destination: Destination) -> JobSettings:
-        """What the workers need for all its tasks."""
+        """The settings that the workers need for all tasks of the job."""
 
     async def run(self, job: Job, pool: Pool, output: TaskOutput, *, cautious: bool) -> Outcome:
-        """Run its stages; if ``cautious``, conclude nothing from samples of the inputs."""
+        """Run the job's stages; if ``cautious``, conclude nothing from samples of the inputs."""
 
     def completed(self, summary: Summary) -> Summary:
-        """``summary`` as this kind of job reports it."""
+        """Adapt the final ``summary`` to what this kind of job reports."""
 
 
 async def run_program(
@@ -66,51 +69,71 @@ async def run_program(
     wants_totals: bool = True,
     monitor: Monitor | None = None,
 ) -> Summary:
-    """Returns when the result is published, or is in ``program.spec.out``.
+    """Run ``program`` until its result is published, or is in ``program.spec.out``.
+
+    If a sample of the inputs proves misleading, for example about a column's type, the program runs
+    once more without relying on samples.
 
     Raises a :class:`~laminar.errors.LaminarError`. A failure or cancellation leaves no output.
     """
-    started, is_watched = time.perf_counter(), bool(monitor and monitor.is_watched)
+    started = time.perf_counter()
+    is_watched = monitor is not None and monitor.is_watched
     if monitor is not None:
-        monitor.begin(
-            program.spec if program.writes_files else replace(program.spec, out=os.devnull)
-        )
+        displayed_spec = program.spec
+        if not program.writes_files:
+            displayed_spec = replace(displayed_spec, out=os.devnull)
+        monitor.begin(displayed_spec)
 
-    def request_for(to: Destination) -> JobRequest:
+    def request_for(destination: Destination) -> JobRequest:
         settings = replace(
-            program.settings(to),
+            program.settings(destination),
             spill_dirs=program.spec.spill_dirs,
             samples_keys=is_watched,
             call_timeout_s=program.calls.task_timeout_s,
             excessive_bytes=excessive_bytes(program.spec.memory_limit_bytes),
         )
-        totals, retries = wants_totals or is_watched, program.calls.retry_count
-        return JobRequest(settings, to, started, on_progress, totals, retries, monitor)
-
-    async def attempt(*, cautious: bool) -> Summary:
-        # What a misled attempt has finished may be wrong, so the next one does not resume it.
-        spec = replace(program.spec, resume=False) if cautious else program.spec
-        with ExitStack() as stack:
-            opening = task_output(spec, writes_files=program.writes_files)
-            output = await anyio.to_thread.run_sync(stack.enter_context, opening)
-            async with pool.job(request_for(output.destination)) as job:
-                outcome = await program.run(job, pool, output, cautious=cautious)
-            files = outcome.result.files
-            job.enter("publishing" if program.writes_files else job.phase)
-            try:
-                published = await anyio.to_thread.run_sync(
-                    output.publish, files, outcome.result.schema
-                )
-            finally:
-                job.record()
-        rows, size = sum(it.rows for it in files), sum(it.size_bytes for it in files)
-        summary = job.summary(
-            rows, size, outcome.partitions, (*outcome.notes, *outcome.result.notes)
+        return JobRequest(
+            settings,
+            destination,
+            started,
+            on_progress,
+            wants_totals=wants_totals or is_watched,
+            retries=program.calls.retry_count,
+            monitor=monitor,
         )
-        return published.added_to(program.completed(summary))
 
     try:
-        return await attempt(cautious=False)
-    except MISLED as misled:
-        summary = await attempt(cautious=True)
-        return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
+        return await _run_once(program, pool, request_for, cautious=False)
+    except MISLED as error:
+        summary = await _run_once(program, pool, request_for, cautious=True)
+        return replace(summary, notes=(*summary.notes, f"read twice: {error}"))
+
+
+async def _run_once(
+    program: Program,
+    pool: Pool,
+    request_for: Callable[[Destination], JobRequest],
+    *,
+    cautious: bool,
+) -> Summary:
+    spec = program.spec
+    if cautious:
+        spec = replace(spec, resume=False)  # what the misled run has finished may be wrong
+    with ExitStack() as stack:
+        output_context = task_output(spec, writes_files=program.writes_files)
+        output = await anyio.to_thread.run_sync(stack.enter_context, output_context)
+        async with pool.job(request_for(output.destination)) as job:
+            outcome = await program.run(job, pool, output, cautious=cautious)
+        files = outcome.result.files
+        job.enter_phase("publishing" if program.writes_files else job.phase)
+        try:
+            published = await anyio.to_thread.run_sync(output.publish, files, outcome.result.schema)
+        finally:
+            job.record()
+    summary = job.summary(
+        rows=sum(file.rows for file in files),
+        bytes_written=sum(file.size_bytes for file in files),
+        partitions=outcome.partitions,
+        notes=(*outcome.notes, *outcome.result.notes),
+    )
+    return published.added_to(program.completed(summary))

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
-from laminar.batch.exchange.merge_plan import Ranging, plan_merge
+from laminar.batch.exchange.merge_plan import MergePlan, Ranging, plan_merge
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.protocol import DefineStage, Output, encode_command
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
@@ -23,72 +23,92 @@ class Stage:
     number: int
     description: str
     spec: StageSpec
+    """The scheduler's view of the tasks: their sizes, inputs and constraints."""
     work: Work
     arguments: Sequence[Any]
     activity: Callable[[int], str]
-    """What a task does, to follow "while" in a message."""
+    """Describes what the task with a given index does, to follow "while" in a message."""
     check: Callable[[int, Output], None] | None = None
-    """Called with each task that finishes; its error ends the job early."""
+    """A hook for the index and the output of each finished task; its error fails the job early."""
     portions: Sequence[Sequence[Portion]] = ()
     """What each task reads of the inputs in its spec. Empty if no task has an input."""
     plans: Sequence[Any] = ()
+    """Data that only some tasks share. A worker gets a plan with the first task that needs it."""
     plan_numbers: Sequence[int] = ()
-    """Data that only some tasks share, and the position in ``plans`` for each task."""
+    """For each task, an index into ``plans``."""
     partitions: int = 1
+    """The number of partitions in each output."""
     readers: int = 1
-    """The partitions of its outputs, and about how many tasks will divide them."""
+    """About how many tasks of a later stage will divide those partitions among them."""
     keeps_thread: bool = False
+    """Whether the tasks run in the one thread that a worker has for users' functions."""
     ranging: Ranging | None = None
-    """See :class:`~laminar.batch.protocol.DefineStage`."""
+    """How the tasks group partitions into ranges; set only if the outputs will be merged."""
     follows: tuple[int, ...] = ()
-    """Stages that it depends on without reading their outputs."""
+    """The stages that this stage depends on without reading their outputs, for the report."""
     function: str = ""
-    """The names of the user's functions that it calls."""
+    """The names of the user's functions that the tasks call."""
     name_of: Callable[[int], str] | None = None
-    """What a task works on, if its number says little."""
+    """Names what a task works on, where its index would say little in the report."""
     on_result: Callable[[int, Any], None] | None = None
-    """Called with the partition and the result of a call, before its task has finished."""
+    """A hook for the partition and the result of each call, before its task has finished."""
+
+    def input_stages(self) -> list[int]:
+        """The numbers of the stages whose outputs the tasks read, in ascending order."""
+        numbers = set()
+        for task in self.spec.tasks:
+            for source in task.inputs:
+                numbers.add(source.stage)
+        return sorted(numbers)
 
     @cached_property
     def definition(self) -> bytes:
-        """The command that gives the stage to a worker."""
-        return encode_command(
-            DefineStage(
-                self.number, self.work, self.ranging, self.keeps_thread, self.spec.prefetches
-            )
+        """The ``DefineStage`` command, which is encoded once for all workers."""
+        command = DefineStage(
+            self.number, self.work, self.ranging, self.keeps_thread, self.spec.prefetches
         )
+        return encode_command(command)
 
 
 def with_merges(stage: Stage, cluster: WorkerSize) -> list[Stage]:
-    """``stage`` alone, or else its tasks under the negated number, and then their merges.
+    """Return ``[stage]`` for a small stage, and ``[write stage, merge stage]`` for a large one.
 
-    The merges take the number of ``stage``, so its readers need not know whether it was merged.
+    If stage 3 is large, its own tasks become stage -3 and the merges become stage 3. Readers of
+    stage 3 therefore need not know whether it was merged.
     """
-    sizes = [task.size_bytes for task in stage.spec.tasks]
-    plan = plan_merge(len(sizes), sum(sizes), stage.partitions, stage.readers, cluster)
+    task_bytes = [task.size_bytes for task in stage.spec.tasks]
+    plan = plan_merge(len(task_bytes), sum(task_bytes), stage.partitions, stage.readers, cluster)
     if plan is None:
         return [stage]
     spec = replace(stage.spec, bundle_starts=[bundle.start for bundle in plan.bundles])
-    writing = replace(stage, number=-stage.number, spec=spec, ranging=plan.ranging)
-    arguments = [
-        (Input(writing.number, bundle), band) for band in plan.bands for bundle in plan.bundles
-    ]
-    tasks = [
-        TaskSpec(sum(sizes[source.tasks.start : source.tasks.stop]) // len(plan.bands), (source,))
-        for source, _ in arguments
-    ]
+    write_stage = replace(stage, number=-stage.number, spec=spec, ranging=plan.ranging)
+    return [write_stage, _merge_stage(stage, plan, task_bytes)]
+
+
+def _merge_stage(stage: Stage, plan: MergePlan, task_bytes: Sequence[int]) -> Stage:
+    """The stage that merges the outputs of ``stage``, with a task for each band of each bundle."""
+    tasks = []
+    arguments = []
+    portions = []
+    for band in plan.bands:
+        for bundle in plan.bundles:
+            source = Input(-stage.number, bundle)
+            bundle_bytes = sum(task_bytes[bundle.start : bundle.stop])
+            tasks.append(TaskSpec(bundle_bytes // len(plan.bands), (source,)))
+            arguments.append((source, band))
+            portions.append([Portion(source, band)])
 
     def activity(task: int) -> str:
-        bundle = arguments[task][0].tasks
+        source, _ = arguments[task]
+        bundle = source.tasks
         return f"merging the outputs of tasks {bundle[0]} to {bundle[-1]} of {stage.description}"
 
-    merging = Stage(
+    return Stage(
         stage.number,
         stage.description,
         StageSpec(tasks, replaces_inputs=True),
         MergeWork(plan.ranging, plan.window_bytes),
         arguments,
         activity,
-        portions=[[Portion(*argument)] for argument in arguments],
+        portions=portions,
     )
-    return [writing, merging]

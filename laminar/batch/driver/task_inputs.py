@@ -1,4 +1,8 @@
-"""Tells workers where the inputs of their tasks are."""
+"""Tells workers where the inputs of their tasks are, like Spark's map output tracker.
+
+A worker gets the handles of an input with its first task that reads the input, and again only after
+an output has moved or was recomputed. See :mod:`laminar.batch.exchange.shares`.
+"""
 
 from __future__ import annotations
 
@@ -14,54 +18,66 @@ from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import Input
 
 
-class _Version:
+class _InputVersion:
     """The outputs of an input at one time. Commands are encoded once for all workers."""
 
     def __init__(self, source: Input, number: int, outputs: Sequence[Output]) -> None:
-        self.source, self.number = source, number
+        self.source = source
+        self.number = number
         self.handles = [output.handle for output in outputs if output.handle]
         self.digest = xxh3_128_digest(b" ".join(output.digest for output in outputs))
-        self.table: SizeTable | None = None
+        self.size_table: SizeTable | None = None
 
     @cached_property
     def whole_command(self) -> bytes:
+        """The handles with their sizes, for tasks that read all partitions."""
         handles = tuple(without_empty_partitions(handle) for handle in self.handles if handle.rows)
-        return encode_command(Inputs(self.source, True, handles, self.digest))
+        command = Inputs(self.source, is_whole=True, outputs=handles, digest=self.digest)
+        return encode_command(command)
 
     @cached_property
     def bare_command(self) -> bytes:
+        """The handles without sizes, for tasks that carry the sizes of their own partitions."""
         handles = tuple(handle._bare() for handle in self.handles)
-        return encode_command(Inputs(self.source, False, handles, self.digest))
+        command = Inputs(self.source, is_whole=False, outputs=handles, digest=self.digest)
+        return encode_command(command)
 
 
 class TaskInputs:
-    """The inputs of one job's tasks."""
+    """A cache of the handles and sizes that the tasks of one job read."""
 
     def __init__(self, scheduler: Scheduler[Output]) -> None:
         self._scheduler = scheduler
-        self._versions: dict[Input, _Version] = {}
+        self._versions: dict[Input, _InputVersion] = {}
 
     def prepare(self, member: Member, portion: Portion) -> Share | None:
-        """Send the handles that ``member`` lacks, and return the sizes of ``portion``."""
-        version, is_whole = self._current(portion.source), portion.partitions is None
+        """Send the handles that ``member`` lacks, and return the sizes of ``portion``.
+
+        Returns None for a whole input, whose sizes are in the handles.
+        """
+        version = self._current_version(portion.source)
+        is_whole = portion.partitions is None
         if member.input_versions.get((portion.source, is_whole)) != version.number:
             member.input_versions[portion.source, is_whole] = version.number
             member.send(version.whole_command if is_whole else version.bare_command)
         if portion.partitions is None:
             return None
-        version.table = version.table or SizeTable(version.handles)
-        return version.table.share(portion.partitions)
+        if version.size_table is None:
+            version.size_table = SizeTable(version.handles)
+        return version.size_table.share(portion.partitions)
 
     def forget(self, sources: Iterable[Input]) -> None:
         """Free what is cached for inputs that only a rerun would read."""
         for source in sources:
             self._versions.pop(source, None)
 
-    def _current(self, source: Input) -> _Version:
-        number, earlier = self._scheduler.version(source), self._versions.get(source)
-        if earlier is not None and earlier.number == number:
-            return earlier
-        version = self._versions[source] = _Version(source, number, self._scheduler.outputs(source))
-        if earlier is not None and earlier.digest == version.digest:
-            version.table = earlier.table  # outputs have moved, but have the same rows
+    def _current_version(self, source: Input) -> _InputVersion:
+        number = self._scheduler.version(source)
+        cached = self._versions.get(source)
+        if cached is not None and cached.number == number:
+            return cached
+        version = _InputVersion(source, number, self._scheduler.outputs(source))
+        self._versions[source] = version
+        if cached is not None and cached.digest == version.digest:
+            version.size_table = cached.size_table  # outputs have moved, but have the same rows
         return version

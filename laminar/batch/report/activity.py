@@ -1,33 +1,37 @@
-"""Converts a run's snapshot into the dashboard's model. Pure."""
+"""Converts a job's ``Snapshot`` into an ``Activity``, the model of the dashboard and report. Pure.
+
+Reports get shared, so secrets are removed from all text that can come from the user.
+"""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import fields, replace
 from functools import partial
-from itertools import count
 from operator import attrgetter
 from typing import Final, NamedTuple
 
 from laminar.admin.overview import Activity, Figure, Headline, StageView, TaskBar, WorkerRow
-from laminar.batch.report.diagnosis import hot_key_text, limit_of
+from laminar.batch.report.diagnosis import describe_bottleneck, hot_key_text
 from laminar.batch.request.spec import JobSpec
-from laminar.batch.summary import Snapshot, StageProgress, WorkerProgress
+from laminar.batch.summary import Snapshot, StageProgress, TaskAttempt, WorkerProgress
 from laminar.errors import NAMED_MAX
 from laminar.io.location import display_name, location
 from laminar.storage.cloud.names import is_remote
 from laminar.support.redaction import for_sharing
 
 NOTES_PER_END: Final = 10
+"""A long list of notes is cut to this many from its start and this many from its end."""
+
+_STARTING_WORKER: Final = WorkerProgress("starting", 0, 0, 0, 0, 0, 0, 0)
 
 
 class CallState(NamedTuple):
-    """What the snapshots of a job do not say."""
+    """The facts about a user's call, such as ``laminar.sql``, that its job's snapshots lack."""
 
     title: str
     outcome: str = ""
-    """Empty until the call has ended."""
+    """``finished``, ``failed`` or ``interrupted``; empty until the call has ended."""
     error: str = ""
     planning_s: float = 0.0
     notes: tuple[str, ...] = ()
@@ -36,131 +40,54 @@ class CallState(NamedTuple):
 
 
 def run_activity(spec: JobSpec | None, snapshot: Snapshot, call: CallState) -> Activity:
-    """The activity of a job; ``spec`` is None until it is planned."""
-    stages, public = snapshot.all_stages, partial(_public, call.secrets)
-    workers = tuple(map(_worker, count(), snapshot.workers, snapshot.silent_s))
-    if snapshot.stages:  # the workers of a query do not count the rows that they read
-        workers = tuple(replace(worker, figures=worker.figures[-2:]) for worker in workers)
-    rows = snapshot.partition_rows
-    partitions = snapshot.computed[1] if snapshot.computed else spec.partitions if spec else 0
-    limit = limit_of(stages, snapshot.seconds, call.planning_s, _buckets(spec))
-    headline = _headline(snapshot, call)
-    keys = f" by {', '.join(spec.by)}" if spec and spec.by else ""
-    if call.error:
-        reason = public(call.error).partition("\n")[0].removesuffix(":")
-        headline = replace(headline, state=f"{call.outcome}: {reason}")
+    """Build the dashboard's model of a job; ``spec`` is None until the job is planned."""
+    sanitize = partial(_sanitize, call.secrets)
+    stages = snapshot.all_stages
+    bottleneck = describe_bottleneck(stages, snapshot.seconds, call.planning_s, _bucket_names(spec))
+    waited_s = {}
+    for (sender, receiver), seconds in snapshot.waited_s.items():
+        waited_s[_worker_name(sender), _worker_name(receiver)] = seconds
     return Activity(
-        headline=replace(headline, title=public(call.title + keys), subtitle=public(_places(spec))),
+        headline=_headline(spec, snapshot, call, sanitize),
         totals=tuple(_totals(snapshot)),
-        workers=workers,
-        waited_s={
-            (_name(waiter), _name(awaited)): seconds
-            for (waiter, awaited), seconds in snapshot.waited_s.items()
-        },
-        partition_rows=[rows.get(partition, 0) for partition in range(partitions)],
-        notes=tuple(map(public, _notes(snapshot, call, limit))),
-        attempts=_bars(snapshot, has_ended=bool(call.outcome)),
-        graph=tuple(_stage(stage, public) for stage in stages),
-        limit=public(limit),
-        error=public(call.error),
+        workers=tuple(_worker_rows(snapshot)),
+        waited_s=waited_s,
+        partition_rows=_partition_rows(spec, snapshot),
+        notes=tuple(map(sanitize, _notes(snapshot, call, bottleneck))),
+        attempts=_bars_by_worker(snapshot, has_ended=bool(call.outcome)),
+        graph=tuple(_stage_view(stage, sanitize) for stage in stages),
+        limit=sanitize(bottleneck),
+        error=sanitize(call.error),
     )
 
 
-def _public(secrets: Collection[str], text: str) -> str:
-    """A file name that is not UTF-8 has surrogates, which JSON cannot hold."""
+def _sanitize(secrets: Collection[str], text: str) -> str:
+    """Hide secrets, and escape the surrogates of non-UTF-8 file names, which JSON cannot hold."""
     return for_sharing(text, secrets).encode(errors="backslashreplace").decode()
 
 
-def _totals(snapshot: Snapshot) -> Iterator[Figure]:
-    if snapshot.stages:
-        yield Figure("rows emitted", sum(stage.rows for stage in snapshot.stages), "rows")
-    else:
-        unencoded = sum(worker.bytes_unencoded for worker in snapshot.workers if worker)
-        yield Figure("rows read", snapshot.rows_read, "rows")
-        yield Figure("rows written", snapshot.rows_written, "rows")
-        yield Figure("input read", snapshot.bytes_read, "bytes")
-        yield Figure("before compression", unencoded, "bytes")
-    yield Figure("exchanged", sum(map(_sent, snapshot.workers)), "bytes")
-    yield Figure("spilled", sum(stage.spilled_bytes for stage in snapshot.all_stages), "bytes")
+def _headline(
+    spec: JobSpec | None, snapshot: Snapshot, call: CallState, sanitize: Callable[[str], str]
+) -> Headline:
+    title = call.title
+    if spec is not None and spec.by:
+        title += f" by {', '.join(spec.by)}"
+    state = call.outcome or snapshot.phase
+    if call.error:
+        first_line, _, _ = sanitize(call.error).partition("\n")
+        state = f"{call.outcome}: {first_line.removesuffix(':')}"
 
-
-def _notes(snapshot: Snapshot, call: CallState, limit: str) -> list[str]:
-    hot = (hot_key_text(stage) for stage in snapshot.all_stages if stage.hot_key)
-    keys = [f"hot key: {text}" for text in hot if text not in limit]
-    notes = list(dict.fromkeys([*keys, *snapshot.losses, *call.notes]))
-    if len(notes) > 2 * NOTES_PER_END + 1:
-        notes[NOTES_PER_END:-NOTES_PER_END] = [
-            f"{len(notes) - 2 * NOTES_PER_END:,} more in the log"
-        ]
-    return notes
-
-
-def _stage(stage: StageProgress, public: Callable[[str], str]) -> StageView:
-    phases = {
-        "reading": stage.reading_s,
-        "fetching": stage.fetching_s,
-        "computing": stage.computing_s,
-        "writing": stage.writing_s,
-    }
-    same = {key.name: getattr(stage, key.name) for key in fields(StageView) if key.name != "phases"}
-    view = StageView(**same, phases=phases)
-    return replace(
-        view, description=public(view.description), largest_task=public(view.largest_task)
-    )
-
-
-def _bars(snapshot: Snapshot, *, has_ended: bool) -> dict[str, list[TaskBar]]:
-    by_worker: dict[str, list[TaskBar]] = {}
-    for attempt in sorted(snapshot.timeline, key=attrgetter("started_s")):
-        tasks = f"task {attempt.task}" if attempt.count == 1 else f"{attempt.count:,} tasks"
-        bar = TaskBar(
-            f"stage {attempt.stage}, {tasks}",
-            round(attempt.started_s, 4),
-            round(snapshot.seconds if attempt.ended_s is None else attempt.ended_s, 4),
-            "cancelled" if has_ended and attempt.state == "running" else attempt.state,
-            attempt.is_retry,
-            attempt.stage,
-            attempt.count,
-            attempt.is_lost,
-        )
-        by_worker.setdefault(_name(attempt.worker), []).append(bar)
-    return by_worker
-
-
-def _places(spec: JobSpec | None) -> str:
-    """The inputs and the output. ``out`` is the null device if the caller gets the result."""
-    if spec is None:
-        return ""
-    inputs = [given.name for given in spec.named_inputs] or [
-        display_name(location(name)) for name in spec.inputs
-    ]
-    out = "" if str(spec.out) == os.devnull else f" → {display_name(spec.out)}"
-    return ", ".join(inputs[:NAMED_MAX]) + " …" * (len(inputs) > NAMED_MAX) + out
-
-
-def _buckets(spec: JobSpec | None) -> str:
-    places = filter(is_remote, (*spec.inputs, str(spec.out))) if spec else ()
-    buckets = ("/".join(display_name(location(place)).split("/")[:3]) for place in places)
-    return ", ".join(list(dict.fromkeys(buckets))[:NAMED_MAX])
-
-
-def _headline(snapshot: Snapshot, call: CallState) -> Headline:
-    """A query has no total to measure its progress against: stages are planned as it runs."""
-    read = written = left_s = None
-    if snapshot.rows_total:
-        read = min(1.0, snapshot.rows_read / snapshot.rows_total)
-        written = min(1.0, snapshot.rows_written / snapshot.rows_total)
-    elif snapshot.bytes_total:
-        read = min(1.0, snapshot.bytes_read / snapshot.bytes_total)
-    if snapshot.computed:
-        read, written = 1.0 if read is None else read, snapshot.computed[0] / snapshot.computed[1]
-    # Reading and writing each count as half of the work.
-    done = read if written is None or read is None else (read + written) / 2
+    read, written = _progress_fractions(snapshot)
+    done = read
+    if read is not None and written is not None:
+        done = (read + written) / 2  # reading and writing each count as half of the work
+    left_s = None
     if done and not call.outcome:
         left_s = snapshot.seconds * (1 - done) / done
     return Headline(
-        title=call.title,
-        state=call.outcome or snapshot.phase,
+        title=sanitize(title),
+        subtitle=sanitize(_subtitle(spec)),
+        state=state,
         seconds=snapshot.seconds,
         read=read,
         written=written,
@@ -171,23 +98,163 @@ def _headline(snapshot: Snapshot, call: CallState) -> Headline:
     )
 
 
-def _worker(number: int, progress: WorkerProgress | None, silent_s: float) -> WorkerRow:
-    state = progress.state if progress else "starting"
-    return WorkerRow(
-        _name(number),
-        f"unresponsive for {silent_s:.0f} s" if silent_s else state,
-        (
-            Figure("read", progress.rows_read if progress else 0, "rows"),
-            Figure("wrote", progress.rows_written if progress else 0, "rows"),
-            Figure("sent", _sent(progress), "bytes"),
-            Figure("memory", progress.rss_bytes if progress else 0, "bytes"),
-        ),
+def _progress_fractions(snapshot: Snapshot) -> tuple[float | None, float | None]:
+    """The fractions of the input read and of the output written; None where there is no total.
+
+    A query has neither total, because its stages are planned as it runs.
+    """
+    read = written = None
+    if snapshot.rows_total:
+        read = min(1.0, snapshot.rows_read / snapshot.rows_total)
+        written = min(1.0, snapshot.rows_written / snapshot.rows_total)
+    elif snapshot.bytes_total:
+        read = min(1.0, snapshot.bytes_read / snapshot.bytes_total)
+    if snapshot.computed:
+        finished_partitions, all_partitions = snapshot.computed
+        written = finished_partitions / all_partitions
+        if read is None:
+            read = 1.0
+    return read, written
+
+
+def _subtitle(spec: JobSpec | None) -> str:
+    """The inputs and the output, like ``orders, items → out``."""
+    if spec is None:
+        return ""
+    if spec.named_inputs:
+        input_names = [named_input.name for named_input in spec.named_inputs]
+    else:
+        input_names = [display_name(location(path)) for path in spec.inputs]
+    text = ", ".join(input_names[:NAMED_MAX])
+    if len(input_names) > NAMED_MAX:
+        text += " …"
+    if str(spec.out) != os.devnull:  # the null device means that the caller gets the result
+        text += f" → {display_name(spec.out)}"
+    return text
+
+
+def _bucket_names(spec: JobSpec | None) -> str:
+    """The buckets that the job reads or writes, like ``s3://lake, s3://results``."""
+    if spec is None:
+        return ""
+    buckets: dict[str, None] = {}
+    for path in (*spec.inputs, str(spec.out)):
+        if is_remote(path):
+            url_parts = display_name(location(path)).split("/")
+            scheme_and_bucket = "/".join(url_parts[:3])
+            buckets[scheme_and_bucket] = None
+    return ", ".join(list(buckets)[:NAMED_MAX])
+
+
+def _is_query(snapshot: Snapshot) -> bool:
+    """Whether the job is a SQL query; only those fill ``Snapshot.stages``."""
+    return bool(snapshot.stages)
+
+
+def _totals(snapshot: Snapshot) -> Iterator[Figure]:
+    workers = [worker for worker in snapshot.workers if worker is not None]
+    if _is_query(snapshot):
+        yield Figure("rows emitted", sum(stage.rows for stage in snapshot.stages), "rows")
+    else:
+        bytes_unencoded = sum(worker.bytes_unencoded for worker in workers)
+        yield Figure("rows read", snapshot.rows_read, "rows")
+        yield Figure("rows written", snapshot.rows_written, "rows")
+        yield Figure("input read", snapshot.bytes_read, "bytes")
+        yield Figure("before compression", bytes_unencoded, "bytes")
+    yield Figure("exchanged", sum(worker.bytes_sent for worker in workers), "bytes")
+    yield Figure("spilled", sum(stage.spilled_bytes for stage in snapshot.all_stages), "bytes")
+
+
+def _worker_rows(snapshot: Snapshot) -> Iterator[WorkerRow]:
+    workers = zip(snapshot.workers, snapshot.silent_s, strict=False)
+    for number, (last_report, silent_s) in enumerate(workers):
+        progress = last_report or _STARTING_WORKER
+        state = f"unresponsive for {silent_s:.0f} s" if silent_s else progress.state
+        figures = []
+        if not _is_query(snapshot):  # the workers of a query do not count the rows that they read
+            figures.append(Figure("read", progress.rows_read, "rows"))
+            figures.append(Figure("wrote", progress.rows_written, "rows"))
+        figures.append(Figure("sent", progress.bytes_sent, "bytes"))
+        figures.append(Figure("memory", progress.rss_bytes, "bytes"))
+        yield WorkerRow(_worker_name(number), state, tuple(figures))
+
+
+def _worker_name(number: int) -> str:
+    return f"worker {number}"
+
+
+def _partition_rows(spec: JobSpec | None, snapshot: Snapshot) -> list[int]:
+    if snapshot.computed:
+        _, partitions = snapshot.computed
+    elif spec is not None:
+        partitions = spec.partitions
+    else:
+        return []
+    rows = snapshot.partition_rows
+    return [rows.get(partition, 0) for partition in range(partitions)]
+
+
+def _notes(snapshot: Snapshot, call: CallState, bottleneck: str) -> list[str]:
+    """The hot keys that ``bottleneck`` does not name, the job's events, and the call's notes."""
+    hot_keys = []
+    for stage in snapshot.all_stages:
+        if stage.hot_key:
+            text = hot_key_text(stage)
+            if text not in bottleneck:
+                hot_keys.append(f"hot key: {text}")
+    notes = list(dict.fromkeys([*hot_keys, *snapshot.losses, *call.notes]))
+    omitted_count = len(notes) - 2 * NOTES_PER_END
+    if omitted_count > 1:
+        notes[NOTES_PER_END:-NOTES_PER_END] = [f"{omitted_count:,} more in the log"]
+    return notes
+
+
+def _stage_view(stage: StageProgress, sanitize: Callable[[str], str]) -> StageView:
+    return StageView(
+        number=stage.number,
+        description=sanitize(stage.description),
+        inputs=stage.inputs,
+        is_finished=stage.is_finished,
+        seconds=stage.seconds,
+        rows=stage.rows,
+        size_bytes=stage.size_bytes,
+        spilled_bytes=stage.spilled_bytes,
+        tasks=stage.tasks,
+        tasks_finished=stage.tasks_finished,
+        retries=stage.retries,
+        median_s=stage.median_s,
+        largest_s=stage.largest_s,
+        largest_task=sanitize(stage.largest_task),
+        phases={
+            "reading": stage.reading_s,
+            "fetching": stage.fetching_s,
+            "computing": stage.computing_s,
+            "writing": stage.writing_s,
+        },
     )
 
 
-def _sent(progress: WorkerProgress | None) -> int:
-    return progress.bytes_sent if progress else 0
+def _bars_by_worker(snapshot: Snapshot, *, has_ended: bool) -> dict[str, list[TaskBar]]:
+    bars: dict[str, list[TaskBar]] = {}
+    for attempt in sorted(snapshot.timeline, key=attrgetter("started_s")):
+        bar = _task_bar(attempt, snapshot.seconds, job_has_ended=has_ended)
+        bars.setdefault(_worker_name(attempt.worker), []).append(bar)
+    return bars
 
 
-def _name(worker: int) -> str:
-    return f"worker {worker}"
+def _task_bar(attempt: TaskAttempt, now: float, *, job_has_ended: bool) -> TaskBar:
+    tasks = f"task {attempt.task}" if attempt.count == 1 else f"{attempt.count:,} tasks"
+    end_s = now if attempt.ended_s is None else attempt.ended_s
+    state = attempt.state
+    if job_has_ended and state == "running":
+        state = "cancelled"
+    return TaskBar(
+        f"stage {attempt.stage}, {tasks}",
+        round(attempt.started_s, 4),
+        round(end_s, 4),
+        state,
+        attempt.is_retry,
+        attempt.stage,
+        attempt.count,
+        attempt.is_lost,
+    )

@@ -1,4 +1,11 @@
-"""Says in one sentence what has limited a job. Pure."""
+"""Names the bottleneck of a job in one sentence. Pure.
+
+For example: "Stage 2 took 8.0 s of 10.0 s, limited by the function enrich: 90% of its tasks' time."
+
+If planning, startup or publishing took longer than the stages, that is the bottleneck. Otherwise
+the sentence names the costliest stage and the first cause that applies: lost work, the object
+store, a hot key, one long task, or the phase in which the tasks spent most time.
+"""
 
 from __future__ import annotations
 
@@ -16,66 +23,100 @@ OVERHEAD_MIN_S: Final = 3.0
 """Every job takes a moment to start, which says nothing about this one."""
 
 
-def limit_of(stages: Sequence[StageProgress], seconds: float, planning_s: float, store: str) -> str:
-    """``seconds`` is the job's time, which follows ``planning_s``. ``store`` names its buckets."""
+def describe_bottleneck(
+    stages: Sequence[StageProgress], seconds: float, planning_s: float, buckets: str
+) -> str:
+    """The sentence about a job's bottleneck; empty if the job has no stage yet.
+
+    ``seconds`` is the job's time after the ``planning_s`` of planning. ``buckets`` names the
+    buckets that the job uses, if any.
+    """
     if not stages:
         return ""
-    stage, whole = max(stages, key=_weight), duration(planning_s + seconds)
-    first_s = min(other.started_s + other.waiting_s for other in stages)
-    last_s = max(other.started_s + other.seconds for other in stages)
-    in_store = f" in the object store ({store})" * bool(store)
+    job_time = duration(planning_s + seconds)
+    first_task_s = min(stage.started_s + stage.waiting_s for stage in stages)
+    last_task_s = max(stage.started_s + stage.seconds for stage in stages)
+    in_store = f" in the object store ({buckets})" if buckets else ""
     overhead_s, overhead = max(
         (planning_s, f"planning, which lists and inspects the inputs{in_store}"),
-        (first_s, "the wait for its first worker"),
-        (seconds - last_s, f"publishing its output{in_store}"),
+        (first_task_s, "the wait for its first worker"),
+        (seconds - last_task_s, f"publishing its output{in_store}"),
     )
-    if overhead_s > max(OVERHEAD_MIN_S, last_s - first_s):
-        return f"The job was limited by {overhead}: {duration(overhead_s)} of {whole}."
-    sources = [other for other in stages if other.number in (stage.number, *stage.inputs)]
-    hottest = max(sources, key=lambda other: other.hot_key_share * other.rows)
-    took = f"Stage {stage.number} took {duration(stage.seconds - stage.waiting_s)} of {whole}"
+    if overhead_s > max(OVERHEAD_MIN_S, last_task_s - first_task_s):
+        return f"The job was limited by {overhead}: {duration(overhead_s)} of {job_time}."
+
+    stage = max(stages, key=_cost_s)
+    stage_and_inputs = [other for other in stages if other.number in (stage.number, *stage.inputs)]
+    most_skewed = max(stage_and_inputs, key=_hot_key_rows)
+    timing = f"Stage {stage.number} took {duration(_running_s(stage))} of {job_time}"
     if stage.waiting_s > MAJOR_SHARE * stage.seconds:
-        took += f" after waiting {duration(stage.waiting_s)} for a worker"
-    return f"{took}, {_cause(stage, hottest, store)}."
+        timing += f" after waiting {duration(stage.waiting_s)} for a worker"
+    return f"{timing}, {_describe_cause(stage, most_skewed, buckets)}."
 
 
 def hot_key_text(stage: StageProgress) -> str:
-    """The hot key among the rows that ``stage`` has shuffled."""
+    """Describe the hot key among the rows that ``stage`` has shuffled."""
     return f"{stage.hot_key}, with {stage.hot_key_share:.0%} of the rows of stage {stage.number}"
 
 
-def _weight(stage: StageProgress) -> float:
-    """Stages overlap, so one may have spent its time in the queue."""
-    running_s = stage.seconds - stage.waiting_s
-    return min(running_s, stage.task_seconds + stage.lost_s) if stage.is_finished else running_s
+def _hot_key_rows(stage: StageProgress) -> float:
+    return stage.hot_key_share * stage.rows
 
 
-def _cause(stage: StageProgress, hottest: StageProgress, store: str) -> str:
+def _running_s(stage: StageProgress) -> float:
+    return stage.seconds - stage.waiting_s
+
+
+def _cost_s(stage: StageProgress) -> float:
+    """The part of the job's time for which ``stage`` is to blame."""
+    if not stage.is_finished:
+        return _running_s(stage)
+    # Stages overlap, so a stage with little work may have spent its time in the queue.
+    return min(_running_s(stage), stage.task_seconds + stage.lost_s)
+
+
+def _describe_cause(stage: StageProgress, most_skewed: StageProgress, buckets: str) -> str:
+    """The second half of the sentence. ``most_skewed`` is ``stage`` or one of its inputs."""
     total_s = stage.task_seconds
     if stage.retries and stage.lost_s > MAJOR_SHARE * total_s:
-        again = plural(stage.retries, "repeated attempt")
-        return f"limited by errors or lost workers, which cost {duration(stage.lost_s)} and {again}"
+        cost = f"{duration(stage.lost_s)} and {plural(stage.retries, 'repeated attempt')}"
+        return f"limited by errors or lost workers, which cost {cost}"
     if not total_s:
         return "and none of its tasks has finished"
     if stage.store_wait_s >= MAJOR_SHARE * total_s:
         share = min(1.0, stage.store_wait_s / total_s)
-        named = f" ({store})" * bool(store)
-        return f"limited by the object store{named}: its tasks waited {share:.0%} of their time"
-    running_s = stage.seconds - stage.waiting_s
-    is_uneven = stage.largest_s >= max(UNEVEN_FACTOR * stage.median_s, MAJOR_SHARE * running_s)
-    largest = (
+        store = "the object store"
+        if buckets:
+            store += f" ({buckets})"
+        return f"limited by {store}: its tasks waited {share:.0%} of their time"
+
+    straggler_s = max(UNEVEN_FACTOR * stage.median_s, MAJOR_SHARE * _running_s(stage))
+    has_straggler = stage.largest_s >= straggler_s
+    straggler = (
         f"{stage.largest_task} took {duration(stage.largest_s)}, and the median task "
         f"{duration(stage.median_s)}"
     )
-    if hottest.hot_key and hottest is not stage and (is_uneven or stage.tasks == 1):
-        return f"limited by the hot key {hot_key_text(hottest)}" + f": {largest}" * is_uneven
-    spilled = f", with {size(stage.spilled_bytes)} spilled to disk" * bool(stage.spilled_bytes)
-    seconds, phase = max(
+    reads_hot_key = most_skewed.hot_key and most_skewed is not stage
+    if reads_hot_key and has_straggler:
+        return f"limited by the hot key {hot_key_text(most_skewed)}: {straggler}"
+    if reads_hot_key and stage.tasks == 1:
+        return f"limited by the hot key {hot_key_text(most_skewed)}"
+
+    phase_s, phase = _longest_phase(stage)
+    if has_straggler:
+        return f"limited by {phase} in one task: {straggler}"
+    cause = f"limited by {phase}: {phase_s / total_s:.0%} of its tasks' time"
+    if stage.spilled_bytes:
+        cause += f", with {size(stage.spilled_bytes)} spilled to disk"
+    return cause
+
+
+def _longest_phase(stage: StageProgress) -> tuple[float, str]:
+    """The seconds and the description of the phase in which the tasks spent most time."""
+    computing = f"the function {stage.function}" if stage.function else "computing"
+    return max(
         (stage.reading_s, "reading its input files"),
         (stage.fetching_s, "fetching rows from other tasks"),
-        (stage.computing_s, f"the function {stage.function}" if stage.function else "computing"),
+        (stage.computing_s, computing),
         (stage.writing_s, "writing its output"),
     )
-    if is_uneven:
-        return f"limited by {phase} in one task: {largest}"
-    return f"limited by {phase}: {seconds / total_s:.0%} of its tasks' time{spilled}"

@@ -19,34 +19,43 @@ from laminar.errors import ConfigError, StreamBrokenError
 
 
 class DashboardServer:
-    """A context manager. Without an ``overview``, it shows one job after another."""
+    """The dashboard's HTTP server, as a context manager.
+
+    ``listen`` is an address, or True for the default. With an ``overview``, the server shows one
+    call. Without, it belongs to a ``Context``, whose calls each set :attr:`overview` in turn.
+    """
 
     def __init__(self, listen: bool | str, overview: Callable[[], Overview] | None = None) -> None:
         self.url = ""
-        self.overview: Callable[[], Overview] = overview or _idle
+        self.overview: Callable[[], Overview] = overview or _idle_overview
         self._listen = listen if isinstance(listen, str) else DASHBOARD_ADDR
-        self._is_kept, self._running = overview is None, ExitStack()
+        self._expects_more_jobs = overview is None
+        self._exit_stack = ExitStack()
 
     def __enter__(self) -> Self:
-        """Raises :class:`~laminar.errors.ConfigError` if the address is invalid or taken."""
+        """Start the server, and print its URL.
+
+        Raises :class:`~laminar.errors.ConfigError` if the address is invalid or taken.
+        """
         with ExitStack() as stack:
             portal = stack.enter_context(start_blocking_portal(name="laminar-dashboard"))
             try:
-                self.url = stack.enter_context(portal.wrap_async_context_manager(self._serving()))
+                self.url = stack.enter_context(portal.wrap_async_context_manager(self._serve()))
             except StreamBrokenError as error:
                 raise ConfigError(f"the dashboard {error}: change --dashboard-listen") from error
-            self._running = stack.pop_all()
+            self._exit_stack = stack.pop_all()
         with suppress(OSError):  # a closed standard error does not stop a job
             print(f"dashboard: {self.url}", file=sys.stderr, flush=True)  # noqa: T201
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._is_kept = False
-        self._running.close()
+        self._expects_more_jobs = False
+        self._exit_stack.close()
 
     @asynccontextmanager
-    async def _serving(self) -> AsyncIterator[str]:
-        dashboard = Dashboard(self._current)
+    async def _serve(self) -> AsyncIterator[str]:
+        """Listen for the duration of the block, which gets the URL."""
+        dashboard = Dashboard(self._current_overview)
         config = AdminConfig(allow_remote=True)  # a non-loopback address is an explicit choice
         async with HttpServer(
             self._listen, dashboard.table, "the run's progress", config
@@ -54,11 +63,12 @@ class DashboardServer:
             yield f"http://{server.local_addr}/"
             await dashboard.end()
 
-    def _current(self) -> Overview:
+    def _current_overview(self) -> Overview:
+        """The overview for the page, which is marked as ended only if no job can follow."""
         overview = self.overview()
-        is_final = overview.headline.ended and not self._is_kept
+        is_final = overview.headline.ended and not self._expects_more_jobs
         return replace(overview, headline=replace(overview.headline, ended=is_final))
 
 
-def _idle() -> Overview:
+def _idle_overview() -> Overview:
     return Recorder().add(Activity(Headline("Laminar", "no job yet", 0.0), (), ()))

@@ -1,4 +1,4 @@
-"""The attempts of a job over time, in bounded space. Pure."""
+"""Keeps the attempts of a job for the report's Gantt chart, in bounded space. Pure."""
 
 from __future__ import annotations
 
@@ -14,44 +14,55 @@ FIRST_STEPS: Final = 1000
 
 
 class Timeline:
-    """Beyond :data:`BARS_MAX`, attempts of one kind share a bar if they start and end together.
+    """The bars of the chart: one for each ended attempt, until there are :data:`BARS_MAX`.
 
-    So a long task, a retry and a loss stay visible among any number of ordinary tasks.
+    Beyond that, time is divided into steps, and attempts of one kind share a bar if they start in
+    the same step and take about as long. A long task, a retry and a loss therefore stay visible
+    among any number of ordinary tasks. The steps grow whenever there are too many bars again.
     """
 
     def __init__(self) -> None:
         self._bars: dict[Hashable, TaskAttempt] = {}
-        self._step_s, self._limit = 0.0, BARS_MAX
+        self._step_s = 0.0
+        """The length of a step; 0 until bars are first merged."""
+        self._bars_max = BARS_MAX
 
     @property
     def bars(self) -> tuple[TaskAttempt, ...]:
-        """In no particular order."""
+        """All bars, in no particular order."""
         return tuple(self._bars.values())
 
     def add(self, attempt: TaskAttempt) -> None:
         """Record an attempt that has ended."""
-        self._merge(attempt)
+        self._insert(attempt)
         now = attempt.ended_s or 0.0
-        while len(self._bars) > self._limit:
-            if self._step_s >= now:  # the bars differ in their workers or stages
-                self._limit *= 2
+        while len(self._bars) > self._bars_max:
+            if self._step_s >= now:
+                # Longer steps would not help: the bars differ in their workers or stages.
+                self._bars_max *= 2
                 return
             self._step_s = max(2 * self._step_s, now / FIRST_STEPS)
-            bars, self._bars = self.bars, {}
-            for bar in bars:
-                self._merge(bar)
+            previous_bars = self.bars
+            self._bars = {}
+            for bar in previous_bars:
+                self._insert(bar)
 
-    def _merge(self, bar: TaskAttempt) -> None:
-        ended_s, step_s = bar.ended_s or 0.0, self._step_s
-        kind = bar.worker, bar.stage, bar.state, bar.is_retry, bar.is_lost
-        key: Hashable = len(self._bars)
-        if step_s:
-            key = kind, bar.started_s // step_s, (ended_s - bar.started_s) // (2 * step_s)
-        if other := self._bars.get(key):
+    def _insert(self, bar: TaskAttempt) -> None:
+        """Add ``bar``, or widen a similar bar to cover it."""
+        if not self._step_s:
+            unique_key = len(self._bars)
+            self._bars[unique_key] = bar
+            return
+        ended_s = bar.ended_s or 0.0
+        kind = (bar.worker, bar.stage, bar.state, bar.is_retry, bar.is_lost)
+        start_step = bar.started_s // self._step_s
+        duration_class = (ended_s - bar.started_s) // (2 * self._step_s)
+        key = (kind, start_step, duration_class)
+        if similar_bar := self._bars.get(key):
             bar = replace(
-                other,
-                started_s=min(bar.started_s, other.started_s),
-                ended_s=max(ended_s, other.ended_s or 0.0),
-                count=bar.count + other.count,
+                similar_bar,
+                started_s=min(bar.started_s, similar_bar.started_s),
+                ended_s=max(ended_s, similar_bar.ended_s or 0.0),
+                count=bar.count + similar_bar.count,
             )
         self._bars[key] = bar

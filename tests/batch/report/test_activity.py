@@ -20,18 +20,18 @@ NOW = Snapshot(
 
 
 def test_activity_summarizes_a_snapshot():
-    found = run_activity(SPEC, NOW, CALL)
-    assert (found.headline.title, found.headline.subtitle) == ("shuffle by id", "a, b → out")
-    assert (found.headline.read, found.headline.written) == (0.6, 0.2)
-    assert found.headline.left_s == pytest.approx(15)  # 0.4 of reading and writing took 10 s
-    assert [(worker.name, worker.state) for worker in found.workers] == [
+    activity = run_activity(SPEC, NOW, CALL)
+    assert (activity.headline.title, activity.headline.subtitle) == ("shuffle by id", "a, b → out")
+    assert (activity.headline.read, activity.headline.written) == (0.6, 0.2)
+    assert activity.headline.left_s == pytest.approx(15)  # 0.4 of reading and writing took 10 s
+    assert [(worker.name, worker.state) for worker in activity.workers] == [
         ("worker 0", "reading"),
         ("worker 1", "unresponsive for 6 s"),
         ("worker 2", "starting"),
     ]
-    assert found.partition_rows == [5, 8, 0, 3]
-    assert found.waited_s == {("worker 0", "worker 1"): 2.5, ("worker 1", "worker 0"): 0.5}
-    assert found.notes == ("x",)
+    assert activity.partition_rows == [5, 8, 0, 3]
+    assert activity.waited_s == {("worker 0", "worker 1"): 2.5, ("worker 1", "worker 0"): 0.5}
+    assert activity.notes == ("x",)
 
 
 def test_the_title_omits_credentials():

@@ -87,11 +87,11 @@ def test_a_slow_function_is_named(context, report, kind):
         context.map_partitions(lookup, by="id", partitions=4, report=report)
     else:
         context.sql("select sum(lookup(id)) from t", udfs=slow_udf(1 / 2000), report=report)
-    found = overview_in(report)
-    assert "limited by the function lookup" in found["limit"]
-    assert "lookup" in found["headline"]["title"]
-    assert max(stage["phases"]["computing"] for stage in found["graph"]) >= 1.9
-    assert "hot key" not in str(found)
+    overview = overview_in(report)
+    assert "limited by the function lookup" in overview["limit"]
+    assert "lookup" in overview["headline"]["title"]
+    assert max(stage["phases"]["computing"] for stage in overview["graph"]) >= 1.9
+    assert "hot key" not in str(overview)
 
 
 @pytest.mark.parametrize("kind", ["map", "sql", "shuffle"])
@@ -107,10 +107,12 @@ def test_a_hot_key_is_named(context, skewed, report, kind):
         context.sql(query, skewed, udfs=slow_udf(1 / 50_000), **options)
     else:
         laminar.run_shuffle(skewed["t"], by="k", out=report.parent / "out", workers=1, **options)
-    found = overview_in(report)
-    said = found["limit"] + str(found["findings"]) * (kind == "shuffle")
-    assert re.search(r"hot key:? k = 42, with (7[89]|8[012])% of the rows of stage 1", said)
-    assert [stage["rows"] for stage in found["graph"] if stage["number"] == 1] == [60_000]
+    overview = overview_in(report)
+    text = overview["limit"]
+    if kind == "shuffle":
+        text += str(overview["findings"])
+    assert re.search(r"hot key:? k = 42, with (7[89]|8[012])% of the rows of stage 1", text)
+    assert [stage["rows"] for stage in overview["graph"] if stage["number"] == 1] == [60_000]
 
 
 def test_the_sentence_names_each_other_limit():
@@ -129,16 +131,17 @@ def test_the_sentence_names_each_other_limit():
         ({"computing_s": 4}, 50, 0, "publishing"),
         ({"computing_s": 1, "waiting_s": 9}, 10, 0, "the wait for its first worker"),
     ):
-        assert text in diagnosis.limit_of([replace(stage, **changes)], seconds, planning_s, "")
+        stages = [replace(stage, **changes)]
+        assert text in diagnosis.describe_bottleneck(stages, seconds, planning_s, "")
 
 
 def test_explain_analyze_has_the_figures_of_the_report(context, report):
     script = f"create view v as {GROUPS}; /* why? */ EXPLAIN\nANALYZE select * from v"
     [text] = context.sql(script, report=report).read_all()["plan"].to_pylist()
-    found = overview_in(report)
-    assert text.startswith(found["limit"])
-    assert found["graph"][-1]["rows"] == 7
-    for stage in found["graph"]:
+    overview = overview_in(report)
+    assert text.startswith(overview["limit"])
+    assert overview["graph"][-1]["rows"] == 7
+    for stage in overview["graph"]:
         assert f"stage {stage['number']}: {stage['description']}\n  {stage['rows']} rows" in text
         assert (
             f"median {duration(stage['median_s'])}, largest {duration(stage['largest_s'])}" in text
@@ -173,9 +176,9 @@ def test_an_interrupted_job_has_a_report(context, report):
         context.map_partitions(
             lambda t: time.sleep(0.1), by="id", partitions=99, report=report, on_progress=interrupt
         )
-    found = overview_in(report)
-    assert (found["headline"]["state"], found["error"]) == ("interrupted", "")
-    assert [stage["inputs"] for stage in found["graph"]] == [[], [0], [1]]
+    overview = overview_in(report)
+    assert (overview["headline"]["state"], overview["error"]) == ("interrupted", "")
+    assert [stage["inputs"] for stage in overview["graph"]] == [[], [0], [1]]
 
 
 def test_the_dashboard_of_a_context_shows_each_job_as_its_report_does(context, report):
@@ -271,7 +274,8 @@ def large_job(tasks, workers=32):
                 progress.attempt_started(-number, worker, TaskId(stage, task), clocks[worker])
                 progress.attempt_ended(-number, "failed", clocks[worker], is_lost=True)
             progress.attempt_started(number, worker, TaskId(stage, task), clocks[worker])
-            clocks[worker] += (seconds := 900 if task == 900 else rng.uniform(0.5, 1.5))
+            seconds = 900 if task == 900 else rng.uniform(0.5, 1.5)
+            clocks[worker] += seconds
             progress.attempt_finished(number, TaskResult(1, 8), TaskTimes(seconds), clocks[worker])
         progress.stage_completed(stage, max(clocks))
     snapshot = Snapshot("running", max(clocks), None, 0, 0, (None,) * workers, (), (0,) * workers)
