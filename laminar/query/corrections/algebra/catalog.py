@@ -1,8 +1,15 @@
-"""The tables, functions and parameters of a query; and types, for which DataFusion is asked."""
+"""Answers the questions of the binder and the rules about tables, functions and types.
+
+Laminar does not repeat DataFusion's rules for types. The catalog has DataFusion plan a small probe
+query instead, on an empty table that has a column of each type seen so far. For example, the type
+of ``price * 2`` is read from the schema of::
+
+    SELECT (t0 * 2) FROM "types of the query"    -- t0 has the type of price
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
@@ -22,21 +29,26 @@ from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.engine import Engine, reason_of
 from laminar.query.inputs.tables import Table
 
-_CONDITIONS: Final = (*COMPARISONS, "AND", "OR", "NOT", "IN", "IS NULL", "IS NOT NULL", "BOOLEAN")
-_KNOWN: Final[dict[str, pa.DataType]] = {
-    **dict.fromkeys(_CONDITIONS, pa.bool_()),
+_BOOLEAN_OPS: Final = (*COMPARISONS, "AND", "OR", "NOT", "IN", "IS NULL", "IS NOT NULL", "BOOLEAN")
+_FIXED_TYPES: Final[dict[str, pa.DataType]] = {
+    **dict.fromkeys(_BOOLEAN_OPS, pa.bool_()),
     "STRING": pa.string(),
     "NULL": pa.null(),
     "SIGNED": pa.int64(),
     "count": pa.int64(),
     "grouping": pa.int32(),
 }
-_TYPES: Final = "types of the query"
-"""A table without rows that has a column of each type."""
+"""The result types that follow from the operator alone, and so need no probe."""
+
+_INT64_DIGITS: Final = len(str(2**63))
+"""An integer with fewer digits than this always fits in BIGINT."""
+
+_PROBE_TABLE: Final = '"types of the query"'
 
 
 @contextmanager
 def _unchecked_errors() -> Iterator[None]:
+    """Raise any error of DataFusion as :class:`UncheckedError`."""
     try:
         yield
     except Exception as error:
@@ -44,23 +56,27 @@ def _unchecked_errors() -> Iterator[None]:
 
 
 class Catalog:
-    """Also collects the faults that the query would meet."""
+    """The tables, functions and parameters of one query, and the faults found in it so far.
+
+    A method that asks DataFusion raises :class:`UncheckedError` if DataFusion rejects the probe.
+    """
 
     def __init__(
         self, engine: Engine, tables: Mapping[str, Table], user_functions: frozenset[str], text: str
     ) -> None:
         self.text = text
-        """The statements, in lowercase."""
+        """The text of the user's statements, in lowercase."""
         self.tables = tables
         self.parameters = engine.parameters
         self.expects_extreme_values = engine.session.expects_extreme_values
         self.user_functions = user_functions
         self.faults: set[Fault] = set()
+        """The faults of DataFusion that the user's text would meet. Binder and rules add them."""
         self._engine = engine
-        self._types: dict[Expr, pa.DataType] = {}
-        self._schemas: dict[str, pa.Schema] = {}
-        self._samples: dict[pa.DataType, str] = {}
-        self._names: dict[pa.DataType, str] = {}
+        self._expression_types: dict[Expr, pa.DataType] = {}
+        self._query_schemas: dict[str, pa.Schema] = {}
+        self._probe_columns: dict[pa.DataType, str] = {}
+        self._type_names: dict[pa.DataType, str] = {}
 
     @cached_property
     def aggregates(self) -> frozenset[str]:
@@ -74,89 +90,126 @@ class Catalog:
 
     @cached_property
     def windows(self) -> frozenset[str]:
-        """The names of the other window functions."""
+        """The names of the dedicated window functions, such as ``rank`` and ``lag``."""
         return frozenset(self._engine.context.udwfs())
 
     def type_of(self, value: Expr) -> pa.DataType:
-        """Raises :class:`UncheckedError`."""
+        """Return the type that DataFusion gives an expression."""
         while isinstance(value, Column):
             if not isinstance(value.origin, Expr):
                 return value.origin
             value = value.origin
-        if value not in self._types:
-            self._types[value] = self._inferred(value)
-        return self._types[value]
+        if value not in self._expression_types:
+            self._expression_types[value] = self._infer_type(value)
+        return self._expression_types[value]
 
     def redefine(self, column: Column, value: Expr) -> None:
-        """Take the type of a column, and of all that is computed from it, from ``value``."""
+        """Record that ``column`` is now computed by ``value``, which may have another type."""
         column.origin = value
-        self._types.clear()
+        self._expression_types.clear()  # any cached type may depend on the column
 
     def schema_of(self, text: str) -> pa.Schema:
-        """The columns of a query, after coercion. Raises :class:`UncheckedError`."""
-        if text not in self._schemas:
+        """Return the schema of a query's result, after type coercion."""
+        if text not in self._query_schemas:
             with _unchecked_errors():
-                self._schemas[text] = self._engine.result_schema(self._engine.query(text))
-        return self._schemas[text]
+                frame = self._engine.query(text)
+                self._query_schemas[text] = self._engine.result_schema(frame)
+        return self._query_schemas[text]
 
     def constant_text(self, expression: Expr) -> str:
-        """The value of ``expression`` if that is constant text, and otherwise empty text."""
-        value = self.value_of(expression) if expression.is_constant else None
-        return value if isinstance(value, str) else ""
+        """Evaluate an expression if it is a constant string; otherwise return an empty string."""
+        if expression.is_constant:
+            value = self.value_of(expression)
+            if isinstance(value, str):
+                return value
+        return ""
 
     def value_of(self, constant: Expr) -> Any:
-        """Raises :class:`UncheckedError`."""
+        """Evaluate a constant to a Python value. Other expressions raise ``UncheckedError``."""
         if constant.op == "NUMBER" and constant.key.isdecimal():
             return int(constant.key)
         if not constant.is_constant:
             raise UncheckedError("an expression that must be constant")
         with _unchecked_errors():
-            return self._engine.query(f"SELECT {constant.key}").to_arrow_table()[0][0].as_py()
+            table = self._engine.query(f"SELECT {constant.key}").to_arrow_table()
+            return table[0][0].as_py()
 
-    def inlined(self, value: Expr) -> Expr:
-        """An integer parameter as a literal, where DataFusion needs it before it binds any."""
-        if value.has("PARAMETER") and isinstance(found := self.value_of(value), int):
-            return number(found)
+    def inline_parameters(self, value: Expr) -> Expr:
+        """Replace an integer expression that contains parameters with its value as a literal.
+
+        DataFusion needs some values, such as a frame's offset, before it binds any parameter.
+        """
+        if value.has("PARAMETER"):
+            result = self.value_of(value)
+            if isinstance(result, int):
+                return number(result)
         return value
 
-    def name_of(self, kind: pa.DataType) -> str:
-        """A type as ``arrow_cast`` takes it."""
-        if kind not in self._names:
-            sample = f'(SELECT {self._sample(kind)} FROM "{_TYPES}")'
-            self._names[kind] = self.value_of(leaf("TYPE", f"arrow_typeof({sample})"))
-        return self._names[kind]
+    def name_of(self, data_type: pa.DataType) -> str:
+        """Return the name by which ``arrow_cast`` knows a type, such as ``Int64``."""
+        if data_type not in self._type_names:
+            type_name = leaf("TYPE", f"arrow_typeof(({self._select_probe_column(data_type)}))")
+            self._type_names[data_type] = self.value_of(type_name)
+        return self._type_names[data_type]
 
     def is_volatile(self, call: Expr) -> bool:
-        """Python has no accessor for it, but equal calls of any other function are merged."""
-        self._sample(pa.bool_())
-        text = call.template.format(*(self._sample(self.type_of(arg)) for arg in call.args))
-        probe = f'SELECT {text} IS NULL AS a, {text} IS NOT NULL AS b FROM "{_TYPES}"'
+        """Whether the called function can return different results for the same arguments.
+
+        DataFusion's Python API does not tell. Its optimizer merges equal calls of all other
+        functions, though, so the probe has the call twice and counts the calls that remain.
+        """
+        self._probe_column(pa.bool_())  # the table must exist even if the call has no arguments
+        args = [self._probe_column(self.type_of(arg)) for arg in call.args]
+        text = call.template.format(*args)
+        probe = f"SELECT {text} IS NULL AS a, {text} IS NOT NULL AS b FROM {_PROBE_TABLE}"
         with _unchecked_errors():
             plan = self._engine.query(probe).optimized_logical_plan()
-        return bool(plan.display_indent().count(f"{call.op}(") > 1)
+        remaining_calls: int = plan.display_indent().count(f"{call.op}(")
+        return remaining_calls > 1
 
-    def _inferred(self, value: Expr) -> pa.DataType:
+    def _infer_type(self, value: Expr) -> pa.DataType:
         if isinstance(value, Subquery):
-            return self.type_of(value.relation.columns[0]) if value.kind == "scalar" else pa.bool_()
-        if value.op in _KNOWN:
-            return _KNOWN[value.op]
-        if value.op == "NUMBER" and len(digits := value.key.strip("(-)")) < len(str(2**63)):
-            return pa.int64() if digits.isdecimal() else pa.float64()
+            if value.kind == "scalar":
+                return self.type_of(value.relation.columns[0])
+            return pa.bool_()
+        if value.op in _FIXED_TYPES:
+            return _FIXED_TYPES[value.op]
+        if value.op == "NUMBER":
+            digits = value.key.strip("(-)")
+            if len(digits) < _INT64_DIGITS:
+                return pa.int64() if digits.isdecimal() else pa.float64()
         if value.op == "UNION":
-            kinds = list(dict.fromkeys(map(self.type_of, value.args)))
-            if len(kinds) == 1:
-                return kinds[0]
-            selects = [f'SELECT {self._sample(kind)} FROM "{_TYPES}"' for kind in kinds]
-            return self.schema_of(" UNION ALL ".join(selects)).types[0]
-        # Constants stay, because the types of some functions follow from their values.
-        args = [it.key if it.is_constant else self._sample(self.type_of(it)) for it in value.args]
-        source = f' FROM "{_TYPES}"' * bool(self._samples)
-        return self.schema_of(f"SELECT {value.template.format(*args)}{source}").types[0]
+            return self._union_type(list(map(self.type_of, value.args)))
 
-    def _sample(self, kind: pa.DataType) -> str:
-        if kind not in self._samples:
-            self._samples[kind] = f"t{len(self._samples)}"
-            schema = pa.schema((name, one) for one, name in self._samples.items())
-            self._engine.context.deregister_table(f'"{_TYPES}"')
-            self._engine.context.register_record_batches(f'"{_TYPES}"', [[empty_batch(schema)]])
-        return self._samples[kind]
+        args = []
+        for arg in value.args:
+            if arg.is_constant:
+                # Constants stay, because the types of some functions follow from their values.
+                args.append(arg.key)
+            else:
+                args.append(self._probe_column(self.type_of(arg)))
+        probe = f"SELECT {value.template.format(*args)}"
+        if self._probe_columns:
+            probe += f" FROM {_PROBE_TABLE}"
+        return self.schema_of(probe).types[0]
+
+    def _union_type(self, branch_types: Sequence[pa.DataType]) -> pa.DataType:
+        """Return the common type to which ``UNION ALL`` coerces the types of its branches."""
+        distinct_types = list(dict.fromkeys(branch_types))
+        if len(distinct_types) == 1:
+            return distinct_types[0]
+        probe = " UNION ALL ".join(map(self._select_probe_column, distinct_types))
+        return self.schema_of(probe).types[0]
+
+    def _select_probe_column(self, data_type: pa.DataType) -> str:
+        return f"SELECT {self._probe_column(data_type)} FROM {_PROBE_TABLE}"
+
+    def _probe_column(self, data_type: pa.DataType) -> str:
+        """Return the name of the probe table's column of a type, and add the column if needed."""
+        if data_type not in self._probe_columns:
+            self._probe_columns[data_type] = f"t{len(self._probe_columns)}"
+            fields = [(name, column_type) for column_type, name in self._probe_columns.items()]
+            schema = pa.schema(fields)
+            self._engine.context.deregister_table(_PROBE_TABLE)
+            self._engine.context.register_record_batches(_PROBE_TABLE, [[empty_batch(schema)]])
+        return self._probe_columns[data_type]

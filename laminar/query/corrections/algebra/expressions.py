@@ -1,4 +1,13 @@
-"""Scalar expressions: SQL text with holes for the arguments, so that any function has a form."""
+"""Scalar expressions of the algebra, and the functions that build them.
+
+An expression is a template of SQL text with a hole for each argument. One class can therefore
+represent every function and operator of DataFusion. If ``price`` is column number 7::
+
+    doubled = infix("*", price, number(2))
+    doubled.op        # "*"
+    doubled.template  # "({0} * {1})"
+    doubled.key       # "(#7 * 2)"
+"""
 
 from __future__ import annotations
 
@@ -9,24 +18,26 @@ from typing import Any, Final, Literal, TypeAlias
 import pyarrow as pa
 
 Relation: TypeAlias = Any
-"""A :class:`~.relations.Relation`, whose module imports this one."""
+"""Stands for :class:`~.relations.Relation`, which cannot be imported here without a cycle."""
 
 COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "IS DISTINCT FROM", "IS NOT DISTINCT FROM")
 
-_numbers: Final = count()
+_unique_numbers: Final = count()
 
 
 class Expr:
-    """``op`` is an uppercase keyword, a symbol, or a function's name. Equal by ``key``.
-
-    ``template`` is a format string that needs no parentheses around it.
-    """
+    """A node of an expression tree. Two expressions are equal if their ``key`` is equal."""
 
     __slots__ = ("args", "key", "op", "template")
 
     def __init__(self, op: str, template: str, args: Iterable[Expr] = ()) -> None:
-        self.op, self.template, self.args = op, template, tuple(args)
+        self.op = op
+        """The label that rules match: an uppercase keyword, a symbol, or a function's name."""
+        self.template = template
+        """A format string for the node's SQL, which must need no parentheses around it."""
+        self.args = tuple(args)
         self.key: str = template.format(*(arg.key for arg in self.args))
+        """The text of the whole tree, with columns as numbers. A constant's key is valid SQL."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Expr) and self.key == other.key
@@ -38,63 +49,79 @@ class Expr:
         return self.key
 
     def over(self, args: Iterable[Expr]) -> Expr:
-        """This expression with other arguments."""
+        """Return a copy of this node with other arguments."""
         return Expr(self.op, self.template, args)
 
     def walk(self) -> Iterator[Expr]:
-        """All nodes, parents first; not those within the relation of a subquery."""
-        waiting = [self]
-        while waiting:
-            yield (node := waiting.pop())
-            waiting += reversed(node.args)
+        """Yield all nodes, parents first, without entering the relation of a subquery."""
+        stack = [self]
+        while stack:
+            node = stack.pop()
+            yield node
+            stack += reversed(node.args)
 
     def mapped(self, change: Callable[[Expr], Expr]) -> Expr:
-        """Apply ``change`` to every node, children first."""
-        return change(self.over([arg.mapped(change) for arg in self.args]) if self.args else self)
+        """Rebuild the tree by applying ``change`` to every node, children first."""
+        if not self.args:
+            return change(self)
+        args = [arg.mapped(change) for arg in self.args]
+        return change(self.over(args))
 
-    def replaced(self, others: Mapping[Expr, Expr] | Mapping[Column, Column]) -> Expr:
-        """Replace the largest subexpressions that are among ``others``."""
-        if (other := others.get(self)) is not None:  # type: ignore[call-overload]
-            return other
-        return self.over([arg.replaced(others) for arg in self.args]) if self.args else self
+    def replaced(self, replacements: Mapping[Expr, Expr] | Mapping[Column, Column]) -> Expr:
+        """Substitute the largest subexpressions that are keys of ``replacements``."""
+        replacement: Expr | None = replacements.get(self)  # type: ignore[call-overload]
+        if replacement is not None:
+            return replacement
+        if not self.args:
+            return self
+        return self.over([arg.replaced(replacements) for arg in self.args])
 
     def has(self, *ops: str) -> bool:
-        """Whether a node has one of these operators."""
+        """Whether any node of the tree has one of the operators ``ops``."""
         return any(node.op in ops for node in self.walk())
 
     @property
     def columns(self) -> set[Column]:
-        """The columns that it uses, also from within its subqueries."""
-        found: set[Column] = set()
+        """The columns that the expression reads, including its subqueries' outer references."""
+        columns: set[Column] = set()
         for node in self.walk():
             if isinstance(node, Column):
-                found.add(node)
+                columns.add(node)
             elif isinstance(node, Subquery):
-                found |= node.relation.free
-        return found
+                columns |= node.relation.free
+        return columns
 
     @property
     def is_constant(self) -> bool:
-        """Whether DataFusion can compute it while it plans."""
+        """Whether DataFusion can evaluate the expression while it plans the query."""
         return not self.has("COLUMN", "SUBQUERY", "RANDOM", "UNKNOWN", "unnest", "unnest_outer")
 
 
 class Column(Expr):
-    """A column with a stated type, or with the expression from which its type follows."""
+    """A column of a relation, identified by a unique number."""
 
     __slots__ = ("name", "number", "origin")
 
     def __init__(self, name: str, origin: Expr | pa.DataType) -> None:
-        self.name, self.number, self.origin = name, next(_numbers), origin
+        self.name = name
+        """A label for the generated SQL and for messages, which need not be unique."""
+        self.number = next(_unique_numbers)
+        self.origin = origin
+        """The column's type, or the expression from which the type follows."""
         super().__init__("COLUMN", f"#{self.number}")
 
     def renamed(self) -> Column:
-        """Another column for the same values."""
+        """Create another column for the same values."""
         return Column(self.name, self)
 
 
 class Subquery(Expr):
-    """``any`` compares ``args`` with each row of the relation, by ``comparison``."""
+    """A subquery within an expression, of one of three kinds.
+
+    - ``scalar`` is ``(SELECT …)``.
+    - ``exists`` is ``EXISTS (SELECT …)``.
+    - ``any`` is ``args <comparison> ANY (SELECT …)``, which also expresses ``IN`` and ``ALL``.
+    """
 
     __slots__ = ("comparison", "kind", "relation")
 
@@ -105,7 +132,9 @@ class Subquery(Expr):
         args: Iterable[Expr] = (),
         comparison: str = "=",
     ) -> None:
-        self.kind, self.relation, self.comparison = kind, relation, comparison
+        self.kind = kind
+        self.relation = relation
+        self.comparison = comparison
         super().__init__("SUBQUERY", "", args)
         self.key = f"{kind}{comparison}{self.args}@{id(relation)}"
 
@@ -114,50 +143,41 @@ class Subquery(Expr):
 
 
 def defined(value: Expr) -> Expr:
-    """The expression behind any columns that only rename it."""
+    """Follow a column back, through any renames, to the expression that defines it."""
     while isinstance(value, Column) and isinstance(value.origin, Expr):
         value = value.origin
     return value
 
 
-def leaf(op: str, text: str) -> Expr:
-    """An expression without arguments."""
-    return Expr(op, escaped(text))
+# --- SQL text ---
 
 
 def escaped(text: str) -> str:
-    """``text`` as part of a template."""
+    """Escape the braces in ``text``, so that it can be part of a template."""
     return text.replace("{", "{{").replace("}", "}}")
 
 
-def volatile(value: Expr) -> Expr:
-    """A call of a function such as ``random``, as one that equals no other call."""
-    return Expr("RANDOM", f"{value.template} /* {next(_numbers)} */", value.args)
-
-
-def signed(value: Expr) -> Expr:
-    """A rank, count or length as BIGINT. DataFusion's are unsigned, which makes sums decimals."""
-    return Expr("SIGNED", "CAST({0} AS BIGINT)", [value])
-
-
-def number(value: int | str) -> Expr:
-    """A numeric literal."""
-    return leaf("NUMBER", f"({value})" if str(value).startswith("-") else str(value))
-
-
-def string(value: str) -> Expr:
-    """A text literal."""
-    return leaf("STRING", "'" + value.replace("'", "''") + "'")
-
-
-def string_of(literal: Expr) -> str | None:
-    """The value, if it is a text literal."""
-    return literal.key[1:-1].replace("''", "'") if literal.op == "STRING" else None
-
-
 def quoted(name: str) -> str:
-    """An identifier."""
+    """Quote ``name`` as an SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
+
+
+def hole(index: int) -> str:
+    """Return the placeholder for an argument in a template, such as ``{2}``."""
+    return f"{{{index}}}"
+
+
+def holes(args: Iterable[object], separator: str = ", ", start: int = 0) -> str:
+    """Return a placeholder for each argument, such as ``{0}, {1}``, counted from ``start``."""
+    return separator.join(hole(index) for index, _ in enumerate(args, start))
+
+
+# --- Literals ---
+
+
+def leaf(op: str, text: str) -> Expr:
+    """Build an expression without arguments from its SQL text."""
+    return Expr(op, escaped(text))
 
 
 TRUE: Final = leaf("BOOLEAN", "TRUE")
@@ -165,65 +185,134 @@ FALSE: Final = leaf("BOOLEAN", "FALSE")
 NULL: Final = leaf("NULL", "NULL")
 
 
-def holes(args: Iterable[object], separator: str = ", ", start: int = 0) -> str:
-    """The part of a template for a list of arguments."""
-    return separator.join(f"{{{index}}}" for index, _ in enumerate(args, start))
+def number(value: int | str) -> Expr:
+    """Build a numeric literal, in parentheses if it is negative."""
+    text = str(value)
+    if text.startswith("-"):
+        text = f"({text})"
+    return leaf("NUMBER", text)
+
+
+def string(value: str) -> Expr:
+    """Build a string literal."""
+    return leaf("STRING", "'" + value.replace("'", "''") + "'")
+
+
+def string_of(literal: Expr) -> str | None:
+    """Return the value of a string literal, or None for any other expression."""
+    if literal.op != "STRING":
+        return None
+    return literal.key[1:-1].replace("''", "'")
+
+
+# --- Functions and operators ---
 
 
 def call(function: str, *args: Expr) -> Expr:
-    """A call of a scalar function."""
+    """Build a call of a scalar function."""
     return Expr(function, f"{function}({holes(args)})", args)
 
 
 def infix(op: str, *args: Expr) -> Expr:
-    """An operator between its arguments."""
-    return Expr(op, f"({holes(args, f' {op} ')})", args)
+    """Join the arguments with an operator, as in ``a + b + c``."""
+    operands = holes(args, separator=f" {op} ")
+    return Expr(op, f"({operands})", args)
 
 
 def postfix(op: str, arg: Expr) -> Expr:
-    """A test such as ``IS NULL``."""
-    return Expr(op, f"({{0}} {op})", [arg])
-
-
-def negated(arg: Expr) -> Expr:
-    """``NOT``."""
-    return arg.args[0] if arg.op == "NOT" else Expr("NOT", "(NOT {0})", [arg])
-
-
-def conjuncts(condition: Expr) -> list[Expr]:
-    """The conditions that must all hold."""
-    if condition.op == "AND":
-        return [one for arg in condition.args for one in conjuncts(arg)]
-    return [] if condition == TRUE else [condition]
-
-
-def all_of(conditions: Iterable[Expr]) -> Expr:
-    """``AND``."""
-    args = [one for condition in conditions for one in conjuncts(condition)]
-    return infix("AND", *args) if len(args) > 1 else args[0] if args else TRUE
-
-
-def same(left: Iterable[Expr], right: Iterable[Expr]) -> Expr:
-    """Whether two rows are equal, nulls included."""
-    return all_of(infix("IS NOT DISTINCT FROM", *pair) for pair in zip(left, right, strict=True))
+    """Build a test such as ``arg IS NULL``."""
+    return Expr(op, f"({hole(0)} {op})", [arg])
 
 
 def case(*args: Expr) -> Expr:
-    """Pairs of a condition and a value; then, optionally, the value otherwise."""
-    branches = " ".join(f"WHEN {{{n}}} THEN {{{n + 1}}}" for n in range(0, len(args) - 1, 2))
-    otherwise = f" ELSE {{{len(args) - 1}}}" * (len(args) % 2)
-    return Expr("CASE", f"(CASE {branches}{otherwise} END)", args)
+    """Build ``CASE`` from alternating conditions and results; an odd last argument is ``ELSE``."""
+    last = len(args) - 1
+    branches = []
+    for index in range(0, last, 2):
+        branches.append(f"WHEN {hole(index)} THEN {hole(index + 1)}")
+    clauses = " ".join(branches)
+    if len(args) % 2 == 1:
+        clauses += f" ELSE {hole(last)}"
+    return Expr("CASE", f"(CASE {clauses} END)", args)
 
 
 def cast(arg: Expr, arrow_type: str) -> Expr:
-    """A cast to a type as ``arrow_typeof`` spells it."""
+    """Build a cast to a type that is spelled as ``arrow_typeof`` does, such as ``Int64``."""
     return call("arrow_cast", arg, string(arrow_type))
 
 
+def signed(value: Expr) -> Expr:
+    """Cast a rank, count or length to BIGINT.
+
+    DataFusion returns these values unsigned, so adding a signed integer would give a decimal.
+    """
+    return Expr("SIGNED", "CAST({0} AS BIGINT)", [value])
+
+
+def volatile(value: Expr) -> Expr:
+    """Mark a call of a function such as ``random``, so that it equals no other call."""
+    return Expr("RANDOM", f"{value.template} /* {next(_unique_numbers)} */", value.args)
+
+
+# --- Conditions ---
+
+
+def negated(arg: Expr) -> Expr:
+    """Build ``NOT arg``, and cancel a double negation."""
+    if arg.op == "NOT":
+        return arg.args[0]
+    return Expr("NOT", "(NOT {0})", [arg])
+
+
+def chain(op: str, operands: Sequence[Expr]) -> Expr:
+    """Join one or more operands with ``op``. A single operand is returned as it is."""
+    if len(operands) > 1:
+        return infix(op, *operands)
+    return operands[0]
+
+
+def conjuncts(condition: Expr) -> list[Expr]:
+    """Split a condition at each ``AND``, and drop the parts that are ``TRUE``."""
+    if condition.op == "AND":
+        parts = []
+        for arg in condition.args:
+            parts += conjuncts(arg)
+        return parts
+    if condition == TRUE:
+        return []
+    return [condition]
+
+
+def all_of(conditions: Iterable[Expr]) -> Expr:
+    """Join conditions into one flat ``AND``, which is ``TRUE`` if there are none."""
+    parts = []
+    for condition in conditions:
+        parts += conjuncts(condition)
+    if not parts:
+        return TRUE
+    return chain("AND", parts)
+
+
+def same(left: Iterable[Expr], right: Iterable[Expr]) -> Expr:
+    """Build the null-safe equality of two rows, in which a null equals a null."""
+    pairs = zip(left, right, strict=True)
+    return all_of(infix("IS NOT DISTINCT FROM", *pair) for pair in pairs)
+
+
 def compared_rows(op: str, left: Sequence[Expr], right: Sequence[Expr]) -> Expr:
-    """A comparison of two rows, field by field."""
+    """Expand a comparison of two rows into comparisons of their fields.
+
+    ::
+
+        (a, b) =  (x, y)   is   a = x AND b = y
+        (a, b) <> (x, y)   is   a <> x OR b <> y
+        (a, b) <= (x, y)   is   a < x OR (a = x AND b <= y)
+    """
     if op in ("=", "<>") or len(left) == 1:
-        pairs = [infix(op, *pair) for pair in zip(left, right, strict=True)]
-        return infix("AND" if op == "=" else "OR", *pairs) if len(pairs) > 1 else pairs[0]
-    rest = all_of([infix("=", left[0], right[0]), compared_rows(op, left[1:], right[1:])])
-    return infix("OR", infix(op[0], left[0], right[0]), rest)
+        comparisons = [infix(op, *pair) for pair in zip(left, right, strict=True)]
+        return chain("AND" if op == "=" else "OR", comparisons)
+    strict_op = op[0]  # "<" for "<=", and ">" for ">="
+    first_decides = infix(strict_op, left[0], right[0])
+    first_ties = infix("=", left[0], right[0])
+    rest_decides = all_of([first_ties, compared_rows(op, left[1:], right[1:])])
+    return infix("OR", first_decides, rest_decides)

@@ -1,7 +1,9 @@
-"""Removes the columns that a query does not use.
+"""Column pruning: removes the columns that a query does not use from its plan.
 
-Tables can have thousands of columns. Without this, every rule would visit them in every operator,
-and DataFusion would plan them in every CTE.
+Tables can have thousands of columns. Without pruning, every rule would visit them in every
+operator, and DataFusion would plan them in every CTE.
+
+A pass from the root down finds the used columns, and a pass from the leaves up drops the others.
 """
 
 from __future__ import annotations
@@ -16,10 +18,13 @@ from laminar.query.corrections.algebra.relations import Join, Project, Relation,
 
 
 def pruned(root: Relation) -> Relation:
-    """Computed columns stay, so that DataFusion reports an invalid one."""
-    used_columns = _used_columns(root)
+    """Drop the unused columns of a plan's sources, projections and unions.
 
-    def narrowed(original: Relation, rows: Relation) -> Relation:
+    A computed column stays even if it is unused, so that DataFusion reports an invalid expression.
+    """
+    used_columns = _find_used_columns(root)
+
+    def drop_unused_columns(original: Relation, rows: Relation) -> Relation:
         used = used_columns[original]
         if used.issuperset(rows.columns):
             return rows
@@ -29,38 +34,61 @@ def pruned(root: Relation) -> Relation:
         if isinstance(rows, Project):
             return replace(rows, items=tuple(compress(rows.items, is_used)))
         if isinstance(rows, Union):
-            branches = (
-                rel.selected(branch, list(compress(before.columns, is_used)))
-                for before, branch in zip(original.inputs, rows.inputs, strict=True)
-            )
+            branches = []
+            for original_branch, branch in zip(original.inputs, rows.inputs, strict=True):
+                # The branch is already pruned, so only the original has the union's positions.
+                columns = list(compress(original_branch.columns, is_used))
+                branches.append(rel.selected(branch, columns))
             return Union(tuple(branches), tuple(compress(rows.columns, is_used)))
         return rows
 
-    return rel.rebuilt(root, narrowed)
+    return rel.rebuilt(root, drop_unused_columns)
 
 
-def _used_columns(root: Relation) -> dict[Relation, set[Column]]:
-    """For each relation, the columns that the operators above it use."""
-    used_columns: dict[Relation, set[Column]] = defaultdict(set, {root: set(root.columns)})
-    for relation in reversed(list(rel.walk(root))):
-        used = used_columns[relation]
+def _find_used_columns(root: Relation) -> dict[Relation, set[Column]]:
+    """Map each relation to the columns that the operators above it use."""
+    used_columns: dict[Relation, set[Column]] = defaultdict(set)
+    used_columns[root] = set(root.columns)
+    parents_first = reversed(list(rel.walk(root)))
+    for relation in parents_first:
         if isinstance(relation, Union):
-            if relation.work_table:
-                used.update(relation.columns)
-                used_columns[relation.work_table].update(relation.work_table.columns)
-            is_used = [column in used for column in relation.columns]
-            for branch in relation.branches:
-                used_columns[branch].update(compress(branch.columns, is_used))
+            _mark_branch_columns(relation, used_columns)
             continue
-        needed, values = set(used), relation.expressions
+        used = used_columns[relation]
         if isinstance(relation, Project):
-            used.update(column for column, value in relation.items if value.op != "COLUMN")
-            needed, values = set(), [value for column, value in relation.items if column in used]
-        needed.update(*(value.columns for value in values))
-        if isinstance(relation, Join):
-            needed |= relation.right.free
-        for below in relation.inputs:
-            used_columns[below] |= needed
-        for subquery in relation.below[len(relation.inputs) :]:
+            computed = [column for column, value in relation.items if value.op != "COLUMN"]
+            used.update(computed)
+        required = _required_input_columns(relation, used)
+        for child in relation.inputs:
+            used_columns[child] |= required
+        subqueries = relation.below[len(relation.inputs) :]
+        for subquery in subqueries:
             used_columns[subquery].update(subquery.columns)
     return used_columns
+
+
+def _mark_branch_columns(union: Union, used_columns: dict[Relation, set[Column]]) -> None:
+    """Mark the positions that are used in a union's output as used in each of its branches."""
+    used = used_columns[union]
+    if union.work_table is not None:  # the next iteration can read any column
+        used.update(union.columns)
+        used_columns[union.work_table].update(union.work_table.columns)
+    is_used = [column in used for column in union.columns]
+    for branch in union.branches:
+        used_columns[branch].update(compress(branch.columns, is_used))
+
+
+def _required_input_columns(relation: Relation, used: set[Column]) -> set[Column]:
+    """Return the columns that an operator needs from its inputs to produce those in ``used``."""
+    required: set[Column] = set()
+    if isinstance(relation, Project):
+        for column, value in relation.items:
+            if column in used:
+                required |= value.columns
+        return required
+    required |= used
+    for value in relation.expressions:
+        required |= value.columns
+    if isinstance(relation, Join):
+        required |= relation.right.free  # a lateral right side reads columns of the left side
+    return required

@@ -1,4 +1,15 @@
-"""Relational operators. A relation that is read twice is one object with two parents."""
+"""The relational operators of the algebra, and the functions that build and traverse plans.
+
+``SELECT k, sum(v) FROM t WHERE v > 0 GROUP BY k`` is bound to this plan::
+
+    Project  k, sum
+      Aggregate  keys: k, calls: sum(v)
+        Filter  v > 0
+          Source  t
+
+Operators are immutable and compare by identity. A plan is a directed acyclic graph: a relation
+that is read twice, such as a CTE, is one object with two parents.
+"""
 
 from __future__ import annotations
 
@@ -8,31 +19,24 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Literal, NamedTuple, Self, TypeAlias, TypeVar
 
-from laminar.query.corrections.algebra.expressions import (
-    TRUE,
-    Column,
-    Expr,
-    Subquery,
-    all_of,
-    call,
-    escaped,
-    holes,
-    number,
-)
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr, Subquery
+
+# --- Sort keys, and calls of aggregates and window functions ---
 
 Change: TypeAlias = Callable[[Expr], Expr]
-JoinKind: TypeAlias = Literal["inner", "left", "right", "full", "semi", "anti"]
-R = TypeVar("R", bound="Relation")
+"""A function that rewrites an expression."""
 
 SUMS: Final = ("sum", "avg", "mean")
+"""The aggregates that add up their values."""
 IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
 """The aggregates whose result a repeated value does not change."""
 _COUNTS: Final = ("count", "approx_distinct", "regr_count")
-_RANGE_OF_PEERS: Final = re.compile(r"RANGE( (BETWEEN|AND) (UNBOUNDED \w+|CURRENT ROW)){2}")
+_RANGE_WITHOUT_OFFSET: Final = re.compile(r"RANGE( (BETWEEN|AND) (UNBOUNDED \w+|CURRENT ROW)){2}")
 
 
 class Key(NamedTuple):
-    """A sort key."""
+    """A sort key: one item of ``ORDER BY``."""
 
     value: Expr
     descending: bool = False
@@ -40,132 +44,202 @@ class Key(NamedTuple):
 
     @property
     def direction(self) -> str:
-        """As SQL."""
+        """The SQL that follows the key's value, such as ``DESC NULLS FIRST``."""
         order = "DESC" if self.descending else "ASC"
-        return f"{order} NULLS {'FIRST' if self.nulls_first else 'LAST'}"
+        nulls = "FIRST" if self.nulls_first else "LAST"
+        return f"{order} NULLS {nulls}"
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """An aggregate; or, with a ``frame``, a window function, whose ``order`` is the window's."""
+    """A call of an aggregate or, unless ``frame`` is None, of a window function."""
 
     name: str
     args: tuple[Expr, ...] = ()
     distinct: bool = False
     condition: Expr = TRUE
+    """The condition of ``FILTER (WHERE …)``."""
     order: tuple[Key, ...] = ()
+    """The order of an aggregate's values, or the ``ORDER BY`` of the window."""
     within_group: bool = False
+    """Whether ``order`` is written as ``WITHIN GROUP (ORDER BY …)``."""
     ignore_nulls: bool = False
     partition: tuple[Expr, ...] = ()
     frame: str | None = None
+    """The window frame as SQL. Empty for a window without a frame clause; None for an aggregate."""
     conversion: str = "{0}"
-    """A template around its only argument, which is applied after the rows are moved and sorted."""
+    """A template around the only argument, applied after the rows are shuffled and sorted."""
 
     def mapped(self, change: Change) -> Call:
-        """Apply ``change`` to each of its expressions."""
-        return replace(
-            self,
-            args=tuple(map(change, self.args)),
-            condition=self.condition if self.condition == TRUE else change(self.condition),
-            order=tuple(key._replace(value=change(key.value)) for key in self.order),
-            partition=tuple(map(change, self.partition)),
-        )
+        """Return a copy with ``change`` applied to the arguments, the filter and all keys."""
+        args = tuple(map(change, self.args))
+        condition = self.condition
+        if condition != TRUE:
+            condition = change(condition)
+        order = tuple(key._replace(value=change(key.value)) for key in self.order)
+        partition = tuple(map(change, self.partition))
+        return replace(self, args=args, condition=condition, order=order, partition=partition)
 
     def or_empty(self, result: Expr) -> Expr:
-        """``result``, which is null for a group without rows, with the value for no rows."""
-        return call("coalesce", result, number(0)) if self.name in _COUNTS else result
+        """Give ``result``, which is null for a group without rows, the call's value for no rows.
+
+        That value is 0 for a count, and null for every other aggregate.
+        """
+        if self.name in _COUNTS:
+            return ex.call("coalesce", result, ex.number(0))
+        return result
 
     @property
     def has_range_offset(self) -> bool:
         """Whether the frame has a bound such as ``RANGE 5 PRECEDING``."""
         frame = self.frame or ""
-        return frame.startswith("RANGE") and not _RANGE_OF_PEERS.fullmatch(frame)
+        return frame.startswith("RANGE") and not _RANGE_WITHOUT_OFFSET.fullmatch(frame)
 
     @property
     def expression(self) -> Expr:
-        """As SQL."""
-        keys = [key.value for key in self.order]
-        args = [self.condition, *self.args, *keys, *self.partition]
-        numbered = enumerate(self.order, 1 + len(self.args))
-        order = ", ".join(f"{{{index}}} {key.direction}" for index, key in numbered)
-        order = f" ORDER BY {order}" * bool(order)
-        text = f"{escaped(self.name)}({'DISTINCT ' * self.distinct}"
-        text += self.conversion.format(holes(self.args, start=1)) or "*" * (self.name == "count")
+        """The call with all its clauses as one expression."""
+        sort_values = [key.value for key in self.order]
+        # The holes of the template are numbered in this order.
+        operands = [self.condition, *self.args, *sort_values, *self.partition]
+        order_start = 1 + len(self.args)
+        partition_start = order_start + len(self.order)
+
+        name = ex.escaped(self.name)
+        arguments = self._arguments_template(start=1)
+        order_by = self._order_by_template(order_start)
         if self.within_group:
-            text += f") WITHIN GROUP ({order})"
+            template = f"{name}({arguments}) WITHIN GROUP ({order_by})"
+        elif self.frame is None:
+            template = f"{name}({arguments}{order_by})"
         else:
-            text += f"{order * (self.frame is None)})"
-        text += " FILTER (WHERE {0})" * (self.condition != TRUE)
-        text += " IGNORE NULLS" * self.ignore_nulls
+            template = f"{name}({arguments})"
+        if self.condition != TRUE:
+            template += " FILTER (WHERE {0})"
+        if self.ignore_nulls:
+            template += " IGNORE NULLS"
         if self.frame is not None:
-            partition = holes(self.partition, start=len(args) - len(self.partition))
-            partition = f"PARTITION BY {partition}" * bool(partition)
-            text += f" OVER ({partition}{order} {escaped(self.frame)})"
-        return Expr(self.name, text, args)
+            partition_by = self._partition_by_template(partition_start)
+            template += f" OVER ({partition_by}{order_by} {ex.escaped(self.frame)})"
+        return Expr(self.name, template, operands)
 
     def named(self) -> tuple[Column, Call]:
-        """With a new column for its result."""
-        plain = self if self.frame is None else replace(self, order=(), partition=(), frame="")
-        return Column(self.name, plain.expression), self
+        """Pair the call with a new column for its result."""
+        origin = self
+        if self.frame is not None:
+            # The type of the result does not depend on the window.
+            origin = replace(self, order=(), partition=(), frame="")
+        return Column(self.name, origin.expression), self
+
+    def _arguments_template(self, start: int) -> str:
+        arguments = self.conversion.format(ex.holes(self.args, start=start))
+        if not arguments and self.name == "count":
+            arguments = "*"
+        if self.distinct:
+            return f"DISTINCT {arguments}"
+        return arguments
+
+    def _order_by_template(self, start: int) -> str:
+        if not self.order:
+            return ""
+        keys = [f"{ex.hole(index)} {key.direction}" for index, key in enumerate(self.order, start)]
+        return " ORDER BY " + ", ".join(keys)
+
+    def _partition_by_template(self, start: int) -> str:
+        if not self.partition:
+            return ""
+        return "PARTITION BY " + ex.holes(self.partition, start=start)
 
 
 Calls: TypeAlias = tuple[tuple[Column, Call], ...]
+"""The calls of an operator, each with the column of its result."""
 Compute: TypeAlias = Callable[[Call], Expr]
-"""Adds a call to an operator, and gives its column."""
+"""A function that adds a call to an operator, and returns the column of the call's result."""
+
+
+def without_repetitions(keys: Iterable[Key]) -> tuple[Key, ...]:
+    """Keep only the first sort key on each value, because a later one has no effect."""
+    first_keys: dict[Expr, Key] = {}
+    for key in keys:
+        first_keys.setdefault(key.value, key)
+    return tuple(first_keys.values())
+
+
+# --- Operators ---
+
+JoinKind: TypeAlias = Literal["inner", "left", "right", "full", "semi", "anti"]
+R = TypeVar("R", bound="Relation")
 
 
 class Relation:
-    """A multiset of rows."""
+    """The base class of all operators, each of which produces a multiset of rows."""
 
     @property
     def inputs(self) -> tuple[Relation, ...]:
-        """Not those of subqueries."""
+        """The relations that the operator reads, not counting subqueries in its expressions."""
         return ()
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        """Its output."""
+        """The output columns."""
         return self.inputs[0].columns
 
     @property
     def expressions(self) -> list[Expr]:
-        """What it computes from the columns of its inputs."""
+        """The expressions that the operator evaluates on the columns of its inputs."""
         return []
 
     def over(self, *inputs: Relation) -> Self:
-        """This operator with other inputs."""
-        return replace(self, input=inputs[0]) if inputs else self  # type: ignore[type-var]
+        """Return a copy of this operator with other inputs."""
+        if not inputs:
+            return self
+        return replace(self, input=inputs[0])  # type: ignore[type-var]
 
     def mapped(self, change: Change) -> Self:
-        """Apply ``change`` to each of its expressions."""
+        """Return this operator with ``change`` applied to its items, condition or calls."""
         return self
 
     @cached_property
     def free(self) -> frozenset[Column]:
-        """The columns of enclosing queries that it uses."""
-        used = {column for value in self.expressions for column in value.columns}
-        used = used.union(*(one.free for one in self.inputs))
-        return frozenset(used.difference(*(one.columns for one in self.inputs)))
+        """The outer references: columns of enclosing queries that are read here or below."""
+        used: set[Column] = set()
+        for value in self.expressions:
+            used.update(value.columns)
+        for child in self.inputs:
+            used.update(child.free)
+        # Subtract last, because the right side of a lateral join reads columns of the left side.
+        for child in self.inputs:
+            used.difference_update(child.columns)
+        return frozenset(used)
 
     @cached_property
     def below(self) -> tuple[Relation, ...]:
-        """Its inputs, and the relations of its subqueries."""
-        nodes = (node for value in self.expressions for node in value.walk())
-        subqueries = dict.fromkeys(node.relation for node in nodes if isinstance(node, Subquery))
-        return (*self.inputs, *subqueries)
+        """The operator's children: first its inputs, then the relation of each subquery once."""
+        subqueries = []
+        for value in self.expressions:
+            for node in value.walk():
+                if isinstance(node, Subquery):
+                    subqueries.append(node.relation)
+        return (*self.inputs, *dict.fromkeys(subqueries))
 
 
 @dataclass(frozen=True, eq=False)
 class Source(Relation):
-    """Something that ``FROM`` can name; ``fields`` has the text of each column there."""
+    """A leaf of a plan, such as a table, a table function or a list of ``VALUES``."""
 
     text: str
+    """The SQL that follows ``FROM``."""
     fields: tuple[tuple[Column, str], ...]
+    """Each output column, with the SQL that selects it from the source."""
     is_work_table: bool = False
+    """Whether the source holds the rows of the previous iteration of a recursive CTE."""
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
         return tuple(column for column, _ in self.fields)
+
+
+ONE_ROW: Final = Source("", ())
+"""The input of a ``SELECT`` without ``FROM``: one row with no columns."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -181,9 +255,10 @@ class Unary(Relation):
 
 @dataclass(frozen=True, eq=False)
 class Project(Unary):
-    """Its items may contain ``unnest``."""
+    """A projection, which computes a select list."""
 
     items: tuple[tuple[Column, Expr], ...]
+    """Each output column with its expression, which may contain ``unnest``."""
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
@@ -195,26 +270,27 @@ class Project(Unary):
 
     @property
     def only_renames(self) -> bool:
-        """Whether it computes nothing."""
+        """Whether every item is a plain column, so that the projection computes nothing."""
         return all(isinstance(value, Column) for value in self.expressions)
 
     @property
     def unnests(self) -> bool:
-        """Whether it can change the number of rows."""
+        """Whether an item contains ``unnest``, which can change the number of rows."""
         return any(value.has("unnest", "unnest_outer") for value in self.expressions)
 
     def mapped(self, change: Change) -> Self:
-        return replace(self, items=tuple((column, change(value)) for column, value in self.items))
+        items = tuple((column, change(value)) for column, value in self.items)
+        return replace(self, items=items)
 
 
 @dataclass(frozen=True, eq=False)
 class Stored(Project):
-    """A projection whose rows are computed once, and kept for all operators that read them."""
+    """A materialized projection, whose rows are computed once and kept for all its readers."""
 
 
 @dataclass(frozen=True, eq=False)
 class Filter(Unary):
-    """``WHERE``, ``HAVING`` and ``QUALIFY``."""
+    """A filter, as written with ``WHERE``, ``HAVING`` or ``QUALIFY``."""
 
     condition: Expr
 
@@ -228,28 +304,39 @@ class Filter(Unary):
 
 @dataclass(frozen=True, eq=False)
 class Computing(Unary):
-    """The expressions of its calls are constants, or columns of its input."""
+    """The base class of :class:`Aggregate` and :class:`Window`, the operators that have calls.
+
+    Invariant: every expression within a call is a constant or a column of the input.
+    """
 
     calls: Calls
 
     @property
+    def call_columns(self) -> list[Column]:
+        """The columns that hold the results of the calls."""
+        return [column for column, _ in self.calls]
+
+    @property
     def expressions(self) -> list[Expr]:
-        return [one.expression for _, one in self.calls]
+        return [call.expression for _, call in self.calls]
 
     def mapped(self, change: Change) -> Self:
-        return replace(self, calls=tuple((out, one.mapped(change)) for out, one in self.calls))
+        calls = tuple((column, call.mapped(change)) for column, call in self.calls)
+        return replace(self, calls=calls)
 
 
 @dataclass(frozen=True, eq=False)
 class Aggregate(Computing):
-    """The keys keep their columns. ``sets`` is empty, or the grouping sets."""
+    """An aggregation, whose output is the grouping keys and then a column for each call."""
 
     keys: tuple[Column, ...] = ()
+    """The grouping keys: columns of the input, which keep their identity in the output."""
     sets: tuple[tuple[Column, ...], ...] = ()
+    """The grouping sets; empty for a plain ``GROUP BY``."""
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        return (*self.keys, *(out for out, _ in self.calls))
+        return (*self.keys, *self.call_columns)
 
     @property
     def expressions(self) -> list[Expr]:
@@ -258,18 +345,19 @@ class Aggregate(Computing):
 
 @dataclass(frozen=True, eq=False)
 class Window(Computing):
-    """Appends a column for each call."""
+    """An operator that appends a column to its input for each call of a window function."""
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        return (*self.input.columns, *(out for out, _ in self.calls))
+        return (*self.input.columns, *self.call_columns)
 
 
 @dataclass(frozen=True, eq=False)
 class Sort(Unary):
-    """``ORDER BY``, ``LIMIT`` and ``OFFSET``; the keys are columns of its input."""
+    """Any combination of ``ORDER BY``, ``LIMIT`` and ``OFFSET``."""
 
     keys: tuple[Key, ...] = ()
+    """The sort keys, whose values are columns of the input; empty for a plain limit."""
     limit: int | None = None
     offset: int = 0
 
@@ -279,13 +367,13 @@ class Sort(Unary):
 
     @property
     def drops_rows(self) -> bool:
-        """Whether it has a limit or an offset."""
+        """Whether the sort has a limit or an offset."""
         return self.limit is not None or self.offset > 0
 
 
 @dataclass(frozen=True, eq=False)
 class Join(Relation):
-    """``right`` may use the columns of ``left``, as with ``LATERAL``."""
+    """A join. The right side may read the columns of the left side, as with ``LATERAL``."""
 
     kind: JoinKind
     left: Relation
@@ -298,7 +386,9 @@ class Join(Relation):
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        return self.left.columns + self.right.columns * (self.kind not in ("semi", "anti"))
+        if self.kind in ("semi", "anti"):
+            return self.left.columns
+        return self.left.columns + self.right.columns
 
     @property
     def expressions(self) -> list[Expr]:
@@ -313,13 +403,14 @@ class Join(Relation):
 
 @dataclass(frozen=True, eq=False)
 class Union(Relation):
-    """``UNION ALL`` by position; or a recursive CTE, whose last branch reads ``work_table``."""
+    """``UNION ALL``, which matches the columns of its branches by position; or a recursive CTE."""
 
     branches: tuple[Relation, ...]
     outputs: tuple[Column, ...]
     work_table: Source | None = None
+    """In a recursive CTE, the source from which the last branch reads the previous iteration."""
     distinct: bool = False
-    """Only for a recursive CTE."""
+    """Whether a recursive CTE removes duplicates. No other union does."""
 
     @property
     def inputs(self) -> tuple[Relation, ...]:
@@ -331,151 +422,203 @@ class Union(Relation):
 
     @property
     def expressions(self) -> list[Expr]:
-        return [column for branch in self.branches for column in branch.columns]
+        branch_columns: list[Expr] = []
+        for branch in self.branches:
+            branch_columns += branch.columns
+        return branch_columns
 
     def over(self, *inputs: Relation) -> Self:
         return replace(self, branches=inputs)
 
 
-ONE_ROW: Final = Source("", ())
+# --- Building plans ---
 
 
 def kept(columns: Iterable[Column]) -> tuple[tuple[Column, Expr], ...]:
-    """The items of a projection that passes these columns on."""
+    """Return the items of a projection that passes ``columns`` through unchanged."""
     return tuple((column, column) for column in columns)
 
 
 def selected(rows: Relation, columns: Sequence[Column]) -> Relation:
-    """Only these columns."""
-    return rows if rows.columns == tuple(columns) else Project(rows, kept(columns))
+    """Project ``rows`` to ``columns``, unless these are its output already."""
+    if rows.columns == tuple(columns):
+        return rows
+    return Project(rows, kept(columns))
 
 
 def renamed(rows: Relation, values: Iterable[Expr] | None = None) -> Project:
-    """New columns for ``values``, or for all columns, so that a relation can meet itself."""
-    chosen = rows.columns if values is None else values
-    return Project(rows, tuple((column_for(value), value) for value in chosen))
+    """Project ``values``, by default all columns of ``rows``, into new columns.
+
+    The new columns keep the two sides apart when a relation is joined with itself.
+    """
+    if values is None:
+        values = rows.columns
+    items = tuple((column_for(value), value) for value in values)
+    return Project(rows, items)
 
 
 def column_for(value: Expr) -> Column:
-    """A new column, named after one that ``value`` uses."""
-    names = (node.name for node in value.walk() if isinstance(node, Column))
-    return Column(next(names, "value"), value)
+    """Create a column for ``value``, named after the first column that ``value`` reads."""
+    for node in value.walk():
+        if isinstance(node, Column):
+            return Column(node.name, value)
+    return Column("value", value)
 
 
 def extended(rows: Relation, values: Iterable[Expr]) -> tuple[Relation, list[Column]]:
-    """A column for each value; those that ``rows`` lacks are appended."""
-    columns: dict[Expr, Column] = {column: column for column in rows.columns}
-    found = []
+    """Append a column to ``rows`` for each value that is not yet one of its columns.
+
+    Returns the relation, and the column of each value. Equal values share a column.
+    """
+    column_by_value: dict[Expr, Column] = {column: column for column in rows.columns}
+    value_columns = []
     for value in values:
-        if value not in columns:
-            columns[value] = column_for(value)
-        found.append(columns[value])
-    items = tuple((column, value) for value, column in columns.items())
-    return (Project(rows, items) if len(items) > len(rows.columns) else rows), found
+        if value not in column_by_value:
+            column_by_value[value] = column_for(value)
+        value_columns.append(column_by_value[value])
+    if len(column_by_value) > len(rows.columns):
+        items = tuple((column, value) for value, column in column_by_value.items())
+        rows = Project(rows, items)
+    return rows, value_columns
 
 
 def filtered(rows: Relation, conditions: Iterable[Expr]) -> Relation:
-    """The rows that meet all conditions."""
-    condition = all_of(conditions)
-    return rows if condition == TRUE else Filter(rows, condition)
+    """Keep the rows that meet all conditions. Without a condition, no filter is added."""
+    condition = ex.all_of(conditions)
+    if condition == TRUE:
+        return rows
+    return Filter(rows, condition)
 
 
 def with_arguments(rows: Relation, calls: Iterable[tuple[Column, Call]]) -> tuple[Relation, Calls]:
-    """Compute the expressions of the calls first, as :class:`Computing` requires."""
+    """Move the expressions within calls to a projection, as :class:`Computing` requires.
+
+    For ``sum(a * b)``, returns ``rows`` with a new column ``a * b AS x``, and the call ``sum(x)``.
+    """
     calls = list(calls)
-    values = [it for _, one in calls for it in one.expression.args if not it.is_constant]
-    rows, columns = extended(rows, values)
-    computed = dict(zip(values, columns, strict=True))
-    return rows, tuple((out, one.mapped(lambda it: computed.get(it, it))) for out, one in calls)
+    operands = []
+    for _, call in calls:
+        for operand in call.expression.args:
+            if not operand.is_constant:
+                operands.append(operand)
+    rows, columns = extended(rows, operands)
+    column_by_operand = dict(zip(operands, columns, strict=True))
+
+    def to_column(operand: Expr) -> Expr:
+        return column_by_operand.get(operand, operand)
+
+    return rows, tuple((column, call.mapped(to_column)) for column, call in calls)
 
 
 def aggregated(
     rows: Relation, calls: Iterable[tuple[Column, Call]], keys: Iterable[Column] = ()
 ) -> Aggregate:
-    """An aggregation of any expressions."""
-    return Aggregate(*with_arguments(rows, calls), tuple(keys))
+    """Group ``rows`` by ``keys`` and compute ``calls``, which may contain any expressions."""
+    rows, calls_on_columns = with_arguments(rows, calls)
+    return Aggregate(rows, calls_on_columns, tuple(keys))
 
 
 def regrouped(rows: Aggregate, below: Relation, keys: Mapping[Column, Column]) -> Aggregate:
-    """The aggregation of ``below``, with another column for each key."""
-    calls = tuple(
-        (out, one.mapped(lambda it: it.replaced(keys)) if one.name == "grouping" else one)
-        for out, one in rows.calls
-    )
-    sets = tuple(tuple(keys[key] for key in one) for one in rows.sets)
-    return Aggregate(below, calls, tuple(keys.values()), sets)
+    """Copy an aggregation onto the input ``below``. ``keys`` maps each old key to the new one."""
+
+    def use_new_keys(value: Expr) -> Expr:
+        return value.replaced(keys)
+
+    calls = []
+    for column, call in rows.calls:
+        if call.name == "grouping":  # its arguments must be grouping keys
+            calls.append((column, call.mapped(use_new_keys)))
+        else:
+            calls.append((column, call))
+    grouping_sets = []
+    for grouping_set in rows.sets:
+        grouping_sets.append(tuple(keys[key] for key in grouping_set))
+    return Aggregate(below, tuple(calls), tuple(keys.values()), tuple(grouping_sets))
 
 
 def resorted(rows: Sort, values: Iterable[Expr]) -> Relation:
-    """The sort, with another value for each key."""
-    below, columns = extended(rows.input, values)
-    keys = (key._replace(value=column) for key, column in zip(rows.keys, columns, strict=True))
-    return selected(replace(rows, input=below, keys=tuple(keys)), rows.columns)
-
-
-def without_repetitions(keys: Iterable[Key]) -> tuple[Key, ...]:
-    """A later key on the same value has no effect."""
-    first: dict[Expr, Key] = {}
-    for key in keys:
-        first.setdefault(key.value, key)
-    return tuple(first.values())
+    """Copy a sort with another value for each key. The directions and output columns stay."""
+    sort_input, columns = extended(rows.input, values)
+    keys = []
+    for key, column in zip(rows.keys, columns, strict=True):
+        keys.append(key._replace(value=column))
+    sort = replace(rows, input=sort_input, keys=tuple(keys))
+    return selected(sort, rows.columns)
 
 
 def distinct(rows: Relation) -> Aggregate:
-    """Each row once."""
-    return Aggregate(rows, (), rows.columns)
+    """Remove duplicate rows, by grouping on all columns."""
+    return Aggregate(rows, calls=(), keys=rows.columns)
 
 
 def numbered(
     rows: Relation, partition: Iterable[Expr], order: Iterable[Key] = ()
 ) -> tuple[Relation, Column]:
-    """Append ``row_number()``."""
+    """Append ``row_number()`` over a window, and return the relation and the new column."""
     frame = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"  # RANGE refuses some types of key
-    named = Call("row_number", order=tuple(order), partition=tuple(partition), frame=frame).named()
-    return Window(*with_arguments(rows, [named])), named[0]
+    call = Call("row_number", order=tuple(order), partition=tuple(partition), frame=frame)
+    row_number, _ = call.named()
+    rows, calls = with_arguments(rows, [(row_number, call)])
+    return Window(rows, calls), row_number
 
 
 def union(branches: Sequence[Relation]) -> Union:
-    """``UNION ALL``, with new columns."""
-    outputs = (
-        Column(columns[0].name, Expr("UNION", f"union({holes(columns)})", columns))
-        for columns in zip(*(branch.columns for branch in branches), strict=True)
-    )
+    """Build the ``UNION ALL`` of ``branches``, with new output columns."""
+    branch_columns = [branch.columns for branch in branches]
+    outputs = []
+    for columns in zip(*branch_columns, strict=True):
+        # This is not SQL: from it, the catalog infers the common type of the branches.
+        origin = Expr("UNION", f"union({ex.holes(columns)})", columns)
+        outputs.append(Column(columns[0].name, origin))
     return Union(tuple(branches), tuple(outputs))
 
 
+# --- Traversing plans ---
+
+
 def walk(root: Relation) -> Iterator[Relation]:
-    """Each relation once, after all that are below it."""
-    seen, waiting = {root}, [(root, iter(root.below))]
-    while waiting:
-        relation, below = waiting[-1]
-        if (other := next((it for it in below if it not in seen), None)) is None:
-            waiting.pop()
+    """Yield each relation of a plan once, children first, including those of subqueries."""
+    seen = {root}
+    stack = [(root, iter(root.below))]
+    while stack:
+        relation, remaining_children = stack[-1]
+        child = next(remaining_children, None)
+        if child is None:
+            stack.pop()
             yield relation
-        else:
-            seen.add(other)
-            waiting.append((other, iter(other.below)))
+        elif child not in seen:
+            seen.add(child)
+            stack.append((child, iter(child.below)))
 
 
 def transformed(root: Relation, change: Callable[[Relation], Relation]) -> Relation:
-    """Apply ``change``, which keeps the columns, to each relation once, from the bottom up."""
-    return rebuilt(root, lambda _, rows: change(rows))
+    """Rewrite a plan bottom-up. ``change`` gets each relation once, and must keep its columns."""
+    return rebuilt(root, lambda _original, rows: change(rows))
 
 
 def rebuilt(root: Relation, change: Callable[[Relation, Relation], Relation]) -> Relation:
-    """Like :func:`transformed`; ``change`` gets each relation as it was, then with new inputs."""
-    done: dict[Relation, Relation] = {}
+    """Rewrite a plan bottom-up, by calling ``change(original, rows)`` once for each relation.
 
-    def subquery(node: Expr) -> Expr:
+    ``rows`` is the relation with its children already rewritten. ``original`` is the relation as it
+    was, by which ``change`` can look up the results of an earlier analysis.
+    """
+    rewritten: dict[Relation, Relation] = {}
+
+    def update_subquery(node: Expr) -> Expr:
         if isinstance(node, Subquery):
-            return Subquery(node.kind, done[node.relation], node.args, node.comparison)
+            return Subquery(node.kind, rewritten[node.relation], node.args, node.comparison)
         return node
 
-    for relation in walk(root):
-        below, rows = relation.below, relation
-        if any(done[child] is not child for child in below):
-            rows = relation.over(*(done[child] for child in relation.inputs))
-            if len(below) > len(relation.inputs):
-                rows = rows.mapped(lambda value: value.mapped(subquery))
-        done[relation] = change(relation, rows)
-    return done[root]
+    def update_subqueries(value: Expr) -> Expr:
+        return value.mapped(update_subquery)
+
+    for original in walk(root):
+        rows = original
+        if any(rewritten[child] is not child for child in original.below):
+            new_inputs = [rewritten[child] for child in original.inputs]
+            rows = original.over(*new_inputs)
+            has_subqueries = len(original.below) > len(new_inputs)
+            if has_subqueries:
+                rows = rows.mapped(update_subqueries)
+        rewritten[original] = change(original, rows)
+    return rewritten[root]

@@ -1,8 +1,14 @@
-"""Names that are both an alias of the select list and a column of its input.
+"""Resolves a name that is both an alias of the select list and a column of the input.
 
-In ``SELECT age / 10 AS age``, later clauses can mean either. A sort key that is only the name
-means the alias, and ``GROUP BY`` and the arguments of aggregates mean the column. Elsewhere the
-name is first bound to both, and :func:`settled` chooses by the expression around it.
+After ``SELECT age / 10 AS age``, the name ``age`` can mean either. A sort key that is only the name
+means the alias. ``GROUP BY`` and the arguments of aggregates mean the column. Elsewhere the meaning
+depends on the expression around the name::
+
+    GROUP BY age / 10 HAVING age / 10 > 3    -- the column, because age / 10 is a grouping key
+    GROUP BY age / 10 HAVING age > 3         -- the alias
+
+Such a name is therefore first bound to both meanings, and :func:`disambiguate` chooses once the
+whole expression is bound.
 """
 
 from __future__ import annotations
@@ -12,24 +18,25 @@ from typing import Final
 
 from laminar.query.corrections.algebra.expressions import Expr
 
-_EITHER: Final = "COLUMN OR ALIAS"
+_AMBIGUOUS_OP: Final = "COLUMN OR ALIAS"
 
 
-def either(column: Expr, alias: Expr) -> Expr:
-    """A name with both meanings. It compares equal to ``column`` until it is settled."""
-    return Expr(_EITHER, "{0}", [column, alias])
+def column_or_alias(column: Expr, alias: Expr) -> Expr:
+    """Build a placeholder with both meanings of a name, which compares equal to ``column``."""
+    return Expr(_AMBIGUOUS_OP, "{0}", [column, alias])
 
 
-def settled(value: Expr, known: Collection[Expr] | None) -> Expr:
-    """Choose the column within each subexpression that is ``known``, and the alias elsewhere.
+def disambiguate(value: Expr, column_contexts: Collection[Expr] | None) -> Expr:
+    """Replace each placeholder in ``value`` with either its column or its alias.
 
-    With None, choose the column everywhere.
+    A name means the column within any subexpression that is in ``column_contexts``, and the alias
+    elsewhere. If ``column_contexts`` is None, a name means the column everywhere.
     """
-    if known is not None and value in known:
-        known = None
-    if value.op == _EITHER:
+    if column_contexts is not None and value in column_contexts:
+        column_contexts = None
+    if value.op == _AMBIGUOUS_OP:
         column, alias = value.args
-        return column if known is None else alias
+        return column if column_contexts is None else alias
     if not value.args:
         return value
-    return value.over([settled(argument, known) for argument in value.args])
+    return value.over([disambiguate(argument, column_contexts) for argument in value.args])

@@ -1,155 +1,267 @@
-"""Binds aggregates and window functions, and sort keys."""
+"""Binds calls of aggregates and window functions, with their ``FILTER``, ``ORDER BY`` and ``OVER``.
+
+Such a call is computed by an operator of its own. The call is therefore collected in
+``Scope.calls``, and the expression around it reads the column of its result: ``sum(a) + 1`` is
+bound as ``<column> + 1``. :mod:`.selects` later builds the operators for the collected calls.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import Call, Key
-from laminar.query.corrections.binding.aliases import settled
-from laminar.query.corrections.binding.scopes import Scope
-from laminar.query.corrections.binding.syntax import Node, keywords, name_of, refuse, variant
+from laminar.query.corrections.binding.aliases import disambiguate
+from laminar.query.corrections.binding.scopes import ExpressionBinder, Scope
+from laminar.query.corrections.binding.syntax import (
+    Node,
+    keywords,
+    name_of,
+    positional_arguments,
+    refuse,
+    variant,
+)
 from laminar.query.corrections.faults import Fault, UncheckedError
 
 DEFAULT_FRAME: Final = "RANGE BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
-"""Stated, because DataFusion takes ROWS if it believes that the first key is unique."""
-ORDERED: Final = ("array_agg", "string_agg", "first_value", "last_value", "nth_value")
+"""SQL's frame for an ordered window.
+
+The binder writes it out, because DataFusion takes ROWS if it believes that the first key is unique.
+"""
+ORDER_SENSITIVE_AGGREGATES: Final = (
+    "array_agg",
+    "string_agg",
+    "first_value",
+    "last_value",
+    "nth_value",
+)
+
+
+def bind_call(name: str, body: Node, scope: Scope, bind: ExpressionBinder) -> Expr:
+    """Add a call to the scope of the query that computes it, and return its result column."""
+    if "List" not in body["args"]:
+        raise UncheckedError(f"this form of {name}")
+    argument_list = body["args"]["List"]
+    order_by, null_treatment = _read_argument_clauses(name, body)
+    if order_by and not body["within_group"]:
+        order_by = _drop_irrelevant_order(name, order_by, scope)
+
+    argument_scope = scope
+    if not body["over"]:  # within an aggregate, a column wins over an alias
+        argument_scope = replace(scope, aliases_can_shadow=False)
+    argument_nodes = _argument_expressions(name, argument_list["args"])
+    call = Call(
+        name,
+        args=tuple(bind(node, argument_scope) for node in argument_nodes),
+        distinct=argument_list["duplicate_treatment"] == "Distinct",
+        condition=bind(body["filter"], argument_scope) if body["filter"] else ex.TRUE,
+        order=_bind_sort_keys(order_by, argument_scope, bind),
+        within_group=bool(body["within_group"]),
+        ignore_nulls=null_treatment == "IgnoreNulls",
+    )
+    if name not in scope.catalog.user_functions:
+        _check_ignored_parts(call, body, scope)
+        if name == "any_value" and call.order:
+            call = _replace_ordered_any_value(call, null_treatment, scope)
+    if body["filter"]:
+        call = _guard_filtered_arguments(call, scope)
+
+    if body["over"]:
+        call = _bind_window(call, body["over"], scope, bind)
+        owner = scope
+    else:
+        owner = _find_aggregating_scope(call, scope)
+    if owner.calls is None:
+        raise UncheckedError(f"{name} in a clause that allows no aggregate or window")
+    new_column, _ = call.named()
+    return owner.calls.setdefault(call, new_column)  # equal calls share a column
 
 
 def sort_key(node: Node, value: Expr) -> Key:
-    """Nulls are larger than all values, unless the key says otherwise."""
-    descending, nulls_first = node["options"]["asc"] is False, node["options"]["nulls_first"]
-    return Key(value, descending, descending if nulls_first is None else nulls_first)
+    """Give ``value`` the direction of an ``ORDER BY`` item. By default, nulls sort as largest."""
+    descending = node["options"]["asc"] is False  # None if no direction is written
+    nulls_first = node["options"]["nulls_first"]
+    if nulls_first is None:
+        nulls_first = descending
+    return Key(value, descending, nulls_first)
 
 
-def bind_call(name: str, body: Node, scope: Scope, bind: Callable[[Node, Scope], Expr]) -> Expr:
-    """The column of the result; the call is collected in the scope of the query it belongs to."""
-    inner = scope if body["over"] else replace(scope, offers_aliases=False)
-    if "List" not in body["args"]:
+def _bind_sort_keys(nodes: Sequence[Node], scope: Scope, bind: ExpressionBinder) -> tuple[Key, ...]:
+    return tuple(sort_key(node, bind(node["expr"], scope)) for node in nodes)
+
+
+# --- Arguments ---
+
+
+def _read_argument_clauses(name: str, body: Node) -> tuple[list[Node], str | None]:
+    """Return a call's sort keys and null treatment, from within or after its parentheses."""
+    inner_clauses = dict(map(variant, body["args"]["List"]["clauses"]))
+    for kind in inner_clauses:
+        if kind not in ("IgnoreOrRespectNulls", "OrderBy"):
+            refuse(body, f"{keywords(kind)} within {name} is not supported: apply it in a subquery")
+    order_by = inner_clauses.get("OrderBy", body["within_group"])
+    null_treatment = inner_clauses.get("IgnoreOrRespectNulls", body["null_treatment"])
+    if order_by and body["over"]:
         raise UncheckedError(f"this form of {name}")
-    arguments = body["args"]["List"]
-    clauses = dict(map(variant, arguments["clauses"]))
-    nulls = clauses.pop("IgnoreOrRespectNulls", body["null_treatment"])
-    order = clauses.pop("OrderBy", body["within_group"])
-    for clause in clauses:
-        refuse(body, f"{keywords(clause)} within {name} is not supported: apply it in a subquery")
-    if order and body["over"]:
-        raise UncheckedError(f"this form of {name}")
-    if body["within_group"] and order is not body["within_group"]:
+    if body["within_group"] and "OrderBy" in inner_clauses:
         refuse(body, f"{name} has two orders: remove ORDER BY or WITHIN GROUP")
-    if order and not (
-        body["within_group"] or name in {*ORDERED, "any_value", *scope.catalog.user_functions}
-    ):
-        scope.catalog.faults.add(Fault.SYNTAX)  # DataFusion would pass the keys as arguments
-        order = []
-    call = Call(
-        name,
-        tuple(bind(one, inner) for one in _arguments(name, arguments["args"])),
-        distinct=arguments["duplicate_treatment"] == "Distinct",
-        condition=bind(body["filter"], inner) if body["filter"] else ex.TRUE,
-        order=tuple(sort_key(key, bind(key["expr"], inner)) for key in order),
-        within_group=bool(body["within_group"]),
-        ignore_nulls=nulls == "IgnoreNulls",
-    )
-    if name not in scope.catalog.user_functions:
-        call = _honoured(call, body, scope, respects_nulls=nulls == "RespectNulls")
-    if body["filter"]:
-        call = _with_filtered_arguments(call, scope)
-    if body["over"]:
-        window = _window(body["over"], scope)
-        keys = tuple(sort_key(key, bind(key["expr"], scope)) for key in window["order_by"])
-        partition = tuple(bind(one, scope) for one in window["partition_by"])
-        frame = _frame(window["window_frame"], lambda it: scope.catalog.inlined(bind(it, scope)))
-        call = replace(
-            call, order=keys, partition=partition, frame=frame or DEFAULT_FRAME * bool(keys)
-        )
-        call = call.mapped(lambda value: settled(value, scope.group_keys))
-    owner = scope if body["over"] else _owner(call, scope)
-    if owner.calls is None:
-        raise UncheckedError(f"{name} in a clause that allows no aggregate or window")
-    return owner.calls.setdefault(call, call.named()[0])
+    return order_by, null_treatment
 
 
-def _honoured(call: Call, body: Node, scope: Scope, *, respects_nulls: bool) -> Call:
-    """Apply or refuse the parts of a call that DataFusion would ignore."""
+def _argument_expressions(name: str, arguments: list[Node]) -> list[Node]:
+    expressions = positional_arguments(arguments)
+    if expressions is not None:
+        return expressions
+    if name == "count" and len(arguments) == 1 and "Unnamed" in arguments[0]:
+        return []  # count(*) or count(t.*)
+    raise UncheckedError(f"named arguments or * in {name}")
+
+
+def _drop_irrelevant_order(name: str, order_by: list[Node], scope: Scope) -> list[Node]:
+    """Return no sort keys for a built-in aggregate whose result does not depend on their order.
+
+    DataFusion passes the keys to the aggregate as further arguments, and fails with "number of
+    columns(2) must match number of fields(3)"::
+
+        before: SELECT k, min(a ORDER BY b) FROM t GROUP BY k
+        after:  SELECT k, min(a) FROM t GROUP BY k
+    """
+    uses_order = name in ORDER_SENSITIVE_AGGREGATES or name == "any_value"
+    if uses_order or name in scope.catalog.user_functions:
+        return order_by
+    scope.catalog.faults.add(Fault.SYNTAX)
+    return []
+
+
+def _check_ignored_parts(call: Call, body: Node, scope: Scope) -> None:
+    """Refuse the parts of a call that DataFusion would ignore."""
     name = call.name
     if call.distinct and name == "count" and not call.args:
         refuse(body, "count(DISTINCT *) is not supported: count the rows of SELECT DISTINCT *")
     if call.distinct and body["over"] and name in scope.catalog.windows:
         refuse(body, f"{name} takes no DISTINCT: use SELECT DISTINCT in a subquery")
-    if name in ("first_value", "last_value") and call.args[1:] not in ((), (ex.FALSE,)):
+    # In other dialects a second argument tells whether to skip nulls, so FALSE is harmless.
+    extra_args = call.args[1:]
+    if name in ("first_value", "last_value") and extra_args and extra_args != (ex.FALSE,):
         refuse(body, f"{name} takes one argument: to skip nulls, write {name}(value) IGNORE NULLS")
-    if name == "any_value" and call.order:
-        scope.catalog.faults.add(Fault.SYNTAX)
-        return replace(call, name="first_value", ignore_nulls=not respects_nulls)
-    return call
 
 
-def _with_filtered_arguments(call: Call, scope: Scope) -> Call:
-    """``sum(a / b) FILTER (WHERE b <> 0)`` must not divide in the other rows."""
+def _replace_ordered_any_value(call: Call, null_treatment: str | None, scope: Scope) -> Call:
+    """Turn ``any_value`` with an ``ORDER BY`` into ``first_value``.
 
-    def guarded(value: Expr) -> Expr:
+    DataFusion ignores the order. If ``a`` is 1, 2, 3, DataFusion returns 1 instead of 3::
+
+        before: SELECT any_value(a ORDER BY a DESC) FROM t
+        after:  SELECT first_value(a ORDER BY a DESC) IGNORE NULLS FROM t
+    """
+    scope.catalog.faults.add(Fault.SYNTAX)
+    return replace(call, name="first_value", ignore_nulls=null_treatment != "RespectNulls")
+
+
+def _guard_filtered_arguments(call: Call, scope: Scope) -> Call:
+    """Evaluate the arguments of a call only for the rows that pass its ``FILTER``.
+
+    DataFusion can evaluate them for all rows. If any ``n`` is 0, DataFusion fails with "Divide by
+    zero" instead of skipping that row::
+
+        before: SELECT sum(a / n) FILTER (WHERE n <> 0) FROM t GROUP BY k
+        after:  SELECT sum(CASE WHEN n <> 0 THEN a / n END) FILTER (WHERE n <> 0) FROM t GROUP BY k
+    """
+
+    def guard(value: Expr) -> Expr:
         if not value.args or value.is_constant or value is call.condition:
             return value
         scope.catalog.faults.add(Fault.GUARD)
         return ex.case(call.condition, value)
 
-    return call.mapped(guarded)
+    return call.mapped(guard)
 
 
-def _arguments(name: str, arguments: list[Node]) -> list[Node]:
-    values = [one.get("Unnamed") for one in arguments]
-    if name == "count" and len(values) == 1 and values[0] and "Expr" not in values[0]:
-        return []  # * or t.*
-    if not all(value and "Expr" in value for value in values):
-        raise UncheckedError(f"named arguments or * in {name}")
-    return [value["Expr"] for value in values]
+def _find_aggregating_scope(call: Call, scope: Scope) -> Scope:
+    """Return the scope that computes an aggregate: the innermost one whose columns it reads.
 
+    An aggregate of outer columns alone thus belongs to the outer query. DataFusion fails with
+    "Physical plan does not support logical expression" instead of returning the total::
 
-def _owner(call: Call, scope: Scope) -> Scope:
-    """An aggregate of outer columns alone belongs to the outer query."""
+        before: SELECT (SELECT sum(t.a)) FROM t
+        after:  SELECT total FROM (SELECT sum(a) AS total FROM t)
+    """
     columns = call.expression.columns
-    owner: Scope | None = scope
-    while owner is not None:
-        if any(columns & entry.value.columns for entry in owner.entries):
-            if owner is not scope:
+    candidate: Scope | None = scope
+    while candidate is not None:
+        if any(columns & entry.value.columns for entry in candidate.entries):
+            if candidate is not scope:
                 scope.catalog.faults.add(Fault.SUBQUERY)
-            return owner
-        owner = owner.parent
+            return candidate
+        candidate = candidate.parent
     return scope
 
 
-def _window(over: Node, scope: Scope) -> Node:
-    """The specification, with what it inherits from a named window."""
+# --- Windows ---
+
+
+def _bind_window(call: Call, over: Node, scope: Scope, bind: ExpressionBinder) -> Call:
+    """Add the order, partition and frame of an ``OVER`` clause to a call."""
+    window = _resolve_window(over, scope)
+    order = _bind_sort_keys(window["order_by"], scope, bind)
+    partition = tuple(bind(node, scope) for node in window["partition_by"])
+    if window["window_frame"] is not None:
+        frame = _frame_text(window["window_frame"], scope, bind)
+    elif order:
+        frame = DEFAULT_FRAME
+    else:
+        frame = ""
+    call = replace(call, order=order, partition=partition, frame=frame)
+    return call.mapped(partial(disambiguate, column_contexts=scope.group_keys))
+
+
+def _resolve_window(over: Node, scope: Scope) -> Node:
+    """Return a window's specification, including the clauses that it inherits from a named window.
+
+    DataFusion ignores the name in a window that extends another. If ``(k, a)`` is (1, 1), (1, 2),
+    (2, 3), DataFusion sums across the partitions, and returns 1, 3, 6 instead of 1, 3, 3::
+
+        before: SELECT sum(a) OVER (w ORDER BY a) FROM t WINDOW w AS (PARTITION BY k)
+        after:  SELECT sum(a) OVER (PARTITION BY k ORDER BY a) FROM t
+    """
     kind, window = variant(over)
-    base = window if kind == "NamedWindow" else window["window_name"]
-    if base is None:
+    is_only_a_name = kind == "NamedWindow"
+    base_identifier = window if is_only_a_name else window["window_name"]
+    if base_identifier is None:
         return window
-    others = dict(scope.windows)
-    if (named := others.pop(name_of(base), None)) is None:
-        raise UncheckedError(f"no window named {name_of(base)}")
-    inherited = _window(named, replace(scope, windows=others))
-    if kind == "NamedWindow":
-        return inherited
+    base_name = name_of(base_identifier)
+    if base_name not in scope.windows:
+        raise UncheckedError(f"no window named {base_name}")
+
+    other_windows = dict(scope.windows)
+    base_definition = other_windows.pop(base_name)  # so that a cycle of names ends in an error
+    base = _resolve_window(base_definition, replace(scope, windows=other_windows))
+    if is_only_a_name:
+        return base
     scope.catalog.faults.add(Fault.SYNTAX)
-    return {key: value or inherited[key] for key, value in window.items()}
+    return {clause: value or base[clause] for clause, value in window.items()}
 
 
-def _frame(frame: Node, bind: Callable[[Node], Expr]) -> str:
-    def bound(node: Node) -> str:
-        kind, offset = variant(node or "CurrentRow")
-        if kind == "CurrentRow":
-            return "CURRENT ROW"
-        if offset is None:
-            return f"UNBOUNDED {kind.upper()}"
-        if not (value := bind(offset)).is_constant:
-            raise UncheckedError("a frame whose offset is not constant")
-        return f"{value.key.removeprefix('(').removesuffix(')')} {kind.upper()}"
-
-    if frame is None:
-        return ""
-    start, end = bound(frame["start_bound"]), bound(frame["end_bound"])
+def _frame_text(frame: Node, scope: Scope, bind: ExpressionBinder) -> str:
+    """Write a frame in its full form, such as ``ROWS BETWEEN 1 PRECEDING AND CURRENT ROW``."""
+    start = _frame_bound_text(frame["start_bound"], scope, bind)
+    end = _frame_bound_text(frame["end_bound"], scope, bind)
     return f"{frame['units'].upper()} BETWEEN {start} AND {end}"
+
+
+def _frame_bound_text(frame_bound: Node | None, scope: Scope, bind: ExpressionBinder) -> str:
+    kind, offset_node = variant(frame_bound or "CurrentRow")
+    if kind == "CurrentRow":
+        return "CURRENT ROW"
+    direction = kind.upper()  # PRECEDING or FOLLOWING
+    if offset_node is None:
+        return f"UNBOUNDED {direction}"
+    offset = scope.catalog.inline_parameters(bind(offset_node, scope))
+    if not offset.is_constant:
+        raise UncheckedError("a frame whose offset is not constant")
+    offset_text = offset.key.removeprefix("(").removesuffix(")")
+    return f"{offset_text} {direction}"

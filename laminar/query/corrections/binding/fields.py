@@ -3,6 +3,9 @@
 The parser accepts the clauses of many dialects. Invariant: a field of its tree that has a value is
 in :data:`HONOURED` or :data:`WITHOUT_EFFECT`, or the statement is refused. A field that a later
 parser adds is therefore refused until it is listed.
+
+For example, ``SELECT * FROM t PREWHERE k = 1`` sets the field ``prewhere``, which is in neither
+list. The query is refused with "PREWHERE is not supported: use WHERE".
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ HONOURED: Final = frozenset(
     window_name with within_group arg operator
     pipe_operators exprs full_table_exprs group_by_expr queries""".split()  # noqa: SIM905
 )
-"""Fields of queries. Those of pipe operators are applied by DataFusion alone."""
+"""The query fields that the binder applies. DataFusion alone applies those of pipe operators."""
 
 WITHOUT_EFFECT: Final = frozenset(
     """as_keyword case_token closing_paren_token end_token explicit explicit_row flavor is_some
@@ -34,9 +37,9 @@ WITHOUT_EFFECT: Final = frozenset(
     distribute_by global index_hints locks materialized optimizer_hint length
     """.split()  # noqa: SIM905
 )
-"""Spellings; then hints and locks, which change no row, and the length of a text type."""
+"""The fields that change no row: details of spelling, hints, locks, and a text type's length."""
 
-STATEMENTS: Final = {
+_STATEMENT_FIELDS: Final = {
     "CreateView": """name columns query or_replace or_alter if_not_exists name_before_not_exists
         materialized temporary secure comment with_no_schema_binding params""",
     "CreateTable": "name query or_replace if_not_exists temporary",
@@ -48,7 +51,7 @@ STATEMENTS: Final = {
 """The fields that each statement may have. All tables and views are temporary and private."""
 
 _WRITE_FILES: Final = "write files with out, which has options for their format and layout"
-_REMEDIES: Final = {
+_REFUSED_FIELDS: Final = {
     "any": ("LIKE ANY", "join the patterns with OR"),
     "array": ("a cast to type ARRAY", "write type[]"),
     "bucket": ("a repeatable sample", "filter by md5() of a key"),
@@ -88,7 +91,9 @@ _REMEDIES: Final = {
     "with_ordinality": ("WITH ORDINALITY", "use row_number()"),
     "with_ties": ("FETCH with ties", "use QUALIFY rank()"),
 }
-_VARIANTS: Final = {
+"""For a field of the tree, the construct that the user wrote and what to write instead."""
+
+_REFUSED_VARIANTS: Final = {
     "AsOf": ("ASOF JOIN", "use a LATERAL subquery with ORDER BY and LIMIT 1"),
     "Collate": ("COLLATE", "compare or sort by lower(text)"),
     "Convert": ("CONVERT", "use CAST(value AS type)"),
@@ -101,51 +106,64 @@ _VARIANTS: Final = {
     "Separator": ("SEPARATOR", "use string_agg(text, ',')"),
     "Unpivot": ("UNPIVOT", "select unnest(['a', 'b']) and unnest([a, b]) side by side"),
 }
+"""For an unsupported variant of an enum, the construct and what to write instead."""
 
 
 def check_statement(kind: str, body: Node) -> None:
-    """Raise :class:`~laminar.errors.QueryError` for a clause that would be ignored."""
+    """Raise :class:`~laminar.errors.QueryError` if a clause of a statement would be ignored."""
     if kind == "Query":
-        _check_query(body, [body])
+        _check_query(body, statement=body)
         return
-    accepted = STATEMENTS[kind].split()
+    accepted_fields = _STATEMENT_FIELDS[kind].split()
     for field, value in body.items():
-        if field not in accepted and _has_value(value):
-            _refuse_field(field, [body, value])
+        if field not in accepted_fields and _has_value(value):
+            _refuse_field(field, [value, body])
     for column in body.get("columns", ()):
         if column["options"]:
             _refuse_field("column_options", [column])
-    _check_query(body.get("query"), [body])
+    _check_query(body.get("query"), statement=body)
+
+
+def remedy_for(variant: str) -> str:
+    """Return the message that refuses a construct, given its name in the parser (``Pivot``)."""
+    construct, remedy = _REFUSED_VARIANTS[variant]
+    return f"{construct} is not supported: {remedy}"
 
 
 def _has_value(value: Node) -> bool:
     """Whether a field differs from what the parser gives it when its clause is absent."""
     if isinstance(value, dict):
-        return any(key[0].isupper() or _has_value(inner) for key, inner in value.items())
+        return any(_is_variant_name(key) or _has_value(inner) for key, inner in value.items())
     return bool(value) and value not in ("None", "NONE")
 
 
-def remedy_for(variant: str) -> str:
-    """The refusal of a construct, by its name in the parser."""
-    construct, remedy = _VARIANTS[variant]
-    return f"{construct} is not supported: {remedy}"
+def _is_variant_name(key: str) -> bool:
+    return key[0].isupper()
 
 
-def _check_query(tree: Node, around: list[Node]) -> None:
-    for node in nodes(tree, without=WITHOUT_EFFECT):
+def _check_query(query: Node, statement: Node) -> None:
+    for node in nodes(query, without=WITHOUT_EFFECT):
         for field, value in node.items():
-            if field in _VARIANTS:
+            if field in _REFUSED_VARIANTS:
                 refuse(value, remedy_for(field))
-            is_accepted = field in HONOURED or field in WITHOUT_EFFECT or field[0].isupper()
-            if is_accepted or not value or value == "None":
+            if field in HONOURED or field in WITHOUT_EFFECT or _is_variant_name(field):
                 continue
+            if not value or value == "None":
+                continue  # the clause is absent
             if field == "with_hints" and all("Identifier" in hint for hint in value):
                 continue  # locks, such as NOLOCK
-            _refuse_field(field, [*around, node, value])
+            _refuse_field(field, [value, node, statement])
 
 
-def _refuse_field(field: str, places: list[Node]) -> None:
-    """The error has the position of the last of ``places`` that has one."""
-    construct, remedy = _REMEDIES.get(field, (field.replace("_", " ").upper(), "remove it"))
-    place = next((tree for tree in reversed(places) if any(position(tree))), None)
-    refuse(place, f"{construct} is not supported: {remedy}")
+def _refuse_field(field: str, locations: list[Node]) -> None:
+    """Refuse a field, and point the error at the first of ``locations`` that has a position."""
+    if field in _REFUSED_FIELDS:
+        construct, remedy = _REFUSED_FIELDS[field]
+    else:
+        construct = field.replace("_", " ").upper()
+        remedy = "remove it"
+    reason = f"{construct} is not supported: {remedy}"
+    for location in locations:
+        if position(location) is not None:
+            refuse(location, reason)
+    refuse(None, reason)

@@ -1,14 +1,19 @@
 """Passes the order of a view, CTE or subquery on to the operators above it that depend on it.
 
-DataFusion drops an inner ``ORDER BY``, so ``SELECT name FROM (… ORDER BY amount) LIMIT 3`` would
-give any three rows. It becomes ``SELECT name FROM (…) ORDER BY amount LIMIT 3``. The same holds
-for the result, and for calls without an order of their own, such as ``row_number() OVER ()``.
+DataFusion drops an inner ``ORDER BY``, so a limit above it returns arbitrary rows. If ``a`` is
+1, 2, 3, DataFusion returns 1 instead of 3::
+
+    before: WITH best AS (SELECT a FROM t ORDER BY a DESC) SELECT a FROM best LIMIT 1
+    after:  WITH best AS (…) SELECT a FROM best ORDER BY a DESC LIMIT 1
+
+The query's result inherits an inner order in the same way, and so does a call without an order of
+its own, such as ``row_number() OVER ()``.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -23,45 +28,67 @@ from laminar.query.corrections.algebra.relations import (
     Sort,
     Window,
 )
-from laminar.query.corrections.binding.calls import DEFAULT_FRAME, ORDERED
+from laminar.query.corrections.binding.calls import DEFAULT_FRAME, ORDER_SENSITIVE_AGGREGATES
 from laminar.query.corrections.faults import Fault
 
-_POSITIONAL: Final = (*ORDERED, "row_number", "ntile", "lag", "lead")
-_ALL_ROWS: Final = "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
+_ORDER_SENSITIVE_CALLS: Final = (*ORDER_SENSITIVE_AGGREGATES, "row_number", "ntile", "lag", "lead")
+_WHOLE_PARTITION: Final = "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING"
 
 
-def with_inherited_orders(root: Relation, catalog: Catalog, *, is_ordered: bool) -> Relation:
-    """``is_ordered`` tells whether the query has an ``ORDER BY`` of its own."""
-    if not (is_ordered or isinstance(root, Sort)) and _path_to_sort(result := Sort(root))[1]:
-        root = result
-    inherited: dict[Relation, tuple[Key, ...]] = {}
-    passing: set[Relation] = set()
-    for relation in rel.walk(root):
-        if _depends_on_order(relation):
-            path, keys = _path_to_sort(relation)
-            if keys:
-                inherited |= dict.fromkeys([relation, *path], keys)
-                passing.update(path)
-    if not inherited:
+class _InnerOrder(NamedTuple):
+    """The order that an operator inherits from a sort below it."""
+
+    keys: tuple[Key, ...]
+    path: list[Relation]
+    """The operators between the two, all of which preserve the order."""
+
+
+def inherit_inner_orders(root: Relation, catalog: Catalog, *, has_order_by: bool) -> Relation:
+    """Copy the keys of inner sorts to the operators that depend on them; the module has an example.
+
+    ``has_order_by`` tells whether the outermost query has an ``ORDER BY`` of its own.
+    """
+    if not has_order_by and not isinstance(root, Sort):
+        result_sort = Sort(root)  # gets its keys below, as a plain LIMIT does
+        if _find_inner_order(result_sort) is not None:
+            root = result_sort
+
+    inherited_keys: dict[Relation, tuple[Key, ...]] = {}
+    intermediates: set[Relation] = set()
+    for consumer in filter(_depends_on_order, rel.walk(root)):
+        inner_order = _find_inner_order(consumer)
+        if inner_order is not None:
+            for relation in [consumer, *inner_order.path]:
+                inherited_keys[relation] = inner_order.keys
+            intermediates.update(inner_order.path)
+    if not inherited_keys:
         return root
     catalog.faults.add(Fault.INNER_ORDER)
 
-    def with_keys(original: Relation, rows: Relation) -> Relation:
-        keys = inherited.get(original)
-        if not keys:
+    def inherit_order(original: Relation, rows: Relation) -> Relation:
+        if original not in inherited_keys:
             return rows
-        if isinstance(rows, Project):
-            columns = [key.value for key in keys if isinstance(key.value, Column)]
-            missing = [column for column in columns if column not in rows.columns]
-            rows = replace(rows, items=rows.items + rel.kept(missing))
-        elif isinstance(rows, Sort):
-            rows = replace(rows, keys=keys)
-        elif isinstance(rows, Computing):
-            calls = ((result, _ordered(call, keys)) for result, call in rows.calls)
-            rows = replace(rows, calls=tuple(calls))
-        return rows if original in passing else rel.selected(rows, original.columns)
+        rows = _apply_keys(rows, inherited_keys[original])
+        if original in intermediates:
+            return rows  # an operator above still needs the columns of the keys
+        return rel.selected(rows, original.columns)
 
-    return rel.rebuilt(root, with_keys)
+    return rel.rebuilt(root, inherit_order)
+
+
+def _find_inner_order(consumer: Relation) -> _InnerOrder | None:
+    """Search below ``consumer`` for a sort, through the operators that preserve an order."""
+    is_limit = isinstance(consumer, Sort) and consumer.drops_rows
+    path: list[Relation] = []
+    rows = consumer.inputs[0]
+    while isinstance(rows, Project | Filter | Window | Sort):
+        if isinstance(rows, Project) and rows.unnests and not is_limit:
+            return None  # another sort would mix up the elements of each list
+        if isinstance(rows, Sort) and rows.keys:
+            return _InnerOrder(rows.keys, path)
+        path.append(rows)
+        rows = rows.input
+    return None
 
 
 def _depends_on_order(rows: Relation) -> bool:
@@ -71,31 +98,37 @@ def _depends_on_order(rows: Relation) -> bool:
 
 
 def _lacks_order(call: Call) -> bool:
-    """Whether its result depends on an order of rows that it does not state."""
-    if call.distinct or not all(key.value.is_constant for key in call.order):
+    """Whether a call's result depends on the order of the rows, but the call states no order."""
+    if call.distinct:
         return False
-    if call.frame in (None, "", DEFAULT_FRAME, _ALL_ROWS):
-        return call.name in _POSITIONAL
-    return str(call.frame).startswith("ROWS") and not call.name.endswith(("rank", "cume_dist"))
+    if any(not key.value.is_constant for key in call.order):
+        return False
+    if call.frame is None or call.frame in ("", DEFAULT_FRAME, _WHOLE_PARTITION):
+        return call.name in _ORDER_SENSITIVE_CALLS
+    is_ranking = call.name.endswith(("rank", "cume_dist"))
+    return call.frame.startswith("ROWS") and not is_ranking
 
 
-def _ordered(call: Call, keys: tuple[Key, ...]) -> Call:
+def _apply_keys(rows: Relation, keys: tuple[Key, ...]) -> Relation:
+    """Make a projection pass the sort keys through, and a limit or call order its rows by them."""
+    if isinstance(rows, Project):
+        missing_columns = []
+        for key in keys:
+            if isinstance(key.value, Column) and key.value not in rows.columns:
+                missing_columns.append(key.value)
+        return replace(rows, items=rows.items + rel.kept(missing_columns))
+    if isinstance(rows, Sort):
+        return replace(rows, keys=keys)
+    if isinstance(rows, Computing):
+        calls = tuple((column, _order_call(call, keys)) for column, call in rows.calls)
+        return replace(rows, calls=calls)
+    return rows
+
+
+def _order_call(call: Call, keys: tuple[Key, ...]) -> Call:
     if not _lacks_order(call):
         return call
-    if call.name in ORDERED and call.frame in ("", DEFAULT_FRAME):  # all rows were peers
-        call = replace(call, frame=_ALL_ROWS)
+    if call.name in ORDER_SENSITIVE_AGGREGATES and call.frame in ("", DEFAULT_FRAME):
+        # Without an order all rows were peers, so the frame was the whole partition.
+        call = replace(call, frame=_WHOLE_PARTITION)
     return replace(call, order=keys)
-
-
-def _path_to_sort(reader: Relation) -> tuple[list[Relation], tuple[Key, ...]]:
-    """The operators down to a sort that each keep its order, and its keys; none without a sort."""
-    path: list[Relation] = []
-    rows, is_limit = reader.inputs[0], isinstance(reader, Sort) and reader.drops_rows
-    while isinstance(rows, Project | Filter | Window | Sort):
-        if isinstance(rows, Project) and rows.unnests and not is_limit:
-            break  # another sort would mix up the elements of each list
-        if isinstance(rows, Sort) and rows.keys:
-            return path, rows.keys
-        path.append(rows)
-        rows = rows.input
-    return [], ()

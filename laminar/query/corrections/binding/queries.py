@@ -1,200 +1,357 @@
-"""Binds statements: views, CTEs, set operations, ``VALUES`` and limits."""
+"""The binder's entry point. Binds views, CTEs, set operations, ``VALUES`` and limits.
+
+In the parser's terms, a query is ``[WITH …] body [ORDER BY …] [LIMIT …]``. The body is a set
+operation, ``VALUES``, another query in parentheses, or a ``SELECT``, which :mod:`.selects` binds.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial
+from itertools import chain
+from typing import Any, Final
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, quoted
+from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
 from laminar.query.corrections.algebra.relations import Relation, Sort, Source
 from laminar.query.corrections.binding import macros
-from laminar.query.corrections.binding.orders import with_inherited_orders
-from laminar.query.corrections.binding.scalars import bind
-from laminar.query.corrections.binding.scopes import Bound, Entry, Scope
+from laminar.query.corrections.binding.orders import inherit_inner_orders
+from laminar.query.corrections.binding.scalars import bind, bind_all
+from laminar.query.corrections.binding.scopes import BoundRelation, Scope
 from laminar.query.corrections.binding.selects import bind_select, order_result
-from laminar.query.corrections.binding.sources import aliased, source_of
+from laminar.query.corrections.binding.sources import apply_alias, bind_opaque_source
 from laminar.query.corrections.binding.syntax import Node, defined_name, name_of, refuse, variant
 from laminar.query.corrections.faults import Fault, UncheckedError
 
+_LITERAL_OPS: Final = ("NUMBER", "STRING", "NULL", "BOOLEAN", "TYPEDSTRING", "INTERVAL", "CAST")
 
-def bind_statements(views: Sequence[Node], query: Node, catalog: Catalog) -> Bound:
-    """Raises :class:`UncheckedError`, and :class:`~laminar.errors.QueryError` for a refusal."""
-    if macros.called_in([views, query]) - catalog.user_functions:
-        catalog.faults.add(Fault.FUNCTION)
-    scope = Scope(catalog, bind_query, {})
+
+def bind_statements(views: Sequence[Node], query: Node, catalog: Catalog) -> BoundRelation:
+    """Bind a query, given the ``CREATE VIEW`` statements that precede it.
+
+    Raises :class:`UncheckedError` if the query cannot be bound, and
+    :class:`~laminar.errors.QueryError` if it is refused.
+    """
+    _flag_macro_calls([views, query], catalog)
+    scope = Scope(catalog, bind_query, relations={})
     for view in views:
-        name = defined_name(view["name"])
-        exists = (name,) in scope.relations or name in catalog.tables
-        if exists and not (view["or_replace"] or view["or_alter"]):
-            if view["if_not_exists"]:
-                continue
-            refuse(view["name"], f"{name} already exists: use another name, or OR REPLACE")
-        # A view is evaluated for each reference; a materialized one once, as a CTE is.
-        bind_view: Callable[[], Bound] = partial(_view, name, view, scope)
-        if view["materialized"]:
-            bind_view = cache(bind_view)
-        bind_view()
-        scope = scope.with_view(name, bind_view)
+        scope = _define_view(view, scope)
     root, entries = bind_query(query, scope)
-    return Bound(with_inherited_orders(root, catalog, is_ordered=_is_ordered(query)), entries)
+    root = inherit_inner_orders(root, catalog, has_order_by=_has_order_by(query))
+    return BoundRelation(root, entries)
 
 
-def bind_query(query: Node, scope: Scope) -> Bound:
-    """``scope`` has the names of the enclosing queries."""
+def _flag_macro_calls(statements: Node, catalog: Catalog) -> None:
+    """Record a fault if any statement calls a macro, before the first one is bound.
+
+    DataFusion lacks these functions, and fails with "Invalid function 'year'"::
+
+        before: SELECT year(d) FROM t
+        after:  SELECT date_part('year', d) FROM t
+    """
+    if macros.called_in(statements) - catalog.user_functions:
+        catalog.faults.add(Fault.FUNCTION)
+
+
+def bind_query(query: Node, scope: Scope) -> BoundRelation:
+    """Bind a query or subquery. ``scope`` has the names of the enclosing queries."""
     if query["pipe_operators"]:
         raise UncheckedError("pipe operators")
-    for cte in query["with"]["cte_tables"] if query["with"] else ():
-        scope = _with(cte, scope, is_recursive=query["with"]["recursive"])
-    kind, order_by = variant(query["order_by"]["kind"]) if query["order_by"] else ("", [])
-    if kind == "All":
-        raise UncheckedError("ORDER BY ALL")
+    for cte in _ctes_of(query):
+        scope = _define_cte(cte, scope, may_recurse=query["with"]["recursive"])
+    order_by = _order_by_keys(query)
     if "Select" in query["body"]:
-        rows = bind_select(query["body"]["Select"], order_by, scope)
+        # A SELECT binds the keys itself, because they can use columns that it does not return.
+        bound = bind_select(query["body"]["Select"], order_by, scope)
     else:
-        rows = order_result(_body(query["body"], scope), order_by, scope)
-    limit, offset = _limits(query, scope)
-    if limit is None and not offset:
-        return rows
-    if _is_ordered(query):
-        return Bound(_limited(rows.relation, limit, offset), rows.entries)
-    return Bound(Sort(rows.relation, (), limit, offset), rows.entries)
+        bound = _bind_body(query["body"], scope)
+        bound = order_result(bound, order_by, scope)
+
+    limit, offset = _evaluate_limit_and_offset(query, scope)
+    if limit is None and offset == 0:
+        return bound
+    if _has_order_by(query):
+        limited = _merge_limit_into_sort(bound.relation, limit, offset)
+    else:
+        limited = Sort(bound.relation, limit=limit, offset=offset)
+    return BoundRelation(limited, bound.entries)
 
 
-def _is_ordered(query: Node) -> bool:
-    inner = query["body"].get("Query")
-    return bool(query["order_by"] or (inner and _is_ordered(inner)))
-
-
-def _view(name: str, view: Node, scope: Scope) -> Bound:
-    return aliased(bind_query(view["query"], scope), name, view["columns"], scope)
-
-
-def _with(cte: Node, scope: Scope, *, is_recursive: bool) -> Scope:
-    name, query = name_of(cte["alias"]["name"]), cte["query"]
-    if cte["from"]:
-        refuse(cte["from"], "FROM cannot follow a CTE: write SELECT … FROM")
-    operation = query["body"].get("SetOperation")
-    rows = None
-    if is_recursive and operation and operation["op"] == "Union":
-        rows = _recursive(name, cte, operation, scope)
-    bound = rows or aliased(bind_query(query, scope), name, cte["alias"]["columns"], scope)
-    return scope.with_cte(name, lambda: bound)
-
-
-def _recursive(name: str, cte: Node, operation: Node, scope: Scope) -> Bound | None:
-    """None if the CTE does not read itself."""
-    query = cte["query"]
-    for inner in query["with"]["cte_tables"] if query["with"] else ():
-        scope = _with(inner, scope, is_recursive=query["with"]["recursive"])
-    start = aliased(_body(operation["left"], scope), name, cte["alias"]["columns"], scope)
-    first = rel.renamed(start.relation, [entry.value for entry in start.entries])
-    types = map(scope.catalog.type_of, first.columns)  # later values can be any of their type
-    fields = tuple((Column("value", kind), f"c{number}") for number, kind in enumerate(types))
-    work = Source(quoted(f"recursion {fields[0][0].number}"), fields, is_work_table=True)
-    step = _body(operation["right"], scope.with_cte(name, partial(start.over, work))).relation
-    if work not in rel.walk(step):
-        return None
-    if query["order_by"] or query["limit_clause"] or query["fetch"]:
-        refuse(cte, "ORDER BY and LIMIT of a recursive CTE are not supported: put them outside it")
-    if operation["set_quantifier"].endswith("ByName"):
-        refuse(cte, "BY NAME in a recursive CTE is not supported: list the columns in one order")
-    if len(step.columns) != len(fields):
-        raise UncheckedError("a UNION of queries with different numbers of columns")
-    outputs = tuple(column.renamed() for column in work.columns)
-    return start.over(rel.Union((first, step), outputs, work, operation["set_quantifier"] != "All"))
-
-
-def _body(node: Node, scope: Scope) -> Bound:
+def _bind_body(node: Node, scope: Scope) -> BoundRelation:
     kind, body = variant(node)
     if kind == "Select":
         return bind_select(body, [], scope)
     if kind == "Query":
         return bind_query(body, scope)
     if kind == "Values":
-        return _values(body["rows"], scope)
-    if kind != "SetOperation":
-        raise UncheckedError(f"{kind.upper()} as a query")
-    op, quantifier, sides = body["op"], body["set_quantifier"], [body["right"]]
-    while (inner := body["left"].get("SetOperation")) and op == inner["op"] == "Union":
-        if inner["set_quantifier"] != quantifier:
-            break
-        body = inner
-        sides.append(body["right"])
-    branches = [_body(side, scope) for side in [body["left"], *reversed(sides)]]
+        return _bind_values(body["rows"], scope)
+    if kind == "SetOperation":
+        return _bind_set_operation(body, scope)
+    raise UncheckedError(f"{kind.upper()} as a query")
+
+
+# --- Views and CTEs ---
+
+
+def _define_view(view: Node, scope: Scope) -> Scope:
+    """Return the scope that follows a ``CREATE VIEW`` statement."""
+    name = defined_name(view["name"])
+    exists = (name,) in scope.relations or name in scope.catalog.tables
+    may_replace = view["or_replace"] or view["or_alter"]
+    if exists and not may_replace:
+        if view["if_not_exists"]:
+            return scope
+        refuse(view["name"], f"{name} already exists: use another name, or OR REPLACE")
+    # A view is evaluated for each reference; a materialized one once, as a CTE is.
+    bind_reference: Callable[[], BoundRelation] = partial(_bind_view, name, view, scope)
+    if view["materialized"]:
+        bind_reference = cache(bind_reference)
+    bind_reference()  # checks the view, even if nothing reads it
+    return scope.with_view(name, bind_reference)
+
+
+def _bind_view(name: str, view: Node, scope: Scope) -> BoundRelation:
+    bound = bind_query(view["query"], scope)
+    return apply_alias(bound, name, view["columns"], scope)
+
+
+def _ctes_of(query: Node) -> list[Node]:
+    if not query["with"]:
+        return []
+    return list(query["with"]["cte_tables"])
+
+
+def _define_cte(cte: Node, scope: Scope, *, may_recurse: bool) -> Scope:
+    """Bind a CTE once, and return the scope in which its name refers to the result."""
+    if cte["from"]:
+        refuse(cte["from"], "FROM cannot follow a CTE: write SELECT … FROM")
+    name = name_of(cte["alias"]["name"])
+    operation = cte["query"]["body"].get("SetOperation")
+    bound = None
+    if may_recurse and operation and operation["op"] == "Union":
+        bound = _bind_recursive_cte(name, cte, operation, scope)
+    if bound is None:
+        bound = bind_query(cte["query"], scope)
+        bound = apply_alias(bound, name, cte["alias"]["columns"], scope)
+    return scope.with_cte(name, lambda: bound)
+
+
+def _bind_recursive_cte(name: str, cte: Node, union: Node, scope: Scope) -> BoundRelation | None:
+    """Bind ``anchor UNION recursive_term``, or return None if the CTE does not read itself."""
+    query = cte["query"]
+    for inner_cte in _ctes_of(query):
+        scope = _define_cte(inner_cte, scope, may_recurse=query["with"]["recursive"])
+    anchor = _bind_body(union["left"], scope)
+    anchor = apply_alias(anchor, name, cte["alias"]["columns"], scope)
+    anchor_rows = rel.renamed(anchor.relation, anchor.values)
+
+    work_table = _create_work_table(anchor_rows, scope.catalog)
+    recursive_scope = scope.with_cte(name, partial(anchor.with_relation, work_table))
+    recursive_term = _bind_body(union["right"], recursive_scope).relation
+    if work_table not in rel.walk(recursive_term):
+        return None
+
+    if query["order_by"] or query["limit_clause"] or query["fetch"]:
+        refuse(cte, "ORDER BY and LIMIT of a recursive CTE are not supported: put them outside it")
+    if union["set_quantifier"].endswith("ByName"):
+        refuse(cte, "BY NAME in a recursive CTE is not supported: list the columns in one order")
+    if len(recursive_term.columns) != len(work_table.columns):
+        raise UncheckedError("a UNION of queries with different numbers of columns")
+    recursion = rel.Union(
+        branches=(anchor_rows, recursive_term),
+        outputs=tuple(column.renamed() for column in work_table.columns),
+        work_table=work_table,
+        distinct=union["set_quantifier"] != "All",
+    )
+    return anchor.with_relation(recursion)
+
+
+def _create_work_table(anchor: Relation, catalog: Catalog) -> Source:
+    """Create the source from which a recursive CTE reads the rows of its previous iteration."""
+    fields = []
+    for index, anchor_column in enumerate(anchor.columns):
+        # Only the type carries over, because later iterations can have any value of that type.
+        column = Column("value", catalog.type_of(anchor_column))
+        fields.append((column, f"c{index}"))
+    first_column, _ = fields[0]
+    unique_name = quoted(f"recursion {first_column.number}")
+    return Source(unique_name, tuple(fields), is_work_table=True)
+
+
+# --- Set operations ---
+
+
+def _bind_set_operation(operation: Node, scope: Scope) -> BoundRelation:
+    """Bind ``UNION``, ``INTERSECT`` or ``EXCEPT``. The first branch names the result's columns."""
+    branches = []
+    for operand in _set_operands(operation):
+        branches.append(_bind_body(operand, scope))
+    quantifier = operation["set_quantifier"]
     if quantifier.endswith("ByName"):
-        branches = _by_name(branches)
-    if len({len(branch.entries) for branch in branches}) > 1:
+        branches = _align_by_name(branches)
+    column_counts = {len(branch.entries) for branch in branches}
+    if len(column_counts) > 1:
         raise UncheckedError("a set operation on queries with different numbers of columns")
-    relations, is_all = [branch.relation for branch in branches], quantifier.startswith("All")
+
+    relations = [branch.relation for branch in branches]
+    is_all = quantifier.startswith("All")
     result: Relation
-    if op == "Union":
-        result = rel.union(relations) if is_all else rel.distinct(rel.union(relations))
+    if operation["op"] == "Union":
+        result = rel.union(relations)
+        if not is_all:
+            result = rel.distinct(result)
     else:
-        result = _matched("semi" if op == "Intersect" else "anti", relations, is_all, scope)
-    return branches[0].over(result)
+        left, right = relations
+        result = _intersect_or_except(operation["op"], left, right, scope, is_all=is_all)
+    return branches[0].with_relation(result)
 
 
-def _by_name(branches: Sequence[Bound]) -> list[Bound]:
-    names = list(dict.fromkeys(entry.name for branch in branches for entry in branch.entries))
+def _set_operands(operation: Node) -> list[Node]:
+    """Return the operands of a set operation, and flatten a chain of unions of the same kind."""
+    right_operands = [operation["right"]]
+    leftmost = operation["left"]
+    while operation["op"] == "Union" and "SetOperation" in leftmost:
+        inner = leftmost["SetOperation"]
+        if inner["op"] != "Union" or inner["set_quantifier"] != operation["set_quantifier"]:
+            break
+        right_operands.append(inner["right"])
+        leftmost = inner["left"]
+    return [leftmost, *reversed(right_operands)]
+
+
+def _align_by_name(branches: Sequence[BoundRelation]) -> list[BoundRelation]:
+    """Give all branches of ``UNION BY NAME`` the same columns, with nulls for missing ones."""
+    all_names = []
+    for branch in branches:
+        all_names += [entry.name for entry in branch.entries]
+    names = list(dict.fromkeys(all_names))
     if None in names:
         raise UncheckedError("UNION BY NAME of a column without a name; give it an alias")
-    arranged = []
-    for relation, entries in branches:
-        values = {entry.name: entry.value for entry in entries}
-        rows = rel.renamed(relation, [values.get(name, ex.NULL) for name in names])
-        arranged.append(Bound(rows, list(map(partial(Entry, None), names, rows.columns))))
-    return arranged
+    aligned = []
+    for branch in branches:
+        value_by_name = {entry.name: entry.value for entry in branch.entries}
+        values = [value_by_name.get(name, ex.NULL) for name in names]
+        aligned.append(BoundRelation.from_names(rel.renamed(branch.relation, values), names))
+    return aligned
 
 
-def _matched(kind: rel.JoinKind, sides: Sequence[Relation], is_all: bool, scope: Scope) -> Relation:
-    """With ALL, the n-th duplicate of a row matches only the n-th duplicate on the other side."""
-    left, right = sides
+def _intersect_or_except(
+    op: str, left: Relation, right: Relation, scope: Scope, *, is_all: bool
+) -> Relation:
+    """Build ``INTERSECT`` as a semi join, or ``EXCEPT`` as an anti join, on all columns.
+
+    With ``ALL``, the n-th duplicate of a row must match only the n-th duplicate on the other side,
+    but DataFusion lets one row match all duplicates. If ``l.k`` is 1, 1, 1 and ``r.k`` is 1,
+    DataFusion returns no row instead of two::
+
+        before: SELECT k FROM l EXCEPT ALL SELECT k FROM r
+        after:  SELECT l.k FROM (SELECT k, row_number() OVER (PARTITION BY k) n FROM l) l
+                LEFT ANTI JOIN (SELECT k, row_number() OVER (PARTITION BY k) n FROM r) r
+                ON (l.k IS NOT DISTINCT FROM r.k) AND (l.n IS NOT DISTINCT FROM r.n)
+    """
+    result_columns = left.columns
     if is_all:
         scope.catalog.faults.add(Fault.SET_DUPLICATES)
-        left, right = (rel.numbered(side, side.columns)[0] for side in sides)
+        left, _ = rel.numbered(left, left.columns)
+        right, _ = rel.numbered(right, right.columns)
     else:
         left = rel.distinct(left)
-    joined = rel.Join(kind, left, right, ex.same(left.columns, right.columns))
-    return rel.Project(joined, rel.kept(sides[0].columns))
+    join_kind: rel.JoinKind = "semi" if op == "Intersect" else "anti"
+    join = rel.Join(join_kind, left, right, ex.same(left.columns, right.columns))
+    return rel.Project(join, rel.kept(result_columns))
 
 
-def _values(nodes: Sequence[Sequence[Node]], scope: Scope) -> Bound:
-    rows = [[bind(node, scope) for node in row] for row in nodes]
-    if len({len(row) for row in rows}) > 1:
+# --- VALUES ---
+
+
+def _bind_values(row_nodes: Sequence[Sequence[Node]], scope: Scope) -> BoundRelation:
+    """Bind ``VALUES``: as one source if it has only literals, otherwise as a union of its rows."""
+    rows = [bind_all(row, scope) for row in row_nodes]
+    row_lengths = {len(row) for row in rows}
+    if len(row_lengths) > 1:
         raise UncheckedError("VALUES with rows of different lengths")
-    literals = ("NUMBER", "STRING", "NULL", "BOOLEAN", "TYPEDSTRING", "INTERVAL", "CAST")
-    if all(node.op in literals for row in rows for value in row for node in value.walk()):
-        listed = ", ".join(f"({', '.join(value.key for value in row)})" for row in rows)
-        text = f"(VALUES {listed})"
-        return source_of(text, scope.catalog.schema_of(f"SELECT * FROM {text}"))
+    if all(map(_is_literal, chain.from_iterable(rows))):
+        return bind_opaque_source(_values_text(rows), scope)
+
     branches = [rel.renamed(rel.ONE_ROW, row) for row in rows]
-    result = rel.union(branches) if len(rows) > 1 else branches[0]
-    numbered = enumerate(result.columns, 1)
-    return Bound(result, [Entry(None, f"column{number}", column) for number, column in numbered])
+    result = rel.union(branches) if len(branches) > 1 else branches[0]
+    names = [f"column{index + 1}" for index in range(len(result.columns))]
+    return BoundRelation.from_names(result, names)
 
 
-def _limits(query: Node, scope: Scope) -> tuple[int | None, int]:
-    kind, clause = variant(query["limit_clause"] or {"None": {}})
-    limit, offset = clause.get("limit"), clause.get("offset")
-    offset = offset["value"] if offset and kind == "LimitOffset" else offset
-    if fetch := query["fetch"]:
-        if limit:
-            refuse(limit, "a query cannot have both LIMIT and FETCH: remove one")
-        limit = fetch["quantity"]
-    counts = [node and scope.catalog.value_of(bind(node, scope)) for node in (limit, offset)]
-    if not all(it is None or (isinstance(it, int) and it >= 0) for it in counts):
-        raise UncheckedError("a LIMIT or OFFSET that is not a number of rows")
-    return 1 if fetch and not limit else counts[0], counts[1] or 0
+def _is_literal(value: Expr) -> bool:
+    return all(node.op in _LITERAL_OPS for node in value.walk())
 
 
-def _limited(rows: Relation, limit: int | None, offset: int) -> Relation:
-    """The limit becomes part of the sort that it follows, above which are only projections."""
+def _values_text(rows: Sequence[Sequence[Expr]]) -> str:
+    row_texts = []
+    for row in rows:
+        literals = ", ".join(value.key for value in row)
+        row_texts.append(f"({literals})")
+    return f"(VALUES {', '.join(row_texts)})"
+
+
+# --- ORDER BY and LIMIT ---
+
+
+def _order_by_keys(query: Node) -> Sequence[Node]:
+    if not query["order_by"]:
+        return []
+    kind, keys = variant(query["order_by"]["kind"])
+    if kind == "All":
+        raise UncheckedError("ORDER BY ALL")
+    return list(keys)
+
+
+def _has_order_by(query: Node) -> bool:
+    """Whether a query has ``ORDER BY``, possibly within parentheses around its whole body."""
+    if query["order_by"]:
+        return True
+    parenthesized = query["body"].get("Query")
+    return parenthesized is not None and _has_order_by(parenthesized)
+
+
+def _evaluate_limit_and_offset(query: Node, scope: Scope) -> tuple[int | None, int]:
+    """Evaluate ``LIMIT``, ``FETCH`` and ``OFFSET``. The limit is None if the query has none."""
+    limit_node = None
+    offset_node = None
+    if query["limit_clause"]:
+        kind, clause = variant(query["limit_clause"])
+        limit_node = clause.get("limit")
+        offset_node = clause.get("offset")
+        if offset_node and kind == "LimitOffset":  # as opposed to LIMIT offset, count
+            offset_node = offset_node["value"]
+    if query["fetch"]:
+        if limit_node:
+            refuse(limit_node, "a query cannot have both LIMIT and FETCH: remove one")
+        limit_node = query["fetch"]["quantity"]
+
+    limit = _evaluate_optional(limit_node, scope)
+    offset = _evaluate_optional(offset_node, scope)
+    for count in (limit, offset):
+        is_row_count = isinstance(count, int) and count >= 0
+        if count is not None and not is_row_count:
+            raise UncheckedError("a LIMIT or OFFSET that is not a number of rows")
+    if query["fetch"] and not limit_node:  # FETCH FIRST ROW ONLY
+        limit = 1
+    return limit, offset or 0
+
+
+def _evaluate_optional(node: Node | None, scope: Scope) -> Any:
+    if node is None:
+        return None
+    return scope.catalog.value_of(bind(node, scope))
+
+
+def _merge_limit_into_sort(rows: Relation, limit: int | None, offset: int) -> Relation:
+    """Make a limit part of the query's sort, above which there are only projections."""
     if not isinstance(rows, Sort):
-        return rows.over(_limited(rows.inputs[0], limit, offset))
-    left = None if rows.limit is None else max(0, rows.limit - offset)
-    counts = [count for count in (limit, left) if count is not None]
-    return replace(rows, limit=min(counts, default=None), offset=rows.offset + offset)
+        return rows.over(_merge_limit_into_sort(rows.inputs[0], limit, offset))
+    if rows.limit is not None:  # as in (… ORDER BY a LIMIT 10) LIMIT 5 OFFSET 8
+        remaining_rows = max(0, rows.limit - offset)
+        if limit is None or remaining_rows < limit:
+            limit = remaining_rows
+    return replace(rows, limit=limit, offset=rows.offset + offset)

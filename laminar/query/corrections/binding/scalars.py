@@ -1,23 +1,29 @@
-"""Binds expressions. Forms that imply comparisons are written with the comparisons themselves."""
+"""Binds scalar expressions: names, literals, operators, casts and subqueries.
+
+:func:`bind` dispatches on the kind of a node, by the table at the end of this module. Any other
+kind keeps its SQL text, and only its operands are bound.
+
+Forms that imply comparisons are spelled out, so that the rules see those comparisons. For example,
+``x BETWEEN 1 AND 5`` is bound as ``x >= 1 AND x <= 5``.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
 import pyarrow as pa
 
-from laminar.io.exact import is_number
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
-from laminar.query.corrections.binding import macros, syntax
-from laminar.query.corrections.binding.calls import bind_call
+from laminar.query.corrections.binding import syntax
+from laminar.query.corrections.binding.functions import bind_function
 from laminar.query.corrections.binding.scopes import Scope
 from laminar.query.corrections.binding.syntax import Node, name_of, refuse, variant
 from laminar.query.corrections.faults import Fault, UncheckedError
 
-_OPERATORS: Final = {
+_BINARY_OPERATORS: Final = {
     "Plus": "+",
     "Minus": "-",
     "Multiply": "*",
@@ -43,127 +49,204 @@ _OPERATORS: Final = {
     "PGRegexNotMatch": "!~",
     "PGRegexNotIMatch": "!~*",
 }
-_DISTINCTNESS: Final = {
+_DISTINCT_FROM_OPERATORS: Final = {
     "IsDistinctFrom": "IS DISTINCT FROM",
     "IsNotDistinctFrom": "IS NOT DISTINCT FROM",
 }
-_OPPOSITE: Final = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
-_RANDOM: Final = ("random", "rand", "uuid")
-_FILE_FUNCTIONS: Final = ("input_file_name", "file_row_index")
+_NEGATED_COMPARISONS: Final = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
 _SINGLE_PRECISION_BITS: Final = 24
-_UNSIGNED: Final = (
-    *("row_number", "rank", "dense_rank", "ntile", "approx_distinct", "regr_count", "cardinality"),
-    *("array_length", "array_ndims", "array_position", "array_indexof"),
-    *("list_length", "list_ndims", "list_position", "list_indexof"),
-)
+
+_BOUND_OPERAND: Final = {"Nested": None}
+"""In a syntax tree that this module builds, the stand-in for an operand that is already bound."""
 
 
 def bind(node: Node, scope: Scope) -> Expr:
-    """Raises :class:`UncheckedError`, and :class:`~laminar.errors.QueryError` for a refusal."""
-    kind, body = variant(node := _reassociated(node, scope))
-    if kind in _BINDERS and (value := _BINDERS[kind](body, scope)) is not None:
-        return value
-    if kind in _DISTINCTNESS:
-        return _compared(_DISTINCTNESS[kind], *(bind(one, scope) for one in body), scope=scope)
+    """Translate the syntax tree of an expression to the algebra, with the names of ``scope``.
+
+    Raises :class:`UncheckedError` if the expression cannot be bound, and
+    :class:`~laminar.errors.QueryError` if it is refused.
+    """
+    tokens = _flatten_and_or(node, scope)
+    if len(tokens) > 1:
+        return _bind_and_or(tokens, scope)
+    kind, body = variant(node)
+    if kind in _BINDERS:
+        value = _BINDERS[kind](body, scope)
+        if value is not None:
+            return value
+    if kind in _DISTINCT_FROM_OPERATORS:
+        left, right = body
+        return ex.infix(_DISTINCT_FROM_OPERATORS[kind], bind(left, scope), bind(right, scope))
     if kind in ("Interval", "TypedString", "Value"):
         return ex.leaf(kind.upper(), f"({syntax.text_of(node)})")
-    return syntax.generic(kind.upper(), node, partial(bind, scope=scope))
+    return syntax.bind_as_template(kind.upper(), node, partial(bind, scope=scope))
 
 
-def field(value: Expr, name: str) -> Expr:
-    """A field of a struct."""
-    return ex.call("get_field", value, ex.string(name))
+def bind_all(nodes: Iterable[Node], scope: Scope) -> list[Expr]:
+    """Bind a list of expressions, from left to right."""
+    values = []
+    for node in nodes:
+        values.append(bind(node, scope))
+    return values
 
 
-def _reassociated(node: Node, scope: Scope) -> Node:
-    """The parser reads ``a IS DISTINCT FROM b AND c`` as ``a IS DISTINCT FROM (b AND c)``."""
+# --- AND and OR ---
 
-    def operands(tree: Node) -> list[Node]:
-        """The operands of AND and OR from left to right, with the operators between them."""
-        found, waiting = [], [tree]
-        while waiting:
-            kind, body = variant(one := waiting.pop())
-            if kind == "BinaryOp" and body["op"] in ("And", "Or"):
-                waiting += [body["right"], body["op"], body["left"]]
-            elif kind in _DISTINCTNESS and len(right := operands(body[1])) > 1:
-                found += [{kind: (body[0], right[0])}, *right[1:]]
+
+def _flatten_and_or(tree: Node, scope: Scope) -> list[Node]:
+    """Flatten ``AND`` and ``OR`` to tokens in textual order, such as ``[a, "And", b, "Or", c]``.
+
+    Flattening undoes a mistake of DataFusion's parser, which takes everything after ``IS DISTINCT
+    FROM`` for the right operand. If ``b`` is true and ``k`` is 2, DataFusion compares ``b`` with
+    ``TRUE AND k = 1``, and returns true instead of false::
+
+        before: SELECT b IS DISTINCT FROM TRUE AND k = 1 FROM t
+        after:  SELECT (b IS DISTINCT FROM TRUE) AND k = 1 FROM t
+    """
+    tokens = []
+    stack = [tree]
+    while stack:
+        node = stack.pop()
+        kind, body = variant(node)
+        if kind == "BinaryOp" and body["op"] in ("And", "Or"):
+            stack += [body["right"], body["op"], body["left"]]
+        elif kind in _DISTINCT_FROM_OPERATORS:
+            left, parsed_right = body
+            right, *following = _flatten_and_or(parsed_right, scope)
+            if following:
                 scope.catalog.faults.add(Fault.SYNTAX)
-            elif kind == "UnaryOp" and len(right := operands(body["expr"])) > 1:
-                found += [{kind: {**body, "expr": right[0]}}, *right[1:]]
-            else:
-                found.append(one)
-        return found
-
-    items = operands(node)
-    return {"Logic": items} if len(items) > 1 else node
-
-
-def _logic(items: Sequence[Node], scope: Scope) -> Expr:
-    terms = [[bind(items[0], scope)]]
-    for operator, operand in zip(items[1::2], items[2::2], strict=True):
-        terms += [[]] * (operator == "Or")
-        terms[-1].append(bind(operand, scope))
-    values = [ex.infix("AND", *term) if len(term) > 1 else term[0] for term in terms]
-    return ex.infix("OR", *values) if len(values) > 1 else values[0]
+            tokens += [{kind: (left, right)}, *following]
+        elif kind == "UnaryOp":  # as in NOT a IS DISTINCT FROM b AND c
+            operand, *following = _flatten_and_or(body["expr"], scope)
+            tokens += [{kind: {**body, "expr": operand}}, *following]
+        else:
+            tokens.append(node)
+    return tokens
 
 
-def _name(identifiers: Sequence[Node], scope: Scope) -> Expr:
-    value, fields = scope.resolve(list(map(name_of, identifiers)))
-    for name in fields:
-        value = field(value, name)
+def _bind_and_or(tokens: Sequence[Node], scope: Scope) -> Expr:
+    """Bind the tokens of :func:`_flatten_and_or`, where ``AND`` takes precedence over ``OR``."""
+    disjuncts = []
+    conjuncts: list[Expr] = []
+    for token in tokens:
+        if token == "Or":
+            disjuncts.append(ex.chain("AND", conjuncts))
+            conjuncts = []
+        elif token != "And":
+            conjuncts.append(bind(token, scope))
+    disjuncts.append(ex.chain("AND", conjuncts))
+    return ex.chain("OR", disjuncts)
+
+
+# --- Names and literals ---
+
+
+def struct_field(struct: Expr, name: str) -> Expr:
+    """Build the expression that reads a field of a struct."""
+    return ex.call("get_field", struct, ex.string(name))
+
+
+def _bind_identifier(identifier: Node, scope: Scope) -> Expr:
+    return _bind_dotted_name([identifier], scope)
+
+
+def _bind_dotted_name(identifiers: Sequence[Node], scope: Scope) -> Expr:
+    value, field_names = scope.resolve(list(map(name_of, identifiers)))
+    for name in field_names:
+        value = struct_field(value, name)
     return value
 
 
-def _access(body: Node, scope: Scope) -> Expr:
-    chain, (kind, root) = list(body["access_chain"]), variant(body["root"])
-    if kind == "Identifier":
-        names = [root]
-        while chain and "Identifier" in chain[0].get("Dot", ()):
-            names.append(chain.pop(0)["Dot"]["Identifier"])
-        value = _name(names, scope)
+def _bind_access_chain(body: Node, scope: Scope) -> Expr:
+    """Bind a chain of fields and subscripts, such as ``orders.items[1].price``."""
+    steps = list(body["access_chain"])
+    root_kind, root = variant(body["root"])
+    if root_kind == "Identifier":
+        # The leading names are resolved together, because the first may be a table.
+        identifiers = [root]
+        while steps and _is_field_step(steps[0]):
+            identifiers.append(steps.pop(0)["Dot"]["Identifier"])
+        value = _bind_dotted_name(identifiers, scope)
     else:
         value = bind(body["root"], scope)
-    for step in chain:
-        if "Identifier" in step.get("Dot", ()):
-            name, struct = step["Dot"]["Identifier"], scope.catalog.type_of(value)
-            is_exact = pa.types.is_struct(struct) and name["value"] in struct.names
-            value = field(value, name["value"] if is_exact else name_of(name))
+    for step in steps:
+        if _is_field_step(step):
+            value = _bind_field(value, step["Dot"]["Identifier"], scope)
         else:
-            node = {"CompoundFieldAccess": {"root": {"Nested": None}, "access_chain": [step]}}
-            inner = partial(_or_root, root=Expr("NESTED", "({0})", [value]), scope=scope)
-            value = syntax.generic("ACCESS", node, inner)
+            value = _bind_subscript(value, step, scope)
     return value
 
 
-def _or_root(node: Node, root: Expr, scope: Scope) -> Expr:
-    return root if node == {"Nested": None} else bind(node, scope)
+def _is_field_step(step: Node) -> bool:
+    return "Identifier" in step.get("Dot", ())
 
 
-def _value(body: Node, scope: Scope) -> Expr | None:
+def _bind_field(value: Expr, identifier: Node, scope: Scope) -> Expr:
+    """Bind ``value.identifier``. A field that is spelled exactly so needs no quotes."""
+    data_type = scope.catalog.type_of(value)
+    if pa.types.is_struct(data_type) and identifier["value"] in data_type.names:
+        return struct_field(value, identifier["value"])
+    return struct_field(value, name_of(identifier))
+
+
+def _bind_subscript(value: Expr, step: Node, scope: Scope) -> Expr:
+    def bind_operand(node: Node) -> Expr:
+        if node is _BOUND_OPERAND:
+            return Expr("NESTED", "({0})", [value])
+        return bind(node, scope)
+
+    access = {"CompoundFieldAccess": {"root": _BOUND_OPERAND, "access_chain": [step]}}
+    return syntax.bind_as_template("ACCESS", access, bind_operand)
+
+
+def _bind_literal(body: Node, scope: Scope) -> Expr | None:
     kind, value = variant(body["value"])
-    if kind == "Number" and not value[1]:
-        return ex.number(value[0])
+    if kind == "Number":
+        digits, has_long_suffix = value  # as in 1L
+        return None if has_long_suffix else ex.number(digits)
     if kind in ("SingleQuotedString", "EscapedStringLiteral"):
         return ex.string(value)
+    if kind == "Boolean":
+        return ex.TRUE if value else ex.FALSE
+    if kind == "Null":
+        return ex.NULL
     if kind == "Placeholder":
         if value == "?":
             refuse(body, "write $1, $2 or $name instead of ?")
         if value[1:] not in scope.catalog.parameters:
             refuse(body, f"{value} has no value: give it with params, or --param")
         return ex.leaf("PARAMETER", f"({value})")
-    return {"Null": ex.NULL, "Boolean": ex.TRUE if value else ex.FALSE}.get(kind)
+    return None
 
 
-def _binary(body: Node, scope: Scope) -> Expr | None:
-    if (op := _OPERATORS.get(variant(body["op"])[0])) is None:
+def _bind_array(body: Node, scope: Scope) -> Expr:
+    # Written as a call, because a subquery within brackets finds no CTE in DataFusion.
+    return ex.call("make_array", *bind_all(body["elem"], scope))
+
+
+# --- Operators ---
+
+
+def _bind_binary_operator(body: Node, scope: Scope) -> Expr | None:
+    kind, _ = variant(body["op"])
+    if kind not in _BINARY_OPERATORS:
         return None
-    return _compared(op, bind(body["left"], scope), bind(body["right"], scope), scope=scope)
+    left = bind(body["left"], scope)
+    right = bind(body["right"], scope)
+    return _apply_operator(_BINARY_OPERATORS[kind], left, right, scope)
 
 
-def _compared(op: str, *args: Expr, scope: Scope) -> Expr:
-    """DataFusion compares rows as structs, in which a null equals a null."""
-    left, right = args
-    if not left.op == right.op == "TUPLE" or op not in _OPPOSITE:
+def _apply_operator(op: str, left: Expr, right: Expr, scope: Scope) -> Expr:
+    """Build ``left op right``, and expand a comparison of two rows field by field.
+
+    DataFusion compares rows as structs, in which a null is a value like any other. If ``k`` is 1
+    and ``v`` is null, DataFusion returns false instead of NULL::
+
+        before: SELECT (k, v) = (1, 2) FROM t
+        after:  SELECT k = 1 AND v = 2 FROM t
+    """
+    compares_rows = left.op == "TUPLE" and right.op == "TUPLE" and op in _NEGATED_COMPARISONS
+    if not compares_rows:
         return ex.infix(op, left, right)
     if len(left.args) != len(right.args):
         raise UncheckedError("a comparison of rows of different lengths")
@@ -171,195 +254,177 @@ def _compared(op: str, *args: Expr, scope: Scope) -> Expr:
     return ex.compared_rows(op, left.args, right.args)
 
 
-def _unary(body: Node, scope: Scope) -> Expr | None:
+def _bind_unary_operator(body: Node, scope: Scope) -> Expr | None:
     if body["op"] not in ("Not", "Minus"):
         return None
-    value = bind(body["expr"], scope)
+    operand = bind(body["expr"], scope)
     if body["op"] == "Not":
-        return ex.negated(value)
-    if value.op == "NUMBER" and not value.key.startswith("("):
-        return ex.number(f"-{value.key}")
-    return Expr("NEGATIVE", "(-{0})", [value])
+        return ex.negated(operand)
+    is_unsigned_literal = operand.op == "NUMBER" and not operand.key.startswith("(")
+    if is_unsigned_literal:
+        return ex.number(f"-{operand.key}")
+    return Expr("NEGATIVE", "(-{0})", [operand])
 
 
-def _unless(is_negated: bool, value: Expr) -> Expr:
-    return ex.negated(value) if is_negated else value
+def _negate_if(is_negated: bool, condition: Expr) -> Expr:
+    return ex.negated(condition) if is_negated else condition
 
 
-def _between(body: Node, scope: Scope) -> Expr:
-    value, low, high = (bind(body[key], scope) for key in ("expr", "low", "high"))
-    bounds = _compared(">=", value, low, scope=scope), _compared("<=", value, high, scope=scope)
-    return _unless(body["negated"], ex.infix("AND", *bounds))
+def _bind_is_null(operand: Node, scope: Scope) -> Expr:
+    return ex.postfix("IS NULL", bind(operand, scope))
 
 
-def _in_list(body: Node, scope: Scope) -> Expr:
-    value, items = bind(body["expr"], scope), [bind(one, scope) for one in body["list"]]
+def _bind_is_not_null(operand: Node, scope: Scope) -> Expr:
+    return ex.postfix("IS NOT NULL", bind(operand, scope))
+
+
+def _bind_between(body: Node, scope: Scope) -> Expr:
+    value = bind(body["expr"], scope)
+    low = bind(body["low"], scope)
+    high = bind(body["high"], scope)
+    at_least_low = _apply_operator(">=", value, low, scope)
+    at_most_high = _apply_operator("<=", value, high, scope)
+    return _negate_if(body["negated"], ex.infix("AND", at_least_low, at_most_high))
+
+
+def _bind_in_list(body: Node, scope: Scope) -> Expr:
+    value = bind(body["expr"], scope)
+    items = bind_all(body["list"], scope)
     if value.op == "TUPLE":
-        found = ex.infix("OR", *(_compared("=", value, one, scope=scope) for one in items))
+        equalities = [_apply_operator("=", value, item, scope) for item in items]
+        is_member = ex.infix("OR", *equalities)
     else:
-        found = Expr("IN", f"({{0}} IN ({ex.holes(items, start=1)}))", [value, *items])
-    return _unless(body["negated"], found)
+        template = f"({ex.hole(0)} IN ({ex.holes(items, start=1)}))"
+        is_member = Expr("IN", template, [value, *items])
+    return _negate_if(body["negated"], is_member)
 
 
-def _case(body: Node, scope: Scope) -> Expr:
-    operand, args = body["operand"] and bind(body["operand"], scope), []
+def _bind_case(body: Node, scope: Scope) -> Expr:
+    """Bind ``CASE``. The form ``CASE x WHEN 1 …`` becomes ``CASE WHEN x = 1 …``."""
+    operand = None
+    if body["operand"]:
+        operand = bind(body["operand"], scope)
+    args = []
     for branch in body["conditions"]:
-        test = bind(branch["condition"], scope)
-        test = _compared("=", operand, test, scope=scope) if operand else test
-        args += [test, bind(branch["result"], scope)]
-    return ex.case(*args, *([bind(body["else_result"], scope)] if body["else_result"] else []))
+        condition = bind(branch["condition"], scope)
+        if operand is not None:
+            condition = _apply_operator("=", operand, condition, scope)
+        args += [condition, bind(branch["result"], scope)]
+    if body["else_result"]:
+        args.append(bind(body["else_result"], scope))
+    return ex.case(*args)
 
 
-def _extract(body: Node, scope: Scope) -> Expr | None:
+def _bind_extract(body: Node, scope: Scope) -> Expr | None:
     if not isinstance(body["field"], str):
         return None
     return ex.call("date_part", ex.string(body["field"].lower()), bind(body["expr"], scope))
 
 
-def _any(operand: Node, comparison: str, query: Node, scope: Scope) -> Expr:
-    value, relation = bind(operand, scope), scope.bind_query(query, scope).relation
-    args = value.args if value.op == "TUPLE" and len(relation.columns) > 1 else (value,)
-    if len(args) != len(relation.columns):
-        raise UncheckedError("a subquery with the wrong number of columns")
-    return Subquery("any", relation, args, comparison)
+def _bind_cast(body: Node, scope: Scope) -> Expr:
+    return cast_to(bind(body["expr"], scope), body["data_type"], scope, body["kind"])
 
 
-def _quantified(body: Node, scope: Scope, *, is_all: bool) -> Expr | None:
-    op = _OPERATORS.get(variant(body["compare_op"])[0], "")
-    if "Subquery" not in body["right"] or op not in _OPPOSITE:
-        return None
-    scope.catalog.faults.add(Fault.SUBQUERY)
-    found = _any(body["left"], _OPPOSITE[op] if is_all else op, body["right"]["Subquery"], scope)
-    return _unless(is_all, found)
+def cast_to(value: Expr, data_type: Node, scope: Scope, kind: str = "Cast") -> Expr:
+    """Cast a value to a type of the syntax tree. ``kind`` is the parser's, such as ``TryCast``.
+
+    DataFusion takes every ``FLOAT(n)`` for single precision, and returns 0.10000000149… instead
+    of 0.1::
+
+        before: SELECT CAST(0.1 AS FLOAT(53))
+        after:  SELECT CAST(0.1 AS DOUBLE PRECISION)
+    """
+    type_name, size = variant(data_type)
+    if type_name == "Float" and "Precision" in size and size["Precision"] > _SINGLE_PRECISION_BITS:
+        scope.catalog.faults.add(Fault.SYNTAX)
+        data_type = "DoublePrecision"
+    cast = {
+        "kind": kind,
+        "expr": _BOUND_OPERAND,
+        "data_type": data_type,
+        "array": False,
+        "format": None,
+    }
+    return syntax.bind_as_template("CAST", {"Cast": cast}, lambda _operand: value)
 
 
-def _subquery(query: Node, scope: Scope) -> Expr:
+def _reject_lambda(_body: Node, _scope: Scope) -> Expr:
+    raise UncheckedError("a lambda function")
+
+
+# --- Subqueries ---
+
+
+def _bind_scalar_subquery(query: Node, scope: Scope) -> Expr:
     relation = scope.bind_query(query, scope).relation
     if len(relation.columns) != 1:
         raise UncheckedError("a scalar subquery with several columns")
     return Subquery("scalar", relation)
 
 
-def cast_to(value: Expr, data_type: Node, scope: Scope, kind: str = "Cast") -> Expr:
-    """A cast to a type of the parser. DataFusion would take ``FLOAT(53)`` for single precision."""
-    name, size = variant(data_type)
-    if name == "Float" and "Precision" in size and size["Precision"] > _SINGLE_PRECISION_BITS:
-        scope.catalog.faults.add(Fault.SYNTAX)
-        data_type = "DoublePrecision"
-    fields = {"kind": kind, "data_type": data_type, "array": False, "format": None}
-    return syntax.generic("CAST", {"Cast": {**fields, "expr": {"Nested": None}}}, lambda _: value)
+def _bind_exists(body: Node, scope: Scope) -> Expr:
+    relation = scope.bind_query(body["subquery"], scope).relation
+    return _negate_if(body["negated"], Subquery("exists", relation))
 
 
-def _cast(body: Node, scope: Scope) -> Expr:
-    return cast_to(bind(body["expr"], scope), body["data_type"], scope, body["kind"])
+def _bind_in_subquery(body: Node, scope: Scope) -> Expr:
+    is_member = _bind_any_subquery(body["expr"], "=", body["subquery"], scope)
+    return _negate_if(body["negated"], is_member)
 
 
-def _function(body: Node, scope: Scope) -> Expr:
-    *schema, name = syntax.names_of(body["name"])
-    if schema not in ([], ["pg_catalog"]):
-        refuse(body, f"a function has no schema or prefix: write {name}(…)")
-    value = _called(name, body, scope)
-    if name in _UNSIGNED and name not in scope.catalog.user_functions:
-        scope.catalog.faults.add(Fault.UNSIGNED)
-        return ex.signed(value)
-    return value
+def _bind_quantified_comparison(body: Node, scope: Scope, *, is_all: bool) -> Expr | None:
+    """Bind a comparison with ``ANY`` or ``ALL`` of a subquery, which the rules turn into a join.
+
+    DataFusion confuses the two sides if they name the same column of the same table. If ``a`` is
+    1, 2, 3, DataFusion returns all three rows instead of only 3::
+
+        before: SELECT a FROM t WHERE a >= ALL (SELECT a FROM t)
+        after:  SELECT a FROM t WHERE NOT (a < ANY (SELECT a2 FROM (SELECT a AS a2 FROM t)))
+    """
+    kind, _ = variant(body["compare_op"])
+    op = _BINARY_OPERATORS.get(kind, "")
+    if "Subquery" not in body["right"] or op not in _NEGATED_COMPARISONS:
+        return None
+    scope.catalog.faults.add(Fault.SUBQUERY)
+    query = body["right"]["Subquery"]
+    if not is_all:
+        return _bind_any_subquery(body["left"], op, query, scope)
+    has_counterexample = _bind_any_subquery(body["left"], _NEGATED_COMPARISONS[op], query, scope)
+    return ex.negated(has_counterexample)
 
 
-def _called(name: str, body: Node, scope: Scope) -> Expr:
-    catalog, (kind, arguments) = scope.catalog, variant(body["args"])
-    if kind == "Subquery":
-        raise UncheckedError(f"a subquery as the argument of {name}")
-    if name in catalog.aggregates or (body["over"] and name in catalog.windows):
-        return bind_call(name, body, scope, bind)
-    is_macro = kind == "List" and name in macros.DEFINITIONS and name not in catalog.user_functions
-    if is_macro and body["name"][-1]["Identifier"]["quote_style"]:
-        is_macro = name not in catalog.scalars
-    if not (is_macro and name in macros.AGGREGATES) and _has_aggregate_clause(body):
-        if not is_macro and name not in catalog.scalars:
-            raise UncheckedError(f"Invalid function '{name}'")
-        refuse(body, f"{name} is no aggregate, so it takes no DISTINCT, FILTER, ORDER BY or OVER")
-    if is_macro:
-        return _macro(name, body, scope)
-    value = syntax.generic(name, {"Function": body}, partial(bind, scope=scope))
-    if name in catalog.user_functions:
-        return _user_function(value, scope)
-    if kind != "List" or arguments["args"]:
-        return value
-    if name in _FILE_FUNCTIONS:
-        return _file_function(name, body, scope)
-    return ex.volatile(value) if name in _RANDOM else value
-
-
-def _macro(name: str, body: Node, scope: Scope) -> Expr:
-    value = bind(macros.expanded(name, body), scope)
-    if name in ("date", "date_add", "date_sub") and is_number(scope.catalog.type_of(value.args[0])):
-        refuse(
-            body["args"],
-            "a number is no date: write to_date(n::text, '%Y%m%d'), or from_unixtime(n)",
-        )
-    return value
-
-
-def _has_aggregate_clause(body: Node) -> bool:
-    kind, arguments = variant(body["args"])
-    if kind == "List" and (arguments["duplicate_treatment"] or arguments["clauses"]):
-        return True
-    return any(body[clause] for clause in ("filter", "null_treatment", "within_group", "over"))
-
-
-def _user_function(call: Expr, scope: Scope) -> Expr:
-    try:
-        scope.catalog.type_of(call)
-    except UncheckedError:  # it may declare a rank as unsigned, as DataFusion has it
-        call = call.over(
-            ex.cast(value, "UInt64") if ex.defined(value).op == "SIGNED" else value
-            for value in call.args
-        )
-    return ex.volatile(call) if scope.catalog.is_volatile(call) else call
-
-
-def _file_function(name: str, body: Node, scope: Scope) -> Expr:
-    found = [entry.value for entry in scope.entries if entry.is_hidden and entry.name == name]
-    if len(found) != 1 and name == "input_file_name":
-        refuse(body, f"select {name}() from one input, in a subquery that has no other table")
-    if len(found) != 1:
-        raise UncheckedError(f"{name}() outside a query on one input")
-    if name == "input_file_name":
-        scope.catalog.faults.add(Fault.FILE_NAME)
-    return found[0]
-
-
-def _lambda(*_: object) -> Expr:
-    raise UncheckedError("a lambda function")
+def _bind_any_subquery(operand: Node, comparison: str, query: Node, scope: Scope) -> Expr:
+    value = bind(operand, scope)
+    relation = scope.bind_query(query, scope).relation
+    compares_rows = value.op == "TUPLE" and len(relation.columns) > 1
+    args = value.args if compares_rows else (value,)
+    if len(args) != len(relation.columns):
+        raise UncheckedError("a subquery with the wrong number of columns")
+    return Subquery("any", relation, args, comparison)
 
 
 _BINDERS: Final[dict[str, Callable[[Node, Scope], Expr | None]]] = {
-    "Identifier": lambda body, scope: _name([body], scope),
-    "CompoundIdentifier": _name,
-    "CompoundFieldAccess": _access,
+    "Identifier": _bind_identifier,
+    "CompoundIdentifier": _bind_dotted_name,
+    "CompoundFieldAccess": _bind_access_chain,
     "Nested": bind,
-    "Value": _value,
-    "Logic": _logic,
-    "BinaryOp": _binary,
-    "UnaryOp": _unary,
-    "IsNull": lambda body, scope: ex.postfix("IS NULL", bind(body, scope)),
-    "IsNotNull": lambda body, scope: ex.postfix("IS NOT NULL", bind(body, scope)),
-    # Within brackets, DataFusion finds no CTE.
-    "Array": lambda body, scope: ex.call("make_array", *(bind(it, scope) for it in body["elem"])),
-    "Between": _between,
-    "InList": _in_list,
-    "Case": _case,
-    "Cast": _cast,
-    "Extract": _extract,
-    "Function": _function,
-    "Lambda": _lambda,
-    "Subquery": _subquery,
-    "Exists": lambda body, scope: _unless(
-        body["negated"], Subquery("exists", scope.bind_query(body["subquery"], scope).relation)
-    ),
-    "InSubquery": lambda body, scope: _unless(
-        body["negated"], _any(body["expr"], "=", body["subquery"], scope)
-    ),
-    "AnyOp": partial(_quantified, is_all=False),
-    "AllOp": partial(_quantified, is_all=True),
+    "Value": _bind_literal,
+    "Array": _bind_array,
+    "BinaryOp": _bind_binary_operator,
+    "UnaryOp": _bind_unary_operator,
+    "IsNull": _bind_is_null,
+    "IsNotNull": _bind_is_not_null,
+    "Between": _bind_between,
+    "InList": _bind_in_list,
+    "Case": _bind_case,
+    "Extract": _bind_extract,
+    "Cast": _bind_cast,
+    "Function": partial(bind_function, bind=bind),
+    "Lambda": _reject_lambda,
+    "Subquery": _bind_scalar_subquery,
+    "Exists": _bind_exists,
+    "InSubquery": _bind_in_subquery,
+    "AnyOp": partial(_bind_quantified_comparison, is_all=False),
+    "AllOp": partial(_bind_quantified_comparison, is_all=True),
 }
+"""The binder for each kind of node. A binder returns None if the node should keep its SQL text."""

@@ -1,122 +1,174 @@
-"""The names that an expression can use."""
+"""Name resolution: maps the names in a query to the columns of the algebra.
+
+Each ``SELECT`` has a :class:`Scope`. A name is looked up among the columns of its ``FROM`` clause,
+then among the aliases of its select list, and then among the columns of the enclosing queries.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Final, NamedTuple, Protocol
 
-import pyarrow.types as pat
+import pyarrow as pa
 
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Call, Relation
-from laminar.query.corrections.binding.aliases import either
+from laminar.query.corrections.binding.aliases import column_or_alias
 from laminar.query.corrections.binding.syntax import SCHEMAS, Node
 from laminar.query.corrections.faults import UncheckedError
 
+_NAME_PARTS_MAX: Final = 4
+"""The longest name of a column is ``catalog.schema.table.column``."""
+
 
 class Entry(NamedTuple):
-    """A column as the query names it."""
+    """An entry of a scope: the name ``table.name``, and the value to which it refers."""
 
     table: str | None
     name: str | None
     """None for an expression without an alias."""
     value: Expr
     is_merged: bool = False
-    """Whether ``USING`` has replaced it, so that only a qualified name finds it."""
+    """Whether the column is one side's key of ``USING``, which only a qualified name can reach."""
     is_hidden: bool = False
-    """Whether it is the value of a function such as ``input_file_name``, which ``*`` omits."""
+    """Whether the column holds the value of a function such as ``input_file_name()``."""
+
+    @property
+    def is_visible(self) -> bool:
+        """Whether ``SELECT *`` includes the column."""
+        return not (self.is_merged or self.is_hidden)
 
 
-class Bound(NamedTuple):
-    """A relation, and the names of its columns."""
+class BoundRelation(NamedTuple):
+    """The result of binding a query or table: its plan, and the names of its columns."""
 
     relation: Relation
     entries: Sequence[Entry]
 
-    def over(self, relation: Relation) -> Bound:
-        """These names for the columns of another relation, by position."""
+    @classmethod
+    def from_names(cls, relation: Relation, names: Sequence[str | None]) -> BoundRelation:
+        """Give the columns of a relation unqualified names, by position."""
+        pairs = zip(names, relation.columns, strict=True)
+        return cls(relation, [Entry(None, name, column) for name, column in pairs])
+
+    @property
+    def values(self) -> list[Expr]:
+        """The value of each entry."""
+        return [entry.value for entry in self.entries]
+
+    def with_relation(self, relation: Relation) -> BoundRelation:
+        """Give the same names to the columns of another relation, by position."""
         pairs = zip(self.entries, relation.columns, strict=True)
-        return Bound(relation, [entry._replace(value=column) for entry, column in pairs])
+        return BoundRelation(relation, [entry._replace(value=column) for entry, column in pairs])
 
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The names of one ``SELECT``. It collects the aggregates and windows that are bound in it."""
+    """The names that a clause of one ``SELECT`` can use, and the calls found in that ``SELECT``."""
 
     catalog: Catalog
-    bind_query: Callable[[Node, Scope], Bound]
-    relations: Mapping[tuple[str, ...], Callable[[], Bound]]
-    """Views and CTEs, by the parts of their names."""
+    bind_query: Callable[[Node, Scope], BoundRelation]
+    """:func:`.queries.bind_query`, which other modules cannot import without a cycle."""
+    relations: Mapping[tuple[str, ...], Callable[[], BoundRelation]]
+    """For each view and CTE, by the parts of its name, a function that binds a reference to it."""
     parent: Scope | None = None
+    """The scope of the enclosing query."""
     entries: Sequence[Entry] = ()
-    aliases: Sequence[Entry] = ()
-    """The items of the select list, for names that ``entries`` lacks."""
-    offers_aliases: bool = False
-    """Whether a name that both have is bound to both: see :mod:`.aliases`."""
+    """The columns of the ``FROM`` clause."""
+    select_items: Sequence[Entry] = ()
+    """The select list, whose aliases resolve the names that ``entries`` lacks."""
+    aliases_can_shadow: bool = False
+    """Whether an alias can win over a column of the same name: see :mod:`.aliases`."""
     group_keys: Collection[Expr] | None = None
-    """None if the rows are not grouped."""
+    """The expressions of ``GROUP BY``; None if the query does not aggregate."""
     windows: Mapping[str, Node] = field(default_factory=dict)
+    """The named windows of the ``WINDOW`` clause."""
     calls: dict[Call, Column] | None = None
-    """None where aggregates and windows are not allowed."""
+    """The aggregates and window functions bound so far, with the columns of their results.
+
+    Copies of a scope share this dict. None in a clause that allows no such call, such as ``WHERE``.
+    """
 
     def child(self, entries: Sequence[Entry]) -> Scope:
-        """The scope of a query within this one."""
-        return Scope(self.catalog, self.bind_query, self.relations, self, entries)
+        """Create the scope of a nested query whose ``FROM`` clause has ``entries``."""
+        return Scope(self.catalog, self.bind_query, self.relations, parent=self, entries=entries)
 
-    def with_cte(self, name: str, bind: Callable[[], Bound]) -> Scope:
-        """This scope with a further CTE, which hides a table or view unless that is qualified."""
+    def with_cte(self, name: str, bind: Callable[[], BoundRelation]) -> Scope:
+        """Return a copy with a further CTE, which hides the unqualified name of a table or view."""
         return replace(self, relations={**self.relations, (name,): bind})
 
-    def with_view(self, name: str, bind: Callable[[], Bound]) -> Scope:
-        """This scope with a further view."""
-        names = {(*schema, name): bind for schema in SCHEMAS}
-        return replace(self, relations={**self.relations, **names})
+    def with_view(self, name: str, bind: Callable[[], BoundRelation]) -> Scope:
+        """Return a copy with a further view, which can be named with or without its schema."""
+        relations = dict(self.relations)
+        for schema in SCHEMAS:
+            relations[(*schema, name)] = bind
+        return replace(self, relations=relations)
 
     def resolve(self, parts: Sequence[str]) -> tuple[Expr, Sequence[str]]:
-        """The column that a dotted name starts with, and the struct fields that follow."""
-        for size in range(min(len(parts), 4), 0, -1):
-            if tuple(parts[: max(0, size - 2)]) not in SCHEMAS:
+        """Return the column with which a dotted name starts, and the struct fields that follow.
+
+        The longest match wins: ``a.b`` is column ``b`` of table ``a`` if that exists, and otherwise
+        field ``b`` of column ``a``. An unknown or ambiguous name raises ``UncheckedError``.
+        """
+        for length in range(min(len(parts), _NAME_PARTS_MAX), 0, -1):
+            *qualifiers, name = parts[:length]
+            struct_fields = parts[length:]
+            schema = tuple(qualifiers[:-1])
+            if schema not in SCHEMAS:
                 continue
-            table = parts[size - 2] if size > 1 else None
-            value = self._find(table, parts[size - 1], has_fields=size < len(parts))
+            table = qualifiers[-1] if qualifiers else None
+            value = self._resolve_locally(table, name, needs_fields=bool(struct_fields))
             if value is not None:
-                return value, parts[size:]
+                return value, struct_fields
         if self.parent is None:
             raise UncheckedError(f"no column named {'.'.join(parts)}")
-        return replace(self.parent, aliases=()).resolve(parts)
+        # A subquery sees the columns of an enclosing query, but not its aliases.
+        return replace(self.parent, select_items=()).resolve(parts)
 
-    def _find(self, table: str | None, name: str, *, has_fields: bool) -> Expr | None:
-        def candidates(entries: Sequence[Entry]) -> set[Expr]:
-            found = matches(entries, table, name)
-            if has_fields:
-                return {value for value in found if pat.is_nested(self.catalog.type_of(value))}
-            return found
+    def _resolve_locally(self, table: str | None, name: str, *, needs_fields: bool) -> Expr | None:
+        columns = _matching_values(self.entries, table, name)
+        aliases = _matching_values(self.select_items, table, name)
+        if needs_fields:
+            columns = set(filter(self._has_nested_type, columns))
+            aliases = set(filter(self._has_nested_type, aliases))
+        if self.aliases_can_shadow and len(aliases) == 1 and columns != aliases:
+            [alias] = aliases
+            if len(columns) != 1:
+                return alias
+            [column] = columns
+            return column_or_alias(column, alias)
+        return _unambiguous_value(columns or aliases, name)
 
-        columns, aliases = candidates(self.entries), candidates(self.aliases)
-        if self.offers_aliases and len(aliases) == 1 and columns != aliases:
-            return either(*columns, *aliases) if len(columns) == 1 else aliases.pop()
-        return _only(columns or aliases, name)
-
-
-def matches(entries: Sequence[Entry], table: str | None, name: str) -> set[Expr]:
-    """The values of all entries with this name."""
-    return {
-        entry.value
-        for entry in entries
-        if entry.name == name
-        and not entry.is_hidden
-        and (not entry.is_merged if table is None else entry.table == table)
-    }
+    def _has_nested_type(self, value: Expr) -> bool:
+        return pa.types.is_nested(self.catalog.type_of(value))
 
 
-def find(entries: Sequence[Entry], table: str | None, name: str) -> Expr | None:
-    """Raises :class:`UncheckedError` if the name is ambiguous."""
-    return _only(matches(entries, table, name), name)
+class ExpressionBinder(Protocol):
+    """The type of :func:`.scalars.bind`, for the modules that cannot import it without a cycle."""
+
+    def __call__(self, node: Node, scope: Scope) -> Expr: ...
 
 
-def _only(values: set[Expr], name: str) -> Expr | None:
+def find_unqualified(entries: Sequence[Entry], name: str) -> Expr | None:
+    """Look up a name without a table. Raises :class:`UncheckedError` if the name is ambiguous."""
+    return _unambiguous_value(_matching_values(entries, None, name), name)
+
+
+def _matching_values(entries: Sequence[Entry], table: str | None, name: str) -> set[Expr]:
+    values = set()
+    for entry in entries:
+        if entry.name != name or entry.is_hidden:
+            continue
+        if table is None and entry.is_merged:
+            continue
+        if table is None or entry.table == table:
+            values.add(entry.value)
+    return values
+
+
+def _unambiguous_value(values: set[Expr], name: str) -> Expr | None:
     if len(values) > 1:
         raise UncheckedError(f"the ambiguous name {name}")
     return next(iter(values), None)

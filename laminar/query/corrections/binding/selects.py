@@ -1,304 +1,313 @@
-"""Binds one ``SELECT``: FROM, WHERE, GROUP BY, HAVING, windows, QUALIFY, DISTINCT, ORDER BY."""
+"""Binds one ``SELECT``, with the ``ORDER BY`` that follows it.
+
+The expressions of all clauses are bound first, because an aggregate or window function can appear
+as late as in ``ORDER BY``. The operators are then stacked in SQL's order of evaluation::
+
+    FROM → WHERE → GROUP BY → HAVING → windows → QUALIFY → select list → DISTINCT → ORDER BY
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import replace
-from functools import partial
-from itertools import combinations, product
-from typing import Final
-
-import pyarrow as pa
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Call, Key, Relation
-from laminar.query.corrections.binding.aliases import settled
+from laminar.query.corrections.binding.aliases import disambiguate
 from laminar.query.corrections.binding.calls import sort_key
-from laminar.query.corrections.binding.scalars import bind, field
-from laminar.query.corrections.binding.scopes import Bound, Entry, Scope, find
+from laminar.query.corrections.binding.grouping import (
+    GroupingSet,
+    bind_group_by,
+    build_aggregation,
+    distinct_keys,
+)
+from laminar.query.corrections.binding.scalars import bind
+from laminar.query.corrections.binding.scopes import BoundRelation, Entry, Scope, find_unqualified
+from laminar.query.corrections.binding.select_list import bind_key, bind_select_item
 from laminar.query.corrections.binding.sources import bind_from
 from laminar.query.corrections.binding.syntax import (
     Node,
-    defined_name,
     name_of,
     names_of,
     nodes,
     refuse,
-    text_of,
+    strip_parentheses,
     variant,
 )
 from laminar.query.corrections.faults import Fault, UncheckedError
 
-_GROUPING_SETS_MAX: Final = 4096
+
+@dataclass(frozen=True, slots=True)
+class _Clauses:
+    """The bound expressions of the clauses that are evaluated after ``WHERE``."""
+
+    items: list[Entry]
+    grouping_sets: list[GroupingSet] | None
+    """None without ``GROUP BY``."""
+    having: list[Expr]
+    qualify: list[Expr]
+    distinct_kind: str
+    """The parser's name for plain ``SELECT`` ("All"), ``DISTINCT`` or ``DISTINCT ON`` ("On")."""
+    distinct_on: list[Expr]
+    order: list[Key]
+    calls: dict[Call, Column]
+    """The aggregates and window functions of all clauses, with the columns of their results."""
 
 
-def bind_select(select: Node, order_by: Sequence[Node], outer: Scope) -> Bound:
-    """The result is a projection of columns, over a sort if there is an ``ORDER BY``."""
-    _check_counts(select)
+def bind_select(select: Node, order_by: Sequence[Node], outer: Scope) -> BoundRelation:
+    """Bind a ``SELECT`` to a projection of plain columns, over a sort if ``order_by`` has keys."""
+    _check_qualified_counts(select)
     source, entries = bind_from(select["from"], outer)
     scope = outer.child(entries)
-    rows = rel.filtered(source, _conditions(select["selection"], scope))
+    rows = rel.filtered(source, _bind_condition(select["selection"], scope))
+    clauses = _bind_clauses(select, order_by, scope)
+
+    item_values = [item.value for item in clauses.items]
+    sort_values = [key.value for key in clauses.order]
+    values = [*item_values, *sort_values, *clauses.distinct_on]
+    rows, columns = _compute_values(rows, values, clauses)
+    _check_ungrouped_columns(rows, source, clauses)
+
+    column_by_value = dict(zip(values, columns, strict=True))
+    order = [key._replace(value=column_by_value[key.value]) for key in clauses.order]
+    if clauses.distinct_kind == "Distinct":
+        _check_distinct_order(sort_values, item_values)
+        rows = rel.Aggregate(rows, calls=(), keys=tuple(dict.fromkeys(columns)))
+    elif clauses.distinct_kind == "On":
+        partition = [column_by_value[value] for value in clauses.distinct_on]
+        rows = _keep_first_rows(rows, partition, order)
+
+    item_columns = columns[: len(item_values)]
+    result = rel.renamed(_sort(rows, order), item_columns)
+    return BoundRelation.from_names(result, [item.name for item in clauses.items])
+
+
+def order_result(result: BoundRelation, order_by: Sequence[Node], outer: Scope) -> BoundRelation:
+    """Apply ``ORDER BY`` to a set operation or other finished result, using only its columns."""
+    scope = replace(outer.child(result.entries), select_items=result.entries)
+    values = [bind_key(node["expr"], scope) for node in order_by]
+    rows, columns = rel.extended(result.relation, values)
+    keys = [sort_key(node, column) for node, column in zip(order_by, columns, strict=True)]
+    rows = rel.selected(_sort(rows, keys), result.relation.columns)
+    return BoundRelation(rows, result.entries)
+
+
+# --- Binding the clauses ---
+
+
+def _bind_clauses(select: Node, order_by: Sequence[Node], scope: Scope) -> _Clauses:
+    """Bind the clauses after ``WHERE``. Each step widens the scope for the clauses that follow."""
     calls: dict[Call, Column] = {}
     windows = {name_of(name): window for name, window in select["named_window"]}
     scope = replace(scope, windows=windows, calls=calls)
-    items = [entry for item in select["projection"] for entry in _items(item, scope)]
+    items = []
+    for item_node in select["projection"]:
+        items += bind_select_item(item_node, scope)
     if not items:
         raise UncheckedError("it selects no column")
-    scope = replace(scope, aliases=items)
-    sets = _grouping_sets(select["group_by"], scope)
-    if sets is not None or select["having"] or any(call.frame is None for call in calls):
-        scope = replace(scope, group_keys={key for keys in sets or () for key in keys})
-    scope = replace(scope, offers_aliases=True)
-    having, qualify = (_conditions(select[key], scope) for key in ("having", "qualify"))
-    mode, distinct_on = variant(select["distinct"] or "All")
-    known = _known_to_keys(mode, scope)
-    order = [sort_key(key, _sort_value(key["expr"], known, scope)) for key in order_by]
-    on = [_sort_value(node, known, scope) for node in distinct_on or ()]
-    if any("Value" in node for node in distinct_on or ()):  # DataFusion takes it for a constant
-        scope.catalog.faults.add(Fault.SYNTAX)
-    if on and len(rel.without_repetitions(order)) < len(order):  # DataFusion panics
-        scope.catalog.faults.add(Fault.AGGREGATE)
-    if (having or qualify or order or on) and _hides_a_column(scope):
-        scope.catalog.faults.add(Fault.NAMES)
 
-    grouped: Callable[[Expr], Expr] = lambda value: value  # noqa: E731
-    if sets is not None or having or any(call.frame is None for call in calls):
-        rows, grouped = _aggregate(rows, sets or [[]], scope)
-    rows = rel.filtered(rows, map(grouped, having))
-    if windowed := [(out, it.mapped(grouped)) for it, out in calls.items() if it.frame is not None]:
-        rows = rel.Window(*rel.with_arguments(rows, windowed))
-    rows = rel.filtered(rows, map(grouped, qualify))
-    values = [*(item.value for item in items), *(key.value for key in order), *on]
-    rows, columns = rel.extended(rows, map(grouped, values))
-    if ungrouped := rows.free & {*source.columns, *calls.values()}:
+    scope = replace(scope, select_items=items)
+    grouping_sets = bind_group_by(select["group_by"], scope)
+    if grouping_sets is not None or select["having"] or _has_aggregate(calls):
+        scope = replace(scope, group_keys=set(distinct_keys(grouping_sets or [])))
+
+    scope = replace(scope, aliases_can_shadow=True)
+    having = _bind_condition(select["having"], scope)
+    qualify = _bind_condition(select["qualify"], scope)
+
+    distinct_kind, distinct_on_nodes = variant(select["distinct"] or "All")
+    column_contexts = _column_contexts_of_keys(distinct_kind, scope)
+    order = []
+    for key_node in order_by:
+        value = _bind_sort_value(key_node["expr"], column_contexts, scope)
+        order.append(sort_key(key_node, value))
+    distinct_on = []
+    if distinct_on_nodes:
+        distinct_on = _bind_distinct_on(distinct_on_nodes, column_contexts, scope)
+        _flag_repeated_sort_keys(order, scope)
+
+    if having or qualify or order or distinct_on:
+        _flag_shadowed_columns(scope)
+    return _Clauses(items, grouping_sets, having, qualify, distinct_kind, distinct_on, order, calls)
+
+
+def _has_aggregate(calls: Iterable[Call]) -> bool:
+    return any(call.frame is None for call in calls)
+
+
+def _bind_condition(node: Node | None, scope: Scope) -> list[Expr]:
+    """Bind ``WHERE``, ``HAVING`` or ``QUALIFY`` to one condition, or to none if it is absent."""
+    if not node:
+        return []
+    return [disambiguate(bind(node, scope), scope.group_keys)]
+
+
+def _column_contexts_of_keys(distinct_kind: str, scope: Scope) -> Collection[Expr] | None:
+    """Return the parts of a sort key in which a name means a column rather than an alias.
+
+    These are the grouping keys or the computed select items: see :func:`.aliases.disambiguate`.
+    """
+    if distinct_kind == "On":
+        return scope.group_keys
+    if distinct_kind == "All" and scope.group_keys is not None:
+        return scope.group_keys
+    return {item.value for item in scope.select_items if not isinstance(item.value, Column)}
+
+
+def _bind_sort_value(node: Node, column_contexts: Collection[Expr] | None, scope: Scope) -> Expr:
+    """Bind a key of ``ORDER BY`` or ``DISTINCT ON``, where a bare name prefers the select list."""
+    identifier = strip_parentheses(node).get("Identifier")
+    if identifier:
+        item_value = find_unqualified(scope.select_items, name_of(identifier))
+        if item_value is not None:
+            return item_value
+    return disambiguate(bind_key(node, scope), column_contexts)
+
+
+def _bind_distinct_on(
+    key_nodes: Sequence[Node], column_contexts: Collection[Expr] | None, scope: Scope
+) -> list[Expr]:
+    """Bind the keys of ``DISTINCT ON``.
+
+    DataFusion takes a position for a constant, which puts all rows in one group. If ``a`` is
+    1, 2, 3, DataFusion returns one row instead of three::
+
+        before: SELECT DISTINCT ON (1) a FROM t
+        after:  SELECT a FROM t QUALIFY row_number() OVER (PARTITION BY a) = 1
+    """
+    values = [_bind_sort_value(node, column_contexts, scope) for node in key_nodes]
+    if any("Value" in node for node in key_nodes):
+        scope.catalog.faults.add(Fault.SYNTAX)
+    return values
+
+
+def _flag_repeated_sort_keys(order: Sequence[Key], scope: Scope) -> None:
+    """Record a fault if the ``ORDER BY`` of a query with ``DISTINCT ON`` repeats a key.
+
+    DataFusion panics instead of returning the first row for each ``k``::
+
+        before: SELECT DISTINCT ON (k) k, a FROM t ORDER BY k, 1, a
+        after:  SELECT k, a FROM t
+                QUALIFY row_number() OVER (PARTITION BY k ORDER BY a) = 1 ORDER BY k, a
+    """
+    if len(rel.without_repetitions(order)) < len(order):
+        scope.catalog.faults.add(Fault.AGGREGATE)
+
+
+def _flag_shadowed_columns(scope: Scope) -> None:
+    """Record a fault if a select item has the name of a different column of the input.
+
+    In later clauses, DataFusion can choose the wrong meaning of that name. If ``a`` is 1, 2, 3,
+    DataFusion negates the alias, and returns -1, -2, -3 instead of -3, -2, -1::
+
+        before: SELECT -a AS a FROM t ORDER BY -a
+        after:  SELECT -a AS a2 FROM t ORDER BY a2
+    """
+    input_columns = {(entry.name, entry.value) for entry in scope.entries}
+    input_names = {entry.name for entry in scope.entries}
+    for item in scope.select_items:
+        is_input_column = (item.name, item.value) in input_columns
+        if item.name and item.name in input_names and not is_input_column:
+            scope.catalog.faults.add(Fault.NAMES)
+
+
+# --- Building the operators ---
+
+
+def _compute_values(
+    rows: Relation, values: Sequence[Expr], clauses: _Clauses
+) -> tuple[Relation, list[Column]]:
+    """Apply the clauses from ``GROUP BY`` to ``QUALIFY``, and then add a column for each value."""
+    key_columns: dict[Expr, Expr] = {}
+    if clauses.grouping_sets is not None or clauses.having or _has_aggregate(clauses.calls):
+        grouping_sets = clauses.grouping_sets or [[]]  # by default, all rows are one group
+        rows, key_columns = build_aggregation(rows, grouping_sets, clauses.calls)
+
+    def use_key_columns(value: Expr) -> Expr:
+        """Above ``GROUP BY a + b``, read ``a + b`` from the column of that key."""
+        if not key_columns:
+            return value
+        return value.replaced(key_columns)
+
+    rows = rel.filtered(rows, map(use_key_columns, clauses.having))
+    window_calls = []
+    for call, column in clauses.calls.items():
+        if call.frame is not None:
+            window_calls.append((column, call.mapped(use_key_columns)))
+    if window_calls:
+        rows, calls_on_columns = rel.with_arguments(rows, window_calls)
+        rows = rel.Window(rows, calls_on_columns)
+    rows = rel.filtered(rows, map(use_key_columns, clauses.qualify))
+    return rel.extended(rows, map(use_key_columns, values))
+
+
+def _keep_first_rows(rows: Relation, partition: Sequence[Column], order: Sequence[Key]) -> Relation:
+    """Keep the first row of each partition, as ``DISTINCT ON`` does."""
+    order_within_partition = [key for key in order if key.value not in partition]
+    rows, row_number = rel.numbered(rows, partition, order_within_partition)
+    return rel.Filter(rows, ex.infix("=", row_number, ex.number(1)))
+
+
+def _sort(rows: Relation, keys: Sequence[Key]) -> Relation:
+    if not keys:
+        return rows
+    return rel.Sort(rows, rel.without_repetitions(keys))
+
+
+# --- Checks ---
+
+
+def _check_ungrouped_columns(rows: Relation, source: Relation, clauses: _Clauses) -> None:
+    """Reject a column of this ``SELECT`` that is read where no operator below provides it."""
+    own_columns = {*source.columns, *clauses.calls.values()}
+    ungrouped = rows.free & own_columns
+    if ungrouped:
         name = min(column.name for column in ungrouped)
         raise UncheckedError(f'the column "{name}" must appear in GROUP BY, or in an aggregate')
-    computed = dict(zip(values, columns, strict=True))
-    if mode == "Distinct":
-        _check_distinct_order(order, items)
-        rows = rel.Aggregate(rows, (), tuple(dict.fromkeys(columns)))
-    order = [key._replace(value=computed[key.value]) for key in order]
-    if mode == "On":
-        rows = _first_rows(rows, [computed[value] for value in on], order)
-    result = rel.renamed(sorted_by(rows, order), columns[: len(items)])
-    pairs = zip(items, result.columns, strict=True)
-    return Bound(result, [Entry(None, item.name, column) for item, column in pairs])
 
 
-def order_result(rows: Bound, order_by: Sequence[Node], outer: Scope) -> Bound:
-    """``ORDER BY`` on the result of a set operation."""
-    scope = replace(outer.child(rows.entries), aliases=rows.entries)
-    order = [sort_key(key, _listed(key["expr"], scope)) for key in order_by]
-    relation, columns = rel.extended(rows.relation, (key.value for key in order))
-    keys = [key._replace(value=column) for key, column in zip(order, columns, strict=True)]
-    return Bound(rel.selected(sorted_by(relation, keys), rows.relation.columns), rows.entries)
+def _check_distinct_order(sort_values: Sequence[Expr], item_values: Sequence[Expr]) -> None:
+    """Reject a sort key of ``SELECT DISTINCT`` that is not a function of the select list.
+
+    The keys are made distinct together with the items, so any other key could add rows.
+    """
+    items_as_constants = dict.fromkeys(item_values, ex.NULL)
+    for value in sort_values:
+        if not value.replaced(items_as_constants).is_constant:
+            raise UncheckedError("ORDER BY an expression that SELECT DISTINCT lacks")
 
 
-def sorted_by(rows: Relation, keys: Sequence[Key]) -> Relation:
-    """The rows themselves if there is no key."""
-    return rel.Sort(rows, rel.without_repetitions(keys)) if keys else rows
+def _check_qualified_counts(select: Node) -> None:
+    """Refuse ``count(t.*)`` if an outer join can pad ``t`` with nulls.
 
-
-def _check_counts(select: Node) -> None:
-    """DataFusion reads ``count(t.*)`` as ``count(*)``, which differs after an outer join."""
-    padded: set[str] = set()
-    for table in select["from"]:
-        for join in table["joins"]:
-            kind = variant(join["join_operator"])[0]
-            if kind in ("Left", "LeftOuter", "Right", "RightOuter", "FullOuter"):
-                side = join["relation"] if kind.startswith("Left") else table
-                padded.update(
-                    name_of(it) for it in nodes(side) if "quote_style" in it and "span" in it
-                )
-    for node in nodes([select["projection"], select["having"]]) if padded else ():
-        kind, name = variant(node.get("Unnamed", ""))
-        if kind == "QualifiedWildcard" and names_of(name)[-1] in padded:
+    DataFusion reads the call as ``count(*)``, which also counts the padded rows.
+    """
+    padded_names = _names_on_padded_sides(select["from"])
+    if not padded_names:
+        return
+    for node in nodes([select["projection"], select["having"]]):
+        if "Unnamed" not in node:  # not an argument of a function
+            continue
+        kind, qualifier = variant(node["Unnamed"])
+        if kind == "QualifiedWildcard" and names_of(qualifier)[-1] in padded_names:
             refuse(node, "count(table.*) is not supported after an outer join: count its key")
 
 
-def _conditions(node: Node, scope: Scope) -> list[Expr]:
-    return [settled(bind(node, scope), scope.group_keys)] if node else []
-
-
-def _hides_a_column(scope: Scope) -> bool:
-    """Whether an item has the name of another column of the input."""
-    columns = {(entry.name, entry.value) for entry in scope.entries}
-    items = {(item.name, item.value) for item in scope.aliases if item.name}
-    new_names = {name for name, _ in items - columns}
-    return any(name in new_names for name, _ in columns)
-
-
-def _known_to_keys(mode: str, scope: Scope) -> Collection[Expr] | None:
-    """The parts of a sort key in which a name means the column: see :func:`.aliases.settled`."""
-    if mode == "On" or (mode == "All" and scope.group_keys is not None):
-        return scope.group_keys
-    return {item.value for item in scope.aliases if not isinstance(item.value, Column)}
-
-
-def _sort_value(node: Node, known: Collection[Expr] | None, scope: Scope) -> Expr:
-    """A key of ``ORDER BY`` or ``DISTINCT ON``."""
-    if identifier := _without_parentheses(node).get("Identifier"):
-        item = find(scope.aliases, None, name_of(identifier))
-        if item is not None:
-            return item
-    return settled(_listed(node, scope), known)
-
-
-def _without_parentheses(node: Node) -> Node:
-    while "Nested" in node:
-        node = node["Nested"]
-    return node
-
-
-def _listed(node: Node, scope: Scope) -> Expr:
-    """An expression, or the position of an item of the select list."""
-    value = bind(node, scope)
-    if value.op != "NUMBER" or "Value" not in _without_parentheses(node):
-        return value
-    if "Nested" in node:  # DataFusion sorts by the constant
-        scope.catalog.faults.add(Fault.NAMES)
-    if not value.key.isdecimal() or not 1 <= int(value.key) <= len(scope.aliases):
-        raise UncheckedError(f"no column at position {value.key}")
-    return scope.aliases[int(value.key) - 1].value
-
-
-def _items(item: Node, scope: Scope) -> list[Entry]:
-    kind, body = variant(item)
-    if kind == "ExprWithAlias":
-        name = body["alias"]["value"]
-        if "Value" in body["expr"] and name[:1] == "_" and name[1:2].isdigit():
-            refuse(body, "a number cannot contain an underscore: remove it, or quote the alias")
-        return _expanded(Entry(None, name_of(body["alias"]), bind(body["expr"], scope)), scope)
-    if kind == "UnnamedExpr":
-        value = bind(body, scope)
-        name = _implied_name(body, value)
-        if name is None and Fault.FUNCTION in scope.catalog.faults:  # DataFusion cannot name it
-            name = text_of(body)
-        return _expanded(Entry(None, name, value), scope)
-    entries = [entry for entry in scope.entries if not entry.is_hidden]
-    if any(entry.is_merged for entry in entries):  # DataFusion keeps the key of either side
-        scope.catalog.faults.add(Fault.USING)
-    if kind == "Wildcard":
-        return _starred([entry for entry in entries if not entry.is_merged], body, scope)
-    table = defined_name(body[0]["ObjectName"]) if "ObjectName" in body[0] else ""
-    if not (entries := [entry for entry in entries if entry.table == table]):
-        raise UncheckedError(f"no table named {table}")
-    return _starred(entries, body[1], scope)
-
-
-def _implied_name(node: Node, value: Expr) -> str | None:
-    kind, body = variant(node)
-    if kind == "Nested":
-        return _implied_name(body, value)
-    if kind in ("Identifier", "CompoundIdentifier") and isinstance(value, Column):
-        return name_of(body if kind == "Identifier" else body[-1])
-    is_count = isinstance(value, Column) and getattr(value.origin, "key", "") == "count(*)"
-    return "count(*)" if is_count else None
-
-
-def _expanded(item: Entry, scope: Scope) -> list[Entry]:
-    """``unnest`` of a struct gives a column for each field."""
-    if item.value.op == "unnest" and len(item.value.args) == 1:
-        [struct] = item.value.args
-        if pa.types.is_struct(kind := scope.catalog.type_of(struct)):
-            return [Entry(None, None, field(struct, name)) for name in kind.names]
-    return [item]
-
-
-def _starred(entries: Sequence[Entry], options: Node, scope: Scope) -> list[Entry]:
-    excluded: list[Node] = []
-    if options["opt_exclude"]:
-        kind, names = variant(options["opt_exclude"])
-        excluded += [names] if kind == "Single" else names
-    if names := options["opt_except"]:
-        excluded += [names["first_element"], *names["additional_elements"]]
-    items = options["opt_replace"]["items"] if options["opt_replace"] else []
-    values = {name_of(item["column_name"]): bind(item["expr"], scope) for item in items}
-    without = set(map(name_of, excluded))
-    for name in {*without, *values} - {entry.name for entry in entries}:
-        raise UncheckedError(f"no column named {name}")
-    kept = [entry for entry in entries if entry.name not in without]
-    return [Entry(None, it.name, values.get(it.name or "", it.value)) for it in kept]
-
-
-def _grouping_sets(group_by: Node, scope: Scope) -> list[list[Expr]] | None:
-    """None without ``GROUP BY``."""
-    kind, body = variant(group_by)
-    keys, modifiers = ([], body) if kind == "All" else body
-    listed = partial(_listed, scope=scope)
-    if modifiers:
-        if kind == "All" or modifiers not in (["Rollup"], ["Cube"]):
-            refuse(group_by, "this modifier of GROUP BY is not supported: use GROUPING SETS")
-        scope.catalog.faults.add(Fault.SYNTAX)
-        return list(_sets({modifiers[0]: [[key] for key in keys]}, listed))
-    if kind == "All":
-        results = set((scope.calls or {}).values())
-        return [[it.value for it in scope.aliases if results.isdisjoint(it.value.columns)]]
-    sets = _product([list(_sets(key, listed)) for key in keys])
-    if keys and not any(sets):  # serialization loses an aggregation without keys and calls
-        scope.catalog.faults.add(Fault.SYNTAX)
-    return sets if keys else None
-
-
-def _sets(node: Node, listed: Callable[[Node], Expr]) -> Iterator[list[Expr]]:
-    kind, body = variant(node)
-    if kind not in ("GroupingSets", "Rollup", "Cube"):
-        yield list(map(listed, body)) if kind == "Tuple" else [listed(node)]
-        return
-    if kind == "GroupingSets":
-        for keys in body:
-            yield from _product([list(_sets(key, listed)) for key in keys])
-        return
-    units = [list(map(listed, keys)) for keys in body]
-    if kind == "Cube" and 2 ** len(units) > _GROUPING_SETS_MAX:
-        raise UncheckedError("too many grouping sets")
-    for size in range(len(units), -1, -1):
-        for chosen in combinations(units, size) if kind == "Cube" else [units[:size]]:
-            yield [key for unit in chosen for key in unit]
-
-
-def _product(factors: Sequence[list[list[Expr]]]) -> list[list[Expr]]:
-    sets: list[list[Expr]] = [[]]
-    for factor in factors:
-        if len(sets) * len(factor) > _GROUPING_SETS_MAX:
-            raise UncheckedError("too many grouping sets")
-        sets = [left + right for left, right in product(sets, factor)]
-    return sets
-
-
-def _aggregate(
-    rows: Relation, sets: Sequence[Sequence[Expr]], scope: Scope
-) -> tuple[Relation, Callable[[Expr], Expr]]:
-    """The aggregation, and what puts its keys in place of their expressions."""
-    values = list(dict.fromkeys(key for keys in sets for key in keys))
-    rows, columns = rel.extended(rows, values)
-    keys: dict[Expr, Expr] = dict(zip(values, columns, strict=True))
-    calls = [
-        (out, call.mapped(lambda it: keys.get(it, it)) if call.name == "grouping" else call)
-        for call, out in (scope.calls or {}).items()
-        if call.frame is None
-    ]
-    if not values:
-        calls = calls or [Call("count").named()]
-    grouping = tuple(tuple(it for it in columns if it in map(keys.get, one)) for one in sets)
-    aggregate = rel.aggregated(rows, calls, columns)
-    if len(sets) > 1 and not values:
-        copies = rel.union([rel.renamed(rel.ONE_ROW, [ex.TRUE]) for _ in sets])
-        return rel.Join("inner", aggregate, copies), lambda value: value
-    if len(sets) > 1:
-        aggregate = replace(aggregate, sets=grouping)
-    return aggregate, lambda value: value.replaced(keys)
-
-
-def _check_distinct_order(order: Sequence[Key], items: Sequence[Entry]) -> None:
-    """A key that follows from the items adds no row when it is made distinct with them."""
-    without_items = dict.fromkeys((item.value for item in items), ex.NULL)
-    if not all(key.value.replaced(without_items).is_constant for key in order):
-        raise UncheckedError("ORDER BY an expression that SELECT DISTINCT lacks")
-
-
-def _first_rows(rows: Relation, on: Sequence[Column], order: Sequence[Key]) -> Relation:
-    rows, number = rel.numbered(rows, on, [key for key in order if key.value not in on])
-    return rel.Filter(rows, ex.infix("=", number, ex.number(1)))
+def _names_on_padded_sides(from_items: Sequence[Node]) -> set[str]:
+    """Return all identifiers in the parts of ``FROM`` that an outer join may pad with nulls."""
+    padded_sides = []
+    for from_item in from_items:
+        for join in from_item["joins"]:
+            kind, _ = variant(join["join_operator"])
+            if kind in ("Left", "LeftOuter"):
+                padded_sides.append(join["relation"])
+            elif kind in ("Right", "RightOuter", "FullOuter"):
+                padded_sides.append(from_item)
+    names = set()
+    for node in nodes(padded_sides):
+        is_identifier = "quote_style" in node and "span" in node
+        if is_identifier:
+            names.add(name_of(node))
+    return names

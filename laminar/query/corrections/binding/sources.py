@@ -1,10 +1,16 @@
-"""Binds ``FROM``."""
+"""Binds the ``FROM`` clause: tables, subqueries, joins, aliases and samples.
+
+The clause is a list of items with commas between them. An item is a table factor followed by any
+number of joins, and a table factor is a table, subquery, table function or ``UNNEST``.
+
+In this module, ``scope`` has the names of the enclosing queries. ``lateral_entries`` are the
+columns further left in the same clause, which only ``LATERAL`` subqueries and ``UNNEST`` can read.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
-from itertools import pairwise
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import pyarrow as pa
@@ -12,22 +18,23 @@ import pyarrow as pa
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
-from laminar.query.corrections.algebra.relations import Join, JoinKind, Source
-from laminar.query.corrections.binding.scalars import bind, cast_to
-from laminar.query.corrections.binding.scopes import Bound, Entry, Scope, find
+from laminar.query.corrections.algebra.relations import Join, JoinKind, Relation, Source
+from laminar.query.corrections.binding.scalars import bind, bind_all, cast_to
+from laminar.query.corrections.binding.scopes import BoundRelation, Entry, Scope, find_unqualified
 from laminar.query.corrections.binding.syntax import (
     SCHEMAS,
     Node,
     keywords,
     name_of,
     names_of,
+    positional_arguments,
     refuse,
     variant,
 )
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.inputs.tables import FILE_COLUMN, Table
 
-_KINDS: Final[dict[str, JoinKind]] = {
+_JOIN_KINDS: Final[dict[str, JoinKind]] = {
     **dict.fromkeys(("Join", "Inner", "CrossJoin"), "inner"),
     **dict.fromkeys(("Left", "LeftOuter"), "left"),
     **dict.fromkeys(("Right", "RightOuter"), "right"),
@@ -35,176 +42,299 @@ _KINDS: Final[dict[str, JoinKind]] = {
     **dict.fromkeys(("Anti", "LeftAnti", "RightAnti"), "anti"),
     "FullOuter": "full",
 }
+"""The algebra's kind of join for each of the parser's join operators."""
 
 
-def bind_from(tables: Sequence[Node], scope: Scope) -> Bound:
-    """``scope`` has the names of the enclosing queries."""
-    rows = Bound(rel.ONE_ROW, [])
-    for table in tables:
-        right = _joined(table, scope, rows.entries)
-        if rows.relation is not rel.ONE_ROW:
-            right = Bound(Join("inner", rows[0], right[0]), [*rows.entries, *right.entries])
-        rows = right
-    return rows
+def bind_from(from_items: Sequence[Node], scope: Scope) -> BoundRelation:
+    """Bind ``FROM`` to the cross join of its items, or to a single row if there are none."""
+    result = BoundRelation(rel.ONE_ROW, [])
+    for from_item in from_items:
+        bound = _bind_from_item(from_item, scope, result.entries)
+        if result.relation is rel.ONE_ROW:
+            result = bound
+        else:
+            cross_join = Join("inner", result.relation, bound.relation)
+            result = BoundRelation(cross_join, [*result.entries, *bound.entries])
+    return result
 
 
-def aliased(rows: Bound, table: str | None, columns: Sequence[Node], scope: Scope) -> Bound:
-    """The columns under another table name, and the names and types that ``columns`` gives."""
-    entries = [entry for entry in rows.entries if not (entry.is_merged or entry.is_hidden)]
-    if len(columns) > len(entries):
-        raise UncheckedError(f"more names than {table} has columns")
-    names = [name_of(it["name"]) for it in columns] + [it.name for it in entries[len(columns) :]]
-    named, seen = [], Counter[str | None]()
-    for name, entry in zip(names, entries, strict=True):
-        unique = f"{name}:{seen[name]}" if name and table and seen[name] else name  # as DataFusion
-        named.append(Entry(table, unique, entry.value))
-        seen[name] += 1
-    relation = rows.relation
-    for position, column in enumerate(columns):
-        if column["data_type"]:
-            scope.catalog.faults.add(Fault.SYNTAX)
-            value = cast_to(named[position].value, column["data_type"], scope)
-            relation, [typed] = rel.extended(relation, [value])
-            named[position] = named[position]._replace(value=typed)
-    hidden = [entry._replace(table=table) for entry in rows.entries if entry.is_hidden]
-    return Bound(relation, named + hidden)
+# --- Joins ---
 
 
-def source_of(text: str, schema: pa.Schema) -> Bound:
-    """Something that DataFusion binds by itself."""
-    fields = tuple((Column(field.name, field.type), quoted(field.name)) for field in schema)
-    return Bound(Source(text, fields), [Entry(None, it.name, it) for it, _ in fields])
-
-
-def _joined(table: Node, scope: Scope, before: Sequence[Entry]) -> Bound:
-    rows = _factor(table["relation"], scope, before)
-    for before_join, join in pairwise([table, *table["joins"]]):
+def _bind_from_item(item: Node, scope: Scope, lateral_entries: Sequence[Entry]) -> BoundRelation:
+    """Bind a table factor and the joins that follow it, from left to right."""
+    previous_factor = item["relation"]
+    left = _bind_table_factor(previous_factor, scope, lateral_entries)
+    for join in item["joins"]:
         operator, constraint = variant(join["join_operator"])
-        alias = variant(before_join["relation"])[1].get("alias")
-        if alias and name_of(alias["name"]) == "positional" and constraint == "None":
-            refuse(alias, "POSITIONAL JOIN is not supported: join on row_number()")
-        if operator not in _KINDS:
+        _check_positional_join(previous_factor, constraint)
+        if operator not in _JOIN_KINDS:
             refuse(join, f"{keywords(operator)} is not supported: use JOIN, or [LEFT] JOIN LATERAL")
-        right = _factor(join["relation"], scope, [*before, *rows.entries])
-        if operator in ("RightSemi", "RightAnti"):
-            rows, right = right, rows
-        rows = _join(_KINDS[operator], rows, right, constraint, scope)
-    return rows
+        right = _bind_table_factor(join["relation"], scope, [*lateral_entries, *left.entries])
+        if operator in ("RightSemi", "RightAnti"):  # the algebra has only the left forms
+            left, right = right, left
+        left = _bind_join(_JOIN_KINDS[operator], left, right, constraint, scope)
+        previous_factor = join["relation"]
+    return left
 
 
-def _join(kind: JoinKind, left: Bound, right: Bound, constraint: Node, scope: Scope) -> Bound:
-    form, body = variant(constraint)
-    if form == "None" and kind != "inner":
+def _check_positional_join(left_factor: Node, constraint: Node) -> None:
+    """Refuse ``a POSITIONAL JOIN b``, which the parser reads as ``a AS positional JOIN b``."""
+    _, body = variant(left_factor)
+    alias = body.get("alias")
+    if alias and name_of(alias["name"]) == "positional" and constraint == "None":
+        refuse(alias, "POSITIONAL JOIN is not supported: join on row_number()")
+
+
+def _bind_join(
+    kind: JoinKind, left: BoundRelation, right: BoundRelation, constraint: Node, scope: Scope
+) -> BoundRelation:
+    """Bind a join whose constraint is ``ON``, ``USING``, ``NATURAL`` or absent.
+
+    With ``USING`` or ``NATURAL``, DataFusion takes the key from one side, even if an outer join
+    pads that side with nulls. If ``l.k`` is 1, 2 and ``r.k`` is 2, 3, DataFusion returns 1, 2, NULL
+    instead of 1, 2, 3::
+
+        before: SELECT k FROM l FULL JOIN r USING (k)
+        after:  SELECT coalesce(l.k, r.k) FROM l FULL JOIN r ON l.k = r.k
+    """
+    constraint_kind, body = variant(constraint)
+    if constraint_kind == "None" and kind != "inner":
         raise UncheckedError(f"a {kind} join without a condition")
-    entries, names = [*left.entries, *right.entries], []
-    if form == "Using":
-        names = [names_of(name)[-1] for name in body]
-    elif form == "Natural":
-        visible = [it.name for it in left.entries if it.name and not (it.is_merged or it.is_hidden)]
-        names = [name for name in visible if find(right.entries, None, name) is not None]
-    keys = {name: (_key(left, name), _key(right, name)) for name in names}
-    condition = ex.all_of(ex.infix("=", *pair) for pair in keys.values())
-    if form == "On":
+    entries = [*left.entries, *right.entries]
+    key_pairs = {}
+    for name in _shared_key_names(constraint, left, right):
+        key_pairs[name] = (_find_join_key(left, name), _find_join_key(right, name))
+    if constraint_kind == "On":
         condition = bind(body, scope.child(entries))
-    joined: rel.Relation = Join(kind, left.relation, right.relation, condition)
-    if form in ("Using", "Natural") and kind != "inner":
+    else:
+        condition = ex.all_of(ex.infix("=", *pair) for pair in key_pairs.values())
+
+    if constraint_kind in ("Using", "Natural") and kind != "inner":
         scope.catalog.faults.add(Fault.USING)
+    join = Join(kind, left.relation, right.relation, condition)
     if kind in ("semi", "anti"):
-        return Bound(joined, left.entries)
-    for name, (first, second) in keys.items():
-        value = {"right": second, "full": ex.call("coalesce", first, second)}.get(kind, first)
-        joined, [merged] = rel.extended(joined, [value])
-        found = [n for n, it in enumerate(entries) if it.name == name and not it.is_merged]
-        for index in found:
-            entries[index] = entries[index]._replace(is_merged=True)
-        entries.insert(found[0], Entry(None, name, merged))
-    return Bound(joined, entries)
+        return BoundRelation(join, left.entries)
+    return _merge_join_keys(join, entries, key_pairs)
 
 
-def _key(side: Bound, name: str) -> Expr:
-    if (value := find(side.entries, None, name)) is None:
+def _shared_key_names(constraint: Node, left: BoundRelation, right: BoundRelation) -> list[str]:
+    """Return the names on which ``USING`` or ``NATURAL`` joins; none for other constraints."""
+    kind, body = variant(constraint)
+    if kind == "Using":
+        return [names_of(name)[-1] for name in body]
+    if kind != "Natural":
+        return []
+    names = []
+    for entry in left.entries:
+        if not entry.name or not entry.is_visible:
+            continue
+        if find_unqualified(right.entries, entry.name) is not None:
+            names.append(entry.name)
+    return names
+
+
+def _find_join_key(side: BoundRelation, name: str) -> Expr:
+    key = find_unqualified(side.entries, name)
+    if key is None:
         raise UncheckedError(f"no column named {name}")
-    return value
+    return key
 
 
-def _factor(factor: Node, scope: Scope, before: Sequence[Entry]) -> Bound:
-    kind, body = variant(factor)
-    name = None
+def _merge_join_keys(
+    join: Join, input_entries: Sequence[Entry], key_pairs: Mapping[str, tuple[Expr, Expr]]
+) -> BoundRelation:
+    """Expose each pair of ``USING`` keys as one column, at the position of the left key."""
+    rows: Relation = join
+    entries = list(input_entries)
+    for name, (left_key, right_key) in key_pairs.items():
+        if join.kind == "full":
+            merged_value = ex.call("coalesce", left_key, right_key)
+        elif join.kind == "right":
+            merged_value = right_key
+        else:
+            merged_value = left_key
+        rows, [merged_column] = rel.extended(rows, [merged_value])
+
+        key_indexes = []
+        for index, entry in enumerate(entries):
+            if entry.name == name and not entry.is_merged:
+                entries[index] = entry._replace(is_merged=True)
+                key_indexes.append(index)
+        entries.insert(key_indexes[0], Entry(None, name, merged_column))
+    return BoundRelation(rows, entries)
+
+
+# --- Table factors ---
+
+
+def _bind_table_factor(node: Node, scope: Scope, lateral_entries: Sequence[Entry]) -> BoundRelation:
+    kind, body = variant(node)
+    default_alias = None
     if kind == "Derived":
-        rows = scope.bind_query(body["subquery"], scope.child(before) if body["lateral"] else scope)
+        outer = scope.child(lateral_entries) if body["lateral"] else scope
+        bound = scope.bind_query(body["subquery"], outer)
     elif kind == "NestedJoin":
-        rows = _joined(body["table_with_joins"], scope, before)
+        bound = _bind_from_item(body["table_with_joins"], scope, lateral_entries)
     elif kind == "UNNEST":
-        rows = _unnest([bind(one, scope.child(before)) for one in body["array_exprs"]], scope)
+        bound = _bind_unnest(body["array_exprs"], scope.child(lateral_entries))
     elif kind in ("Table", "Function") and body["args"] is not None:
-        rows, name = _table_function(body, scope), names_of(body["name"])[-1]
+        bound = _bind_table_function(body, scope)
+        default_alias = names_of(body["name"])[-1]
     elif kind == "Table":
-        rows, name = _named(names_of(body["name"]), scope), names_of(body["name"])[-1]
+        name_parts = tuple(names_of(body["name"]))
+        bound = _bind_table_name(name_parts, scope)
+        default_alias = name_parts[-1]
     else:
         raise UncheckedError(f"this form of {kind} in FROM")
-    if alias := body["alias"]:
-        rows = aliased(rows, name_of(alias["name"]), alias["columns"], scope)
-    elif name:
-        rows = aliased(rows, name, [], scope)
-    return _sampled(rows, variant(body["sample"])[1], scope) if body.get("sample") else rows
+
+    alias = body["alias"]
+    if alias:
+        bound = apply_alias(bound, name_of(alias["name"]), alias["columns"], scope)
+    elif default_alias:
+        bound = apply_alias(bound, default_alias, [], scope)
+    if body.get("sample"):
+        _, sample = variant(body["sample"])
+        bound = BoundRelation(_apply_sample(bound.relation, sample, scope), bound.entries)
+    return bound
 
 
-def _named(parts: Sequence[str], scope: Scope) -> Bound:
-    name, tables = parts[-1], scope.catalog.tables
-    if tuple(parts) in scope.relations:
-        rows = scope.relations[tuple(parts)]()
-        return rows.over(rel.renamed(rows.relation, [entry.value for entry in rows.entries]))
-    if name not in tables or tuple(parts[:-1]) not in SCHEMAS:
-        raise UncheckedError(f"no table named {'.'.join(parts)}")
-    return _scan(tables[name], scope)
+def _bind_table_name(name_parts: tuple[str, ...], scope: Scope) -> BoundRelation:
+    """Bind a reference to a CTE, view or input table."""
+    if name_parts in scope.relations:
+        bind_reference = scope.relations[name_parts]
+        bound = bind_reference()
+        # Each reference gets its own columns, so that a CTE can be joined with itself.
+        return bound.with_relation(rel.renamed(bound.relation, bound.values))
+    *schema, name = name_parts
+    if name not in scope.catalog.tables or tuple(schema) not in SCHEMAS:
+        raise UncheckedError(f"no table named {'.'.join(name_parts)}")
+    return _bind_scan(scope.catalog.tables[name], scope)
 
 
-def _scan(table: Table, scope: Scope) -> Bound:
-    rows = source_of(quoted(table.private_name), table.schema)
-    hidden = {
+def _bind_scan(table: Table, scope: Scope) -> BoundRelation:
+    """Bind an input table, with a hidden column for each file function that the query mentions."""
+    fields = _source_fields(table.schema)
+    entries = [Entry(None, column.name, column) for column, _ in fields]
+    file_functions = {
         "input_file_name": (Column("file", pa.string()), quoted(FILE_COLUMN)),
         "file_row_index": (Column("row", pa.int64()), "file_row_index()"),
     }
-    hidden = {name: field for name, field in hidden.items() if name in scope.catalog.text}
-    fields = [(it, quoted(it.name)) for it in rows.relation.columns]
-    entries = [Entry(None, name, it, is_hidden=True) for name, (it, _) in hidden.items()]
-    scan = Source(quoted(table.private_name), (*fields, *hidden.values()))
-    return Bound(scan, [*rows.entries, *entries])
+    for function, (column, text) in file_functions.items():
+        if function in scope.catalog.text:
+            fields.append((column, text))
+            entries.append(Entry(None, function, column, is_hidden=True))
+    return BoundRelation(Source(quoted(table.private_name), tuple(fields)), entries)
 
 
-def _table_function(body: Node, scope: Scope) -> Bound:
-    arguments = body["args"]["args"] if isinstance(body["args"], dict) else body["args"]
-    if not all("Expr" in one.get("Unnamed", ()) for one in arguments):
+def bind_opaque_source(text: str, scope: Scope) -> BoundRelation:
+    """Bind SQL such as ``range(10)``, which stays as it is, and ask DataFusion for its columns."""
+    schema = scope.catalog.schema_of(f"SELECT * FROM {text}")
+    source = Source(text, tuple(_source_fields(schema)))
+    return BoundRelation.from_names(source, schema.names)
+
+
+def _source_fields(schema: pa.Schema) -> list[tuple[Column, str]]:
+    return [(Column(field.name, field.type), quoted(field.name)) for field in schema]
+
+
+def _bind_table_function(body: Node, scope: Scope) -> BoundRelation:
+    argument_list = body["args"]
+    if isinstance(argument_list, dict):  # the variant Table wraps the list, and Function does not
+        argument_list = argument_list["args"]
+    argument_nodes = positional_arguments(argument_list)
+    if argument_nodes is None:
         raise UncheckedError("named arguments of a table function")
-    args = [bind(one["Unnamed"]["Expr"], scope) for one in arguments]
-    if not all(arg.is_constant for arg in args):
+    arguments = bind_all(argument_nodes, scope)
+    if not all(argument.is_constant for argument in arguments):
         raise UncheckedError("a table function whose arguments are not constant")
-    values = map(scope.catalog.inlined, args)
-    text = f"{names_of(body['name'])[-1]}({', '.join(value.key for value in values)})"
-    return source_of(text, scope.catalog.schema_of(f"SELECT * FROM {text}"))
+    name = names_of(body["name"])[-1]
+    argument_texts = [scope.catalog.inline_parameters(argument).key for argument in arguments]
+    return bind_opaque_source(f"{name}({', '.join(argument_texts)})", scope)
 
 
-def _unnest(lists: Sequence[Expr], scope: Scope) -> Bound:
-    if any(pa.types.is_struct(scope.catalog.type_of(one)) for one in lists):
-        raise UncheckedError("UNNEST of a struct in FROM")
-    rows = rel.renamed(rel.ONE_ROW, [ex.call("unnest", one) for one in lists])
-    return Bound(rows, [Entry(None, None, column) for column in rows.columns])
+def _bind_unnest(array_nodes: Sequence[Node], lateral_scope: Scope) -> BoundRelation:
+    elements = []
+    for array in bind_all(array_nodes, lateral_scope):
+        if pa.types.is_struct(lateral_scope.catalog.type_of(array)):
+            raise UncheckedError("UNNEST of a struct in FROM")
+        elements.append(ex.call("unnest", array))
+    rows = rel.renamed(rel.ONE_ROW, elements)
+    return BoundRelation(rows, [Entry(None, None, column) for column in rows.columns])
 
 
-def _sampled(rows: Bound, sample: Node, scope: Scope) -> Bound:
-    """DataFusion ignores the clause. SYSTEM may choose any rows, so it chooses as BERNOULLI."""
+# --- Aliases and samples ---
+
+
+def apply_alias(
+    bound: BoundRelation, table: str, column_aliases: Sequence[Node], scope: Scope
+) -> BoundRelation:
+    """Apply ``AS table(column type, …)``, which may list only the first columns, or none.
+
+    DataFusion ignores a type in the list, and returns the integer 1 instead of the string '1'::
+
+        before: SELECT x FROM (VALUES (1)) t(x TEXT)
+        after:  SELECT CAST(x AS TEXT) FROM (VALUES (1)) t(x)
+    """
+    visible_entries = [entry for entry in bound.entries if entry.is_visible]
+    entries = _rename_entries(visible_entries, table, column_aliases)
+    rows = bound.relation
+    for index, column_alias in enumerate(column_aliases):
+        if column_alias["data_type"]:
+            scope.catalog.faults.add(Fault.SYNTAX)
+            cast = cast_to(entries[index].value, column_alias["data_type"], scope)
+            rows, [cast_column] = rel.extended(rows, [cast])
+            entries[index] = entries[index]._replace(value=cast_column)
+    for entry in bound.entries:
+        if entry.is_hidden:
+            entries.append(entry._replace(table=table))
+    return BoundRelation(rows, entries)
+
+
+def _rename_entries(
+    entries: Sequence[Entry], table: str, column_aliases: Sequence[Node]
+) -> list[Entry]:
+    """Apply the names of an alias. Duplicates become ``k``, ``k:1``, ``k:2``, as in DataFusion."""
+    if len(column_aliases) > len(entries):
+        raise UncheckedError(f"more names than {table} has columns")
+    renamed = []
+    earlier_uses: Counter[str | None] = Counter()
+    for index, entry in enumerate(entries):
+        name = entry.name
+        if index < len(column_aliases):
+            name = name_of(column_aliases[index]["name"])
+        unique_name = name
+        if name and table and earlier_uses[name] > 0:
+            unique_name = f"{name}:{earlier_uses[name]}"
+        earlier_uses[name] += 1
+        renamed.append(Entry(table, unique_name, entry.value))
+    return renamed
+
+
+def _apply_sample(rows: Relation, sample: Node, scope: Scope) -> Relation:
+    """Apply ``TABLESAMPLE``. ``SYSTEM`` may choose any rows, so it is treated as ``BERNOULLI``.
+
+    DataFusion ignores the clause, and returns every row of the table for both of these::
+
+        before: SELECT a FROM t TABLESAMPLE (2 ROWS)
+        after:  SELECT a FROM t ORDER BY random() LIMIT 2
+
+        before: SELECT a FROM t TABLESAMPLE BERNOULLI (5 PERCENT)
+        after:  SELECT a FROM t WHERE random() * 100 < 5
+    """
     quantity = sample["quantity"]
     if sample["offset"] or not quantity:
         refuse(sample, "a repeatable sample is not supported: filter by md5() of a key")
     scope.catalog.faults.add(Fault.SYNTAX)
     size = bind(quantity["value"], scope)
+    random = ex.call("random")
     if quantity["unit"] == "Rows":
-        relation, [key] = rel.extended(rows.relation, [ex.volatile(ex.call("random"))])
+        rows, [random_column] = rel.extended(rows, [ex.volatile(random)])
         limit = scope.catalog.value_of(size)
         if not isinstance(limit, int):
             refuse(sample, "the number of rows of a sample must be an integer")
-        return Bound(rel.Sort(relation, (rel.Key(key),), limit), rows.entries)
+        return rel.Sort(rows, (rel.Key(random_column),), limit)
     if quantity["unit"] is None and sample["name"] is None:
         refuse(sample, "write PERCENT or ROWS after the size of a sample")
-    chance = ex.infix("*", ex.volatile(ex.call("random")), ex.number(100))
-    return Bound(rel.Filter(rows.relation, ex.infix("<", chance, size)), rows.entries)
+    random_percentage = ex.infix("*", ex.volatile(random), ex.number(100))
+    return rel.Filter(rows, ex.infix("<", random_percentage, size))

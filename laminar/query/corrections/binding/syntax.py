@@ -1,10 +1,18 @@
-"""The tree of sqlparser, which is DataFusion's parser, as sqloxide gives it: dicts and lists."""
+"""Parses SQL, and reads the syntax tree.
+
+The parser is sqlparser, which DataFusion uses too. Its Python binding, sqloxide, returns the tree
+as dicts and lists. A Rust struct is a dict of lowercase fields. A variant of an enum is a dict with
+one capitalized key, or just a string if the variant has no content. For example, ``-x`` is::
+
+    {"UnaryOp": {"op": "Minus", "expr": {"Identifier": {"value": "x", ...}}}}
+
+Throughout the binder, ``kind`` is the name of a variant and ``body`` is its content.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
 from copy import deepcopy
 from functools import cache
 from typing import Any, Final, NoReturn, TypeAlias
@@ -14,11 +22,12 @@ from laminar.query.corrections.algebra.expressions import Expr, escaped
 from laminar.query.corrections.faults import UncheckedError
 
 Node: TypeAlias = Any
+"""Any part of the syntax tree."""
 
 SCHEMAS: Final = ((), ("public",), ("datafusion", "public"))
-"""The ways to qualify a table, all of which are in DataFusion's default schema."""
+"""The valid qualifiers of a table name, all of which mean DataFusion's default schema."""
 
-_EXPRESSIONS: Final = frozenset(
+_EXPRESSION_KINDS: Final = frozenset(
     """Identifier CompoundIdentifier CompoundFieldAccess JsonAccess IsFalse IsNotFalse IsTrue
     IsNotTrue IsNull IsNotNull IsUnknown IsNotUnknown IsDistinctFrom IsNotDistinctFrom InList
     InSubquery InUnnest Between BinaryOp Like ILike SimilarTo RLike AnyOp AllOp UnaryOp Convert Cast
@@ -26,11 +35,22 @@ _EXPRESSIONS: Final = frozenset(
     TypedString Function Case Exists Subquery Tuple Struct Dictionary Map Array Interval
     Lambda""".split()  # noqa: SIM905
 )
-_NOT_EXPRESSIONS: Final = ("name", "data_type", "field_type", "collation", "span")
+_NON_EXPRESSION_FIELDS: Final = ("name", "data_type", "field_type", "collation", "span")
+"""Fields that hold no operand, even if a variant in them is named ``Identifier`` or ``Array``."""
+
+_MARKER: Final = "\0"
+"""The character on both sides of an operand's index while an expression is printed."""
+
+
+# --- Parsing ---
 
 
 def parse(text: str) -> list[Node]:
-    """The statements. Raises :class:`UncheckedError`."""
+    """Return the tree of each statement in ``text``.
+
+    Raises :class:`UncheckedError` for a syntax error, and :class:`~laminar.errors.QueryError` if
+    the text is nested too deeply.
+    """
     import sqloxide  # part of an extra, whose absence has its own error
 
     try:
@@ -38,130 +58,220 @@ def parse(text: str) -> list[Node]:
     except ValueError as error:
         if "recursion limit exceeded" in str(error):
             raise QueryError("invalid query: it is nested too deeply: use CTEs") from error
-        raise UncheckedError(str(error).rpartition("sql parser error: ")[2]) from error
+        _, _, reason = str(error).rpartition("sql parser error: ")
+        raise UncheckedError(reason) from error
     return statements
 
 
 def parse_statement(text: str) -> tuple[str, Node]:
-    """The kind and content of one statement; no kind if it is empty. Raises as :func:`parse`."""
-    return variant(next(iter(parse(text)), ""))
+    """Return the kind and body of one statement, or ``("", None)`` if the text has none.
+
+    Raises the errors of :func:`parse`.
+    """
+    statements = parse(text)
+    if not statements:
+        return "", None
+    return variant(statements[0])
 
 
 @cache
 def parse_expression(text: str) -> Node:
-    """The tree of an expression in Laminar's own source. Callers share the tree."""
+    """Parse an expression of Laminar's own source. The tree is cached, so do not modify it."""
     [statement] = parse(f"select {text}")
     return statement["Query"]["body"]["Select"]["projection"][0]["UnnamedExpr"]
 
 
-def keywords(kind: str) -> str:
-    """A name of the parser, such as ``CreateTable``, as ``CREATE TABLE``."""
-    return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", kind).upper()
-
-
 def split(text: str) -> list[str]:
-    """The statements, each after white space that keeps its lines and columns."""
-    with suppress(UncheckedError):
-        if ";" not in text or len(parse(text)) <= 1:
-            return [text]
-    statements, start = [], 0
-    for end in (index for index, character in enumerate(text) if character == ";"):
-        try:  # the semicolon may be part of a string or a comment
-            count = len(parse(f"{text[start:end]}; select 1"))
-        except UncheckedError:
-            continue
-        if count == 2:
-            statements.append(blank(text[:start]) + text[start:end])
-            start = end + 1
+    """Split a script into its statements.
+
+    Each statement is padded with white space in front, so that an error in it has the same line and
+    column as in the script. From a statement with a syntax error on, the text stays in one piece.
+    """
+    if ";" not in text or _count_statements(text) in (0, 1):
+        return [text]
+    statements = []
+    start = 0
+    for semicolon in re.finditer(";", text):
+        candidate = text[start : semicolon.start()]
+        # If the semicolon is within a string or a comment, no second statement can follow it.
+        if _count_statements(f"{candidate}; select 1") == 2:
+            statements.append(blank(text[:start]) + candidate)
+            start = semicolon.end()
     rest = blank(text[:start]) + text[start:]
+    is_rest_empty = _count_statements(rest) == 0
+    if statements and is_rest_empty:
+        return statements
+    return [*statements, rest]
+
+
+def _count_statements(text: str) -> int | None:
+    """Return the number of statements in ``text``, or None if it has a syntax error."""
     try:
-        return statements + [rest] * bool(parse(rest) or not statements)
+        return len(parse(text))
     except UncheckedError:
-        return [*statements, rest]
+        return None
+
+
+def blank(text: str) -> str:
+    """Replace every character except line breaks with a space."""
+    return "\n".join(" " * len(line) for line in text.split("\n"))
+
+
+# --- Reading the tree ---
 
 
 def variant(node: Node) -> tuple[str, Any]:
-    """The name and content of a value of an enum."""
-    return (node, None) if isinstance(node, str) else next(iter(node.items()))
+    """Return the kind and body of an enum value. The body is None if the variant has no content."""
+    if isinstance(node, str):
+        return node, None
+    kind, body = next(iter(node.items()))
+    return kind, body
+
+
+def keywords(kind: str) -> str:
+    """Spell the name of a variant as SQL: ``CreateTable`` becomes ``CREATE TABLE``."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])", " ", kind).upper()
 
 
 def name_of(identifier: Node) -> str:
-    """Names that are not quoted are lowercased, as far as they are ASCII."""
+    """Return an identifier's name, with its ASCII letters in lowercase unless it is quoted."""
     name: str = identifier["value"]
-    return name if identifier["quote_style"] else name.encode().lower().decode()
+    if identifier["quote_style"]:
+        return name
+    return name.encode().lower().decode()  # unlike str.lower, this leaves other letters alone
 
 
 def names_of(object_name: Node) -> list[str]:
-    """The parts of a name such as ``schema.table``."""
+    """Return the parts of a qualified name such as ``schema.table``."""
     return [name_of(part["Identifier"]) for part in object_name]
 
 
 def defined_name(object_name: Node) -> str:
-    """The name of a table or view in a statement. Raises :class:`~laminar.errors.QueryError`."""
+    """Return the name of a table or view without its schema.
+
+    Raises :class:`~laminar.errors.QueryError` for any schema but the default one.
+    """
     *schema, name = names_of(object_name)
     if tuple(schema) not in SCHEMAS:
         refuse(object_name, f"schemas are not supported: use a name such as {schema[-1]}_{name}")
     return name
 
 
+def strip_parentheses(expression: Node) -> Node:
+    """Return the expression within any number of parentheses."""
+    while "Nested" in expression:
+        expression = expression["Nested"]
+    return expression
+
+
+def positional_arguments(arguments: list[Node]) -> list[Node] | None:
+    """Return the expression of each argument of a call, or None if any is named or ``*``."""
+    expressions = []
+    for argument in arguments:
+        if "Expr" not in argument.get("Unnamed", ()):
+            return None
+        expressions.append(argument["Unnamed"]["Expr"])
+    return expressions
+
+
 def nodes(tree: Node, without: Collection[str] = ()) -> Iterator[dict[str, Any]]:
-    """All dicts, parents first; not those within the fields ``without``."""
-    waiting = [tree]
-    while waiting:
-        if isinstance(node := waiting.pop(), dict):
+    """Yield all dicts of a tree, parents first, and skip the fields named in ``without``."""
+    stack = [tree]
+    while stack:
+        node = stack.pop()
+        if isinstance(node, dict):
             yield node
-            waiting += [node[field] for field in reversed(node) if field not in without]
+            for field in reversed(node):
+                if field not in without:
+                    stack.append(node[field])
         elif isinstance(node, list | tuple):
-            waiting += reversed(node)
+            stack += reversed(node)
 
 
-def position(tree: Node) -> tuple[int, int]:
-    """The line and column of its first name or value; zeros if it has none."""
-    starts = (node["span"]["start"] for node in nodes(tree) if "span" in node)
-    return min(((it["line"], it["column"]) for it in starts if it["line"]), default=(0, 0))
+def position(tree: Node) -> tuple[int, int] | None:
+    """Return the line and column of the first name or value in a tree, if it has any."""
+    starts: list[tuple[int, int]] = []
+    for node in nodes(tree):
+        if "span" in node:
+            start = node["span"]["start"]
+            if start["line"] > 0:  # an empty span has line 0
+                starts.append((start["line"], start["column"]))
+    return min(starts, default=None)
 
 
 def refuse(tree: Node, reason: str) -> NoReturn:
-    """Raise :class:`~laminar.errors.QueryError`; ``reason`` says what to write instead."""
-    line, column = position(tree)
-    raise QueryError(f"invalid query: {f'line {line}, column {column}: ' * (line > 0)}{reason}")
+    """Raise :class:`~laminar.errors.QueryError` with the position of ``tree``.
+
+    ``reason`` should say what to write instead.
+    """
+    start = position(tree)
+    if start is None:
+        raise QueryError(f"invalid query: {reason}")
+    line, column = start
+    raise QueryError(f"invalid query: line {line}, column {column}: {reason}")
+
+
+# --- Printing the tree ---
 
 
 def text_of(expression: Node) -> str:
-    """An expression as SQL."""
+    """Print an expression as SQL."""
     import sqloxide
 
-    statement = deepcopy(_select())
+    # sqloxide prints only whole statements.
+    statement = deepcopy(_minimal_select())
     statement["Query"]["body"]["Select"]["projection"] = [{"UnnamedExpr": expression}]
     text: str = sqloxide.restore_ast([statement])[0]
     return text.removeprefix("SELECT ")
 
 
-def generic(op: str, expression: Node, bind: Callable[[Node], Expr]) -> Expr:
-    """Any expression, with what ``bind`` gives for each of those directly within it."""
-    args: list[Expr] = []
-
-    def with_holes(node: Node) -> Node:
-        if isinstance(node, list | tuple):
-            return type(node)(map(with_holes, node))
-        if not isinstance(node, dict):
-            return node
-        if node is not expression and len(node) == 1 and variant(node)[0] in _EXPRESSIONS:
-            args.append(bind(node))
-            identifier = parse_expression("x")["Identifier"]
-            return {"Identifier": {**identifier, "value": f"\0{len(args) - 1}\0"}}
-        return {key: it if key in _NOT_EXPRESSIONS else with_holes(it) for key, it in node.items()}
-
-    parts = text_of(with_holes(expression)).split("\0")  # text, a number, text, and so on
-    template = "".join(f"{{{it}}}" if n % 2 else escaped(it) for n, it in enumerate(parts))
-    return Expr(op, f"({template})", args)
-
-
 @cache
-def _select() -> Node:
+def _minimal_select() -> Node:
     return parse("select x")[0]
 
 
-def blank(text: str) -> str:
-    """White space with the lines and columns of ``text``."""
-    return "\n".join(" " * len(line) for line in text.split("\n"))
+def bind_as_template(op: str, expression: Node, bind_operand: Callable[[Node], Expr]) -> Expr:
+    """Bind an expression of any kind, without knowing its syntax.
+
+    Each direct operand is bound with ``bind_operand`` and replaced by a marker, and the parser
+    prints the rest. So ``name LIKE prefix || '%'`` gets the template ``({0} LIKE {1})``.
+    """
+    operands: list[Expr] = []
+
+    def mark_operands(node: Node) -> Node:
+        if isinstance(node, list | tuple):
+            return type(node)(map(mark_operands, node))
+        if not isinstance(node, dict):
+            return node
+        if node is not expression and _is_expression(node):
+            operands.append(bind_operand(node))
+            return _operand_marker(len(operands) - 1)
+        marked = dict(node)
+        for field, value in node.items():
+            if field not in _NON_EXPRESSION_FIELDS:
+                marked[field] = mark_operands(value)
+        return marked
+
+    marked_text = text_of(mark_operands(expression))
+    template_parts = []
+    for index, part in enumerate(marked_text.split(_MARKER)):
+        is_between_markers = index % 2 == 1
+        if is_between_markers:
+            template_parts.append("{" + part + "}")
+        else:
+            template_parts.append(escaped(part))
+    template = "".join(template_parts)
+    return Expr(op, f"({template})", operands)
+
+
+def _is_expression(node: dict[str, Any]) -> bool:
+    if len(node) != 1:
+        return False
+    [kind] = node
+    return kind in _EXPRESSION_KINDS
+
+
+def _operand_marker(index: int) -> Node:
+    """Build an identifier that is printed as ``index`` between two markers."""
+    identifier = parse_expression("x")["Identifier"]
+    return {"Identifier": {**identifier, "value": f"{_MARKER}{index}{_MARKER}"}}
