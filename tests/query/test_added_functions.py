@@ -14,6 +14,9 @@ from tests.query.generated import dialect
 from tests.query.generated.binder import engine_with
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
+ADDED_FUNCTIONS = {*DEFINITIONS, *SPARK_FUNCTIONS}
+
+# «a¦b» stands for a in Laminar, and for b in DuckDB.
 SCALARS = """year(d), quarter(d), month(tz), day(ts), dayofmonth(d), dayofyear(d), weekofyear(d),
     hour(ts), minute(ts), second(ts), date(ts), date_add(d, v), date_add(ts, interval '5 hours'),
     «date_sub(d, 1 + v)¦d - (1 + v)», if(k = 0, -1, 7 % k), «iff¦if»(b, s, 'x'), «iif¦if»(b, 1, 2),
@@ -40,20 +43,27 @@ AGGREGATES = """count_if(b > 0), countif(a > 1) filter (where d = 1), «every¦b
     ids=["scalars", "total", "groups", "window"],
 )
 def test_results_equal_duckdb(text, typed_tables):
-    ours, theirs = dialect.texts(text)
-    outcome = run(ours, typed_tables, workers=2)
-    assert_same(outcome.table, duckdb_alone(theirs, typed_tables), ordered=False)
+    laminar_text, duckdb_text = dialect.texts(text)
+    outcome = run(laminar_text, typed_tables, workers=2)
+    assert_same(outcome.table, duckdb_alone(duckdb_text, typed_tables), ordered=False)
     assert outcome.notes == ()
 
 
-def test_each_is_new_tested_and_in_the_guide(tmp_path):
-    added, plain = {*DEFINITIONS, *SPARK_FUNCTIONS}, datafusion.SessionContext()
-    known = {*plain.udfs(), *plain.udafs(), *plain.udwfs()}
-    assert added.isdisjoint(known)
-    ours = engine_with(tmp_path, {})[0].context
-    assert all(ours.udf(name).name == plain.udf(name).name for name in plain.udfs())
+def test_no_added_function_replaces_one_of_datafusion(tmp_path):
+    plain = datafusion.SessionContext()
+    built_in = {*plain.udfs(), *plain.udafs(), *plain.udwfs()}
+    assert ADDED_FUNCTIONS.isdisjoint(built_in)
+    engine, _ = engine_with(tmp_path, {})
+    for name in plain.udfs():  # an added function could also take a name with one of its aliases
+        assert engine.context.udf(name).name == plain.udf(name).name
+
+
+def test_every_added_function_is_tested_and_in_the_guide():
     guide = (Path(__file__).parents[2] / "docs" / "guides" / "sql.md").read_text()
-    assert added <= {*re.findall(r"`(\w+)`", guide)} & {*re.findall(r"\w+", SCALARS + AGGREGATES)}
+    documented = set(re.findall(r"`(\w+)`", guide))
+    tested = set(re.findall(r"\w+", SCALARS + AGGREGATES))
+    assert ADDED_FUNCTIONS - documented == set()
+    assert ADDED_FUNCTIONS - tested == set()
 
 
 def test_a_column_is_named_after_its_text(typed_tables):

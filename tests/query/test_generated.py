@@ -6,23 +6,23 @@ from laminar.query.corrections.rewriting import rewrite
 from tests.query.generated.comparison import compare_all
 
 SEEDS = range(20)
-"""``make compare-sql`` runs more."""
-PER_TEST = 10
+"""The seeds of the query generator that run here; ``make compare-sql`` runs many more."""
+SEEDS_PER_TEST = 10
 
 
-@pytest.mark.parametrize("start", SEEDS[::PER_TEST])
+@pytest.mark.parametrize("start", SEEDS[::SEEDS_PER_TEST])
 @pytest.mark.slow
 def test_generated_queries_equal_duckdb(start, typed_tables):
     """Replay a seed with ``python -m tests.query.generated SEED``."""
     failures = {}
 
-    def report(seed, verdict, details):
+    def record_failure(seed, verdict, details):
         if verdict not in ("unchanged", "corrected"):
             failures[seed] = verdict, details
 
-    counts, _ = compare_all(range(start, start + PER_TEST), typed_tables, report)
+    counts, _ = compare_all(range(start, start + SEEDS_PER_TEST), typed_tables, record_failure)
     assert failures == {}
-    assert counts.total() == PER_TEST
+    assert counts.total() == SEEDS_PER_TEST
 
 
 @pytest.mark.nightly

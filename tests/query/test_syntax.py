@@ -26,31 +26,40 @@ RARE_FORMS = [
 PIPE_FIELDS = {"pipe_operators", "exprs", "full_table_exprs", "group_by_expr", "queries"}
 
 
+def generated_queries():
+    """Return generated queries that need no views or renamed tables, the shortest first."""
+    texts = []
+    for seed in range(300):
+        text, *_, renamed_tables = query(seed)
+        if not renamed_tables and ";" not in text:
+            texts.append(text)
+    return sorted(texts, key=len)
+
+
 def test_removing_an_honoured_field_changes_the_bound_query(typed_tables, tmp_path):
     engine, tables = engine_with(tmp_path, typed_tables)
 
-    def bound(tree):
+    def bind_to_sql(tree):
         with patch.object(syntax, "parse_statement", lambda _: ("Query", tree)):
             return bound_script([""], engine, tables)
 
-    generated = (query(seed) for seed in range(300))
-    texts = [text for text, *_, renamed in generated if not renamed and ";" not in text]
     unproven = set(fields.HONOURED - PIPE_FIELDS)
-    for text in [*RARE_FORMS, 'select "X" from (select 1 as "X")', *sorted(texts, key=len)]:
+    for text in [*RARE_FORMS, 'select "X" from (select 1 as "X")', *generated_queries()]:
         _, tree = syntax.parse_statement(text)
         for node in list(syntax.nodes(tree, fields.WITHOUT_EFFECT)):
             for field in sorted(unproven & node.keys()):
                 value = node[field]
                 if value is None or value == []:
                     continue
-                before = bound(tree)
+                before = bind_to_sql(tree)
                 node[field] = not value if isinstance(value, bool) else None
                 try:
-                    is_needed = bound(tree) != before
+                    is_needed = bind_to_sql(tree) != before
                 except (QueryError, UncheckedError, TypeError, ValueError, AttributeError):
                     is_needed = True
                 node[field] = value
-                unproven -= {field} if is_needed else set()
+                if is_needed:
+                    unproven.remove(field)
     assert unproven == set()
 
 
@@ -76,7 +85,7 @@ def test_a_field_of_a_later_parser_is_refused_in_every_node():
         ),
     ],
 )
-def test_a_modifier_holds_or_changes_no_row(text, typed_tables):
+def test_an_accepted_modifier_is_applied_or_has_no_effect(text, typed_tables):
     assert rows_of(run(text, typed_tables, workers=1).table) == [(4,)]
 
 
