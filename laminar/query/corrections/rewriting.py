@@ -16,25 +16,15 @@ from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.binding.queries import bind_statements
 from laminar.query.corrections.faults import Fault, UncheckedError
-from laminar.query.corrections.rules import (
-    aggregates,
-    casts,
-    date_patterns,
-    equality,
-    frames,
-    guards,
-    keys,
-    offsets,
-    overflow,
-    replacements,
-    scalars,
-    splitting,
-    subqueries,
-    times,
-    totals,
-    unsigned,
-    volatility,
-)
+from laminar.query.corrections.rules.aggregates import calls as aggregates
+from laminar.query.corrections.rules.aggregates import splitting
+from laminar.query.corrections.rules.equality import canonical as equality
+from laminar.query.corrections.rules.optimizer import guards, keys, offsets, totals, volatility
+from laminar.query.corrections.rules.scalars import casts, date_patterns, overflow, replacements
+from laminar.query.corrections.rules.scalars import simplification as scalars
+from laminar.query.corrections.rules.scalars import times, unsigned
+from laminar.query.corrections.rules.subqueries import lowering as subqueries
+from laminar.query.corrections.rules.windows import frames
 from laminar.query.engine import Engine
 from laminar.query.inputs.tables import Table
 from laminar.query.script import Script

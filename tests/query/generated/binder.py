@@ -9,7 +9,7 @@ from laminar.errors import QueryError
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.corrections import rewriting
 from laminar.query.corrections.binding.syntax import split
-from laminar.query.corrections.rules.subqueries import without_subqueries
+from laminar.query.corrections.rules.subqueries.lowering import without_subqueries
 from laminar.query.engine import Engine, engine_errors
 from laminar.query.inputs.tables import register_shared
 from laminar.query.memory import Memory

@@ -15,7 +15,7 @@ from laminar.query.corrections.algebra.pruning import pruned
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import fenced, lineage, unknown, unsimplified
-from laminar.query.corrections.rules.fallibility import can_fail
+from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 
 
 @dataclass(slots=True)

@@ -24,12 +24,12 @@ from laminar.query.corrections.algebra.relations import (
     Relation,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules import overflow
+from laminar.query.corrections.rules.scalars import overflow
 from laminar.query.corrections.rules.barriers import lineage, unsimplified
-from laminar.query.corrections.rules.casts import CASTS
-from laminar.query.corrections.rules.equality import canonical, float_literal
-from laminar.query.corrections.rules.moments import MOMENTS
-from laminar.query.corrections.rules.sliding import sliding_result
+from laminar.query.corrections.rules.scalars.casts import CASTS
+from laminar.query.corrections.rules.equality.canonical import canonical, float_literal
+from laminar.query.corrections.rules.windows.moments import MOMENTS
+from laminar.query.corrections.rules.windows.sliding import sliding_result
 
 _IGNORING_NULLS: Final = (*rel.IDEMPOTENT, *rel.SUMS, *MOMENTS, "count", "bit_xor", "median")
 

@@ -26,8 +26,8 @@ from laminar.query.corrections.algebra.relations import (
     Relation,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.distinct_values import Values, in_one_pass, set_markers
-from laminar.query.corrections.rules.moments import MOMENTS
+from laminar.query.corrections.rules.aggregates.distinct_values import Values, in_one_pass, set_markers
+from laminar.query.corrections.rules.windows.moments import MOMENTS
 
 _COLLECTING: Final = ("array_agg", "string_agg")
 _KEEPING_DISTINCT: Final = (*_COLLECTING, *rel.IDEMPOTENT)

@@ -19,7 +19,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.relations import Call, Relation, Window
 from laminar.query.corrections.binding.calls import DEFAULT_FRAME
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.equality import is_plain_list
+from laminar.query.corrections.rules.equality.canonical import is_plain_list
 
 _RANGE_KEYS: Final = (is_number, is_text, pat.is_boolean, pat.is_date, pat.is_timestamp)
 

@@ -19,7 +19,7 @@ from laminar.query.corrections.algebra.relations import (
 )
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import failing, unknown
-from laminar.query.corrections.rules.decorrelation import decorrelated, lateral
+from laminar.query.corrections.rules.subqueries.decorrelation import decorrelated, lateral
 
 
 def without_subqueries(rows: Relation, catalog: Catalog) -> Relation:

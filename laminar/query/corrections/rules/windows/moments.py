@@ -16,7 +16,7 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import Call, Compute
 from laminar.query.corrections.rules.barriers import failing
-from laminar.query.corrections.rules.fixed_point import INTEGER, double, is_finite, scaled
+from laminar.query.corrections.rules.windows.fixed_point import INTEGER, double, is_finite, scaled
 from laminar.query.engine import EXTREME_VALUE
 
 MOMENTS: Final = ("var", "stddev", "covar", "corr", "regr_")

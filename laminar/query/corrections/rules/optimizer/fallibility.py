@@ -12,7 +12,7 @@ from laminar.io.nested import is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.rules.casts import CASTS, is_try_cast
+from laminar.query.corrections.rules.scalars.casts import CASTS, is_try_cast
 
 _TOTAL: Final = (
     *("AND", "OR", "NOT", "IS NULL", "IS NOT NULL", "ISTRUE", "ISNOTTRUE", "ISFALSE", "ISNOTFALSE"),

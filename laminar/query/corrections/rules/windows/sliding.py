@@ -18,10 +18,10 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import SUMS, Call, Compute
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules import moments
+from laminar.query.corrections.rules.windows import moments
 from laminar.query.corrections.rules.barriers import unsimplified
-from laminar.query.corrections.rules.equality import canonical
-from laminar.query.corrections.rules.fixed_point import INTEGER, double, scaled
+from laminar.query.corrections.rules.equality.canonical import canonical
+from laminar.query.corrections.rules.windows.fixed_point import INTEGER, double, scaled
 
 _LISTED_ROWS_MAX: Final = 100
 """The longest frame for which adding all values again for each row is affordable."""

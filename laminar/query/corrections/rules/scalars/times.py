@@ -13,7 +13,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr, defined
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
-from laminar.query.corrections.rules.equality import NANOSECONDS
+from laminar.query.corrections.rules.equality.canonical import NANOSECONDS
 
 _UTC: Final = (None, "UTC", "+00:00", "Etc/UTC")
 _NOW: Final = ("now", "current_timestamp")

@@ -10,7 +10,7 @@ import pyarrow as pa
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.barriers import failing
-from laminar.query.corrections.rules.equality import float_literal
+from laminar.query.corrections.rules.equality.canonical import float_literal
 from laminar.query.engine import EXTREME_VALUE
 
 INTEGER: Final = "Decimal256(76, 0)"
