@@ -192,6 +192,8 @@ def test_filters_through_every_function(depth, engine, stored):
 
 
 def test_the_comparison_fails_without_the_correction(stored, monkeypatch):
-    monkeypatch.setattr("laminar.query.corrections.rules.scalars.casts._keeps_order", lambda *_: True)
+    monkeypatch.setattr(
+        "laminar.query.corrections.rules.scalars.casts._keeps_order", lambda *_: True
+    )
     found = differences(["cast(ts as time)"], stored, random.Random(3), 1)
     assert len(list(found)) == 3

@@ -6,6 +6,11 @@
               │                   │
               └──────▶ faults ◀───┘      without a fault, the user's text is planned instead
 
-``rewriting`` lists the rules in their order, and ``faults`` what they correct. Faults that a
-setting avoids are in :data:`laminar.query.engine.SETTINGS`.
+- ``rewriting``: the entry point, which runs these steps and lists the rules in their order.
+- ``binding``: parses the text and resolves its names.
+- ``algebra``: the tree of operators and expressions, its types, and its conversion to SQL.
+- ``rules``: the corrections, each with an example of the wrong result that it prevents.
+- ``faults``: the categories of DataFusion's faults, as ``--explain`` reports them.
+
+Faults that a setting avoids are in :data:`laminar.query.engine.SETTINGS`.
 """

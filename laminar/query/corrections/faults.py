@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class Fault(Enum):
-    """A reason to rewrite a query; the value completes "corrected"."""
+    """A reason to rewrite a query. ``--explain`` prints the value after "corrected: "."""
 
     USING = "the key of a join with USING"
     SYNTAX = "syntax that DataFusion ignores or misreads"
@@ -45,4 +45,4 @@ class UncheckedError(Exception):
     def __init__(self, message: str, faults: frozenset[Fault] = frozenset()) -> None:
         super().__init__(message)
         self.faults = faults
-        """Those that were found before."""
+        """The faults that had been found when the rewrite stopped."""

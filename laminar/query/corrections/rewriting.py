@@ -1,4 +1,14 @@
-"""Applies the rules to a query."""
+"""Binds a query, applies all correction rules in order, and writes the result as SQL.
+
+Rules differ in how much of the query they see:
+
+- An *expression rule* gets an expression, or one of its nodes. ``_for_each_expression`` and
+  ``_for_each_node`` turn such rules into operator rules.
+- An *operator rule* (``_RULES``) gets each operator in turn, from the scans upwards.
+- A *query rule* (``_QUERY_RULES``) gets the root, because it must know what is above an operator.
+
+:mod:`laminar.query.compiling` then chooses between the rewritten text and the user's.
+"""
 
 from __future__ import annotations
 
@@ -16,122 +26,143 @@ from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.binding.queries import bind_statements
 from laminar.query.corrections.faults import Fault, UncheckedError
-from laminar.query.corrections.rules.aggregates import calls as aggregates
-from laminar.query.corrections.rules.aggregates import splitting
-from laminar.query.corrections.rules.equality import canonical as equality
+from laminar.query.corrections.rules.aggregates import calls, splitting
+from laminar.query.corrections.rules.equality import canonical_keys, comparisons, null_safe_joins
 from laminar.query.corrections.rules.optimizer import guards, keys, offsets, totals, volatility
-from laminar.query.corrections.rules.scalars import casts, date_patterns, overflow, replacements
-from laminar.query.corrections.rules.scalars import simplification as scalars
-from laminar.query.corrections.rules.scalars import times, unsigned
-from laminar.query.corrections.rules.subqueries import lowering as subqueries
+from laminar.query.corrections.rules.scalars import (
+    casts,
+    date_patterns,
+    literals,
+    overflow,
+    replacements,
+    simplification,
+    strings,
+    structs,
+    times,
+    unsigned,
+)
+from laminar.query.corrections.rules.subqueries import lowering
 from laminar.query.corrections.rules.windows import frames
 from laminar.query.engine import Engine
 from laminar.query.inputs.tables import Table
 from laminar.query.script import Script
 
 Rule: TypeAlias = Callable[[Relation, Catalog], Relation]
+ExpressionRule: TypeAlias = Callable[[Expr, Catalog], Expr]
 
 
 class Rewritten(NamedTuple):
-    """A query that DataFusion answers as SQL defines the user's."""
+    """A query for which DataFusion returns the correct result of the user's query."""
 
     script: Script
     names: list[str | None]
-    """Of the result's columns; None for an expression without an alias."""
+    """The names of the result's columns; None for an expression without an alias."""
     faults: frozenset[Fault]
+    """What DataFusion could get wrong in the user's text."""
 
 
-def _applied(rule: Rule, catalog: Catalog, rows: Relation) -> Relation:
-    return rule(rows, catalog)
+def _for_each_expression(rule: ExpressionRule) -> Rule:
+    """Make an operator rule that applies ``rule`` to each select item and condition."""
 
-
-def _on_values(rule: Callable[[Expr, Catalog], Expr]) -> Rule:
-    def on_operator(rows: Relation, catalog: Catalog) -> Relation:
+    def correct_operator(rows: Relation, catalog: Catalog) -> Relation:
         if not isinstance(rows, Project | Filter | Join):
             return rows
-        return rows.mapped(lambda value: rule(value, catalog))
+        return rows.mapped(lambda expression: rule(expression, catalog))
 
-    return on_operator
-
-
-def _on_nodes(*rules: Callable[[Expr, Catalog], Expr]) -> Rule:
-    """The first rule that changes a node is the only one for it."""
-
-    def on_node(node: Expr, catalog: Catalog) -> Expr:
-        results = (rule(node, catalog) for rule in rules if node.args)
-        return next((result for result in results if result is not node), node)
-
-    return _on_values(lambda value, catalog: value.mapped(partial(on_node, catalog=catalog)))
+    return correct_operator
 
 
-def _retyping(rule: Rule) -> Rule:
-    """For a rule that can change the type of a column."""
+def _for_each_node(*rules: ExpressionRule) -> Rule:
+    """Make an operator rule that applies ``rules`` to each expression node that has arguments.
 
-    def on_operator(rows: Relation, catalog: Catalog) -> Relation:
-        changed = rule(rows, catalog)
-        if isinstance(changed, Project):
-            for (column, value), before in zip(changed.items, rows.expressions, strict=True):
-                if value != before:
+    Once a rule has changed a node, the remaining rules skip that node.
+    """
+
+    def correct_node(node: Expr, catalog: Catalog) -> Expr:
+        if not node.args:
+            return node
+        for rule in rules:
+            corrected = rule(node, catalog)
+            if corrected is not node:
+                return corrected
+        return node
+
+    def correct_expression(expression: Expr, catalog: Catalog) -> Expr:
+        return expression.mapped(partial(correct_node, catalog=catalog))
+
+    return _for_each_expression(correct_expression)
+
+
+def _with_type_updates(rule: Rule) -> Rule:
+    """Wrap a rule that can change the type of a column, so that the catalog learns the new type."""
+
+    def correct_operator(rows: Relation, catalog: Catalog) -> Relation:
+        corrected = rule(rows, catalog)
+        if isinstance(corrected, Project):
+            for (column, value), old_value in zip(corrected.items, rows.expressions, strict=True):
+                if value != old_value:
                     catalog.redefine(column, value)
-        return changed
+        return corrected
 
-    return on_operator
+    return correct_operator
 
 
 _RULES: Final = (
-    overflow.with_whole_steps,
-    _retyping(
-        _on_nodes(
-            scalars.exact_literals,
-            times.date_with_time,
-            times.local_time,
-            times.common_zone,
-            unsigned.integer_division,
+    overflow.check_recursion_fractions,
+    _with_type_updates(
+        _for_each_node(
+            literals.fold_exactly,
+            times.keep_hours_added_to_date,
+            times.cast_to_local_time,
+            times.unify_time_zones,
+            unsigned.truncate_integer_division,
         )
     ),
-    _on_values(overflow.checked),
-    _on_nodes(
-        casts.opaque,
-        date_patterns.checked,
-        scalars.decimal_comparison,
-        scalars.null_struct,
-        scalars.patterns,
-        replacements.with_delimited_groups,
-        scalars.large_text,
-        scalars.like_escape,
-        scalars.shifts,
-        scalars.simplification,
-        times.distant_dates,
-        times.duration_field,
-        times.timestamp_bounds,
+    _for_each_expression(overflow.check_arithmetic),
+    _for_each_node(
+        casts.hide_unsafe_cast,
+        date_patterns.check_date_pattern,
+        literals.compare_as_decimals,
+        structs.propagate_null_struct,
+        strings.correct_pattern_match,
+        replacements.delimit_group_references,
+        strings.unify_text_types,
+        strings.translate_like_escape,
+        overflow.check_shift_distance,
+        simplification.prevent_wrong_simplification,
+        times.compare_dates_in_microseconds,
+        times.correct_duration_field,
+        times.keep_timestamp_constants_exact,
     ),
-    # These add aggregates, comparisons and keys, which the rest correct.
-    subqueries.without_subqueries,
-    splitting.with_separate_aggregates,
-    _on_nodes(equality.comparison),
-    aggregates.with_right_calls,
-    totals.with_own_statistics,
-    equality.with_canonical_keys,
-    equality.with_plain_join_keys,
-    frames.with_supported_frames,
-    # Any rule may have repeated an operand.
-    volatility.with_random_columns,
+    # The next two rules add aggregates, comparisons and keys, which the later rules correct.
+    lowering.lower_subqueries,
+    splitting.split_aggregates,
+    _for_each_node(comparisons.correct_comparison),
+    calls.correct_calls,
+    totals.hide_inner_statistics,
+    canonical_keys.canonicalize_keys,
+    null_safe_joins.expand_null_safe_keys,
+    frames.replace_unsupported_frames,
+    # This rule comes last, because any other rule may have repeated an operand.
+    volatility.compute_random_values_once,
 )
-"""Each is applied to every operator."""
+"""The operator rules. A rule is applied to every operator before the next rule starts."""
 
 _QUERY_RULES: Final = (
-    guards.with_guarded_filters,
-    guards.with_guarded_projections,
-    offsets.with_numbered_offsets,
-    totals.with_guarded_totals,
-    keys.with_unknown_keys,
-    keys.with_unconstrained_groups,
+    guards.guard_filters,
+    guards.guard_projections,
+    offsets.replace_offsets,
+    totals.guard_totals,
+    keys.hide_doubtful_keys,
+    keys.hide_group_uniqueness,
 )
+"""The query rules, which run after all operator rules."""
 
 _PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.UNSIGNED}
-"""Most queries with these are right as they are, so one that cannot be corrected gets a note."""
+"""Faults that rarely change a result. If a query has no others and cannot be corrected, it runs
+with a note instead of being refused."""
 
-_OTHER_STATEMENTS: Final = (
+_STATEMENT_REMEDY: Final = (
     "write a result with out, or keep it with CREATE TABLE … AS in a laminar.Context"
 )
 
@@ -142,46 +173,55 @@ def rewrite(
     tables: Mapping[str, Table],
     user_functions: frozenset[str],
 ) -> Rewritten:
-    """``statements`` are views, then the query.
+    """Correct a query. ``statements`` are any number of ``CREATE VIEW``, followed by the query.
 
-    Raises :class:`~.faults.UncheckedError`, and :class:`~laminar.errors.QueryError` for a refusal.
+    Raises :class:`~.faults.UncheckedError` if the query cannot be analysed, and
+    :class:`~laminar.errors.QueryError` if it is refused.
     """
     catalog = Catalog(engine, tables, user_functions, "".join(statements).lower())
-    *views, query = _checked(statements)
+    *views, query = _parse_statements(statements)
     try:
         root, entries = bind_statements(views, query, catalog)
         root = pruned(root)
         for rule in _RULES:
-            root = transformed(root, partial(_applied, rule, catalog))
+            root = transformed(root, partial(_apply_rule, rule, catalog))
         for rule in _QUERY_RULES:
             root = rule(root, catalog)
         root = pruned(root)
-        *shared, result = text.queries(root, volatility.shared_relations(root, catalog))
+        shared_relations = volatility.find_shared_relations(root, catalog)
+        *shared_texts, result_text = text.queries(root, shared_relations)
     except (UncheckedError, RecursionError) as error:
         reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)
         raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error
     names = [entry.name for entry in entries]
-    return Rewritten(Script(result, shared=tuple(shared)), names, frozenset(catalog.faults))
+    script = Script(result_text, shared=tuple(shared_texts))
+    return Rewritten(script, names, frozenset(catalog.faults))
 
 
-def _checked(statements: Sequence[str]) -> list[syntax.Node]:
-    """The tree of each view, and then of the query."""
+def _apply_rule(rule: Rule, catalog: Catalog, rows: Relation) -> Relation:
+    return rule(rows, catalog)
+
+
+def _parse_statements(statements: Sequence[str]) -> list[syntax.Node]:
+    """Return the syntax tree of each statement, and refuse all but views followed by one query."""
     trees = []
     for number, statement in enumerate(statements, 1):
         kind, tree = syntax.parse_statement(statement)
-        is_last = number == len(statements)
-        if not is_last and kind != "CreateView":
+        if number == len(statements):
+            _require_query(kind, tree)
+        elif kind != "CreateView":
             syntax.refuse(
-                tree, f"only CREATE VIEW statements can precede the query: {_OTHER_STATEMENTS}"
-            )
-        if is_last and kind == "CreateView":
-            raise QueryError("invalid query: a query must follow CREATE VIEW, after a semicolon")
-        if is_last and not kind:
-            raise UncheckedError("a statement that is not a query")
-        if is_last and kind != "Query":
-            syntax.refuse(
-                tree, f"{syntax.keywords(kind)} is not supported here: {_OTHER_STATEMENTS}"
+                tree, f"only CREATE VIEW statements can precede the query: {_STATEMENT_REMEDY}"
             )
         check_statement(kind, tree)
         trees.append(tree)
     return trees
+
+
+def _require_query(kind: str, tree: syntax.Node) -> None:
+    if kind == "CreateView":
+        raise QueryError("invalid query: a query must follow CREATE VIEW, after a semicolon")
+    if not kind:
+        raise UncheckedError("a statement that is not a query")
+    if kind != "Query":
+        syntax.refuse(tree, f"{syntax.keywords(kind)} is not supported here: {_STATEMENT_REMEDY}")

@@ -9,7 +9,7 @@ from laminar.errors import QueryError
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.corrections import rewriting
 from laminar.query.corrections.binding.syntax import split
-from laminar.query.corrections.rules.subqueries.lowering import without_subqueries
+from laminar.query.corrections.rules.subqueries.lowering import lower_subqueries
 from laminar.query.engine import Engine, engine_errors
 from laminar.query.inputs.tables import register_shared
 from laminar.query.memory import Memory
@@ -31,7 +31,7 @@ def engine_with(folder, paths, time_zone=None):
 
 def bound_script(statements, engine, tables, query_rules=()):
     """The algebra has no text for a correlated subquery, so that one rule remains."""
-    with patch.multiple(rewriting, _RULES=[without_subqueries], _QUERY_RULES=query_rules):
+    with patch.multiple(rewriting, _RULES=[lower_subqueries], _QUERY_RULES=query_rules):
         return rewriting.rewrite(statements, engine, tables, frozenset()).script
 
 

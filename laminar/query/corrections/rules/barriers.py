@@ -1,67 +1,57 @@
-"""Expressions and operators that keep their argument, but hide something from DataFusion."""
+"""Optimization barriers: SQL that keeps a value or a relation, but hides facts about it.
+
+Rules use a barrier where DataFusion would draw a wrong conclusion from such a fact.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import (
-    ONE_ROW,
-    Filter,
-    Join,
-    Relation,
-    Sort,
-    extended,
-    renamed,
-)
+from laminar.query.corrections.algebra.relations import Filter, Join, Relation, Sort
 from laminar.query.engine import RAISED
 
 
 def unsimplified(value: Expr) -> Expr:
-    """No rule of the simplifier and no statistic reaches through it."""
+    """Return ``greatest(value)``, through which neither the simplifier nor statistics reach."""
     return ex.call("greatest", value)
 
 
 def unknown(value: Expr, variant: int = 0) -> Expr:
-    """Never constant, sorted, unique or non-null. Filters are not pushed below it."""
+    """Return ``CASE WHEN random() < 2 THEN value END``, about which DataFusion knows nothing.
+
+    DataFusion never takes the result for constant, sorted, unique or non-null, and pushes no
+    filter on it further down. Each ``variant`` gives a different text for the same value.
+    """
     return Expr("UNKNOWN", f"(CASE WHEN random() < {2 + variant} THEN {{0}} END)", [value])
 
 
 def behind_join(rows: Relation) -> Relation:
-    """The same rows, as the right side of a join that DataFusion keeps."""
-    return Join("inner", Sort(renamed(ONE_ROW, [ex.TRUE]), limit=1), rows)
+    """Return ``(SELECT TRUE LIMIT 1) CROSS JOIN rows``, a join that DataFusion does not remove."""
+    single_row = Sort(rel.renamed(rel.ONE_ROW, [ex.TRUE]), limit=1)
+    return Join("inner", single_row, rows)
 
 
-def fenced(rows: Relation, operands: Sequence[Column]) -> Relation:
-    """The same rows, through a filter that conditions can pass.
+def behind_fence(rows: Relation, operands: Sequence[Column]) -> Relation:
+    """Return ``rows`` through a filter that is always true, but seems to need ``operands``.
 
-    A projection cannot pass it unless it keeps all ``operands``, which the filter seems to need.
+    DataFusion can push conditions below that filter, but a projection only if it keeps all
+    ``operands``.
     """
-    unused = ex.case(
-        ex.all_of(ex.postfix("IS NULL", unknown(column)) for column in operands), ex.number(0)
-    )
-    one = Expr("UNKNOWN", "(CASE WHEN random() < 2 THEN 1 ELSE {0} END)", [unused])
-    flagged, [flag] = extended(rows, [one])
-    return Filter(flagged, ex.infix("=", flag, ex.number(1)))
+    null_tests = [ex.postfix("IS NULL", unknown(column)) for column in operands]
+    never_evaluated = ex.case(ex.all_of(null_tests), ex.number(0))
+    always_one = Expr("UNKNOWN", "(CASE WHEN random() < 2 THEN 1 ELSE {0} END)", [never_evaluated])
+    flagged_rows, [flag] = rel.extended(rows, [always_one])
+    return Filter(flagged_rows, ex.infix("=", flag, ex.number(1)))
 
 
-def failing(condition: Expr, message: str, value: Expr) -> Expr:
-    """Fails the query for a row that meets the condition. The message is shown in lower case."""
-    text = ex.case(condition, ex.string(f"{RAISED}{message}"), ex.string("true"))
-    return ex.case(ex.cast(unsimplified(text), "Boolean"), value)
+def fail_if(condition: Expr, message: str, value: Expr) -> Expr:
+    """Return an expression that equals ``value``, but fails the query if ``condition`` holds.
 
-
-def lineage(value: Expr) -> list[Expr]:
-    """All expressions that ``value`` is computed from, in any operator."""
-    found, waiting = {value}, [value]
-    while waiting:
-        node = waiting.pop()
-        below = list(node.args)
-        if isinstance(node, Column) and isinstance(node.origin, Expr):
-            below.append(node.origin)
-        elif isinstance(node, ex.Subquery) and node.kind == "scalar":
-            below += node.relation.columns
-        waiting += (new := set(below) - found)
-        found |= new
-    return list(found)
+    The expression casts the message to a boolean, and :func:`laminar.query.engine.reason_of`
+    extracts it from the resulting error. The user sees the message in lower case.
+    """
+    message_or_true = ex.case(condition, ex.string(f"{RAISED}{message}"), ex.string("true"))
+    return ex.case(ex.cast(unsimplified(message_or_true), "Boolean"), value)

@@ -1,1 +1,7 @@
-"""Rules for aggregates."""
+"""Corrections of aggregate functions, in ``GROUP BY`` and over windows.
+
+- ``calls``: replaces a call whose result is wrong with an expression of other calls.
+- ``min_max``: that replacement for ``min`` and ``max``.
+- ``splitting``: separates the aggregates that cannot share one aggregation.
+- ``distinct_values``: computes several ``DISTINCT`` aggregates in one pass.
+"""

@@ -1,9 +1,18 @@
-"""Aggregates that cannot share one aggregation. Their input is still computed once.
+"""Separates the aggregates that cannot share one aggregation, and still computes their input once.
 
-DataFusion holds distinct values in the state of an aggregate, which no exchange can divide, and
-several functions ignore DISTINCT. It also sorts the input of an aggregation in only one order.
-Most cases become one pass (:mod:`.distinct_values`). In the others the input is stored, each kind
-of aggregate reads it, and the results are joined.
+DataFusion has three problems with such aggregates:
+
+- It holds distinct values in the state of an aggregate, which no exchange can divide.
+- Several functions ignore ``DISTINCT``. For the values 1, 1 and 2,
+  ``SELECT regr_count(DISTINCT a, a), count(*)`` counts 3 distinct values instead of 2.
+- It sorts the input of an aggregation in only one order, so it fails for
+  ``string_agg(s, '' ORDER BY a), string_agg(s, '' ORDER BY b)``.
+
+The first of these plans that applies is used:
+
+1. If all calls read the same distinct values, the input is deduplicated first.
+2. Most other cases become one pass over tagged rows; see :mod:`.distinct_values`.
+3. Otherwise the input is stored, each kind of aggregate reads it, and the results are joined.
 """
 
 from __future__ import annotations
@@ -11,7 +20,7 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import replace
 from itertools import chain
-from typing import Final
+from typing import Final, NamedTuple
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
@@ -22,93 +31,168 @@ from laminar.query.corrections.algebra.relations import (
     Call,
     Calls,
     Join,
+    Key,
     Project,
     Relation,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.aggregates.distinct_values import Values, in_one_pass, set_markers
-from laminar.query.corrections.rules.windows.moments import MOMENTS
+from laminar.query.corrections.rules.aggregates.distinct_values import (
+    DistinctInput,
+    aggregate_in_one_pass,
+    grouping_set_markers,
+)
+from laminar.query.corrections.rules.windows.moments import MOMENT_PREFIXES
 
 _COLLECTING: Final = ("array_agg", "string_agg")
+_NEEDING_SORTED_INPUT: Final = (*_COLLECTING, "nth_value")
 _KEEPING_DISTINCT: Final = (*_COLLECTING, *rel.IDEMPOTENT)
-"""The state of these is no larger than their result."""
-_REGROUPED: Final = ("count", "sum", "avg")
-"""DataFusion itself groups by their argument, if they are alone."""
-_SMALL_STATE: Final = ("count", *rel.SUMS, *rel.IDEMPOTENT, *MOMENTS)
-"""In one pass, each distinct value has an empty state of every other aggregate."""
+"""Aggregates that keep their ``DISTINCT``, because their state is no larger than their result."""
+_DEDUPLICATED_BY_DATAFUSION: Final = ("count", "sum", "avg")
+"""Aggregates by whose distinct argument DataFusion groups by itself, if there are no others."""
+_SMALL_STATE_PREFIXES: Final = ("count", *rel.SUMS, *rel.IDEMPOTENT, *MOMENT_PREFIXES)
+"""Plain aggregates that can join the one pass, where each distinct value has a state of each."""
 
 
-def with_separate_aggregates(rows: Relation, catalog: Catalog) -> Relation:
-    """A rule for each operator."""
+class _CallGroups(NamedTuple):
+    """The calls of an aggregation, grouped by the input that they need."""
+
+    distinct: dict[DistinctInput, Calls]
+    """The ``DISTINCT`` calls, with ``DISTINCT`` and ``FILTER`` removed."""
+    plain: Calls
+    """The calls that need no order, and the calls that need the first order."""
+    further_orders: list[Calls]
+    """The calls of each other order."""
+
+    @property
+    def all_distinct(self) -> Calls:
+        return tuple(chain.from_iterable(self.distinct.values()))
+
+
+def split_aggregates(rows: Relation, catalog: Catalog) -> Relation:
+    """Replace an aggregation that has ``DISTINCT`` calls, or calls with different orders."""
     if not isinstance(rows, Aggregate):
         return rows
-    distinct, plain, ordered = _classified(rows.calls)
-    if not distinct and not ordered:
+    groups = _group_calls(rows.calls)
+    if not groups.distinct and not groups.further_orders:
         return rows
-    calls = tuple(chain.from_iterable(distinct.values()))
-    if len(distinct) == 1 and not (plain or rows.sets):
-        [(columns, condition)] = distinct
-        if columns and condition == ex.TRUE:
-            if not all(call.name in _REGROUPED and len(call.args) == 1 for _, call in calls):
-                catalog.faults.add(Fault.DISTINCT_AGGREGATE)
-            values_once = Aggregate(rows.input, (), tuple(dict.fromkeys((*rows.keys, *columns))))
-            return replace(rows, input=values_once, calls=calls)
+
+    if len(groups.distinct) == 1 and not groups.plain and not rows.sets:
+        [distinct_input] = groups.distinct
+        if distinct_input.columns and distinct_input.condition == ex.TRUE:
+            return _deduplicate_first(rows, distinct_input, groups.all_distinct, catalog)
+
     catalog.faults.add(Fault.DISTINCT_AGGREGATE)
-    if not rows.sets and all(_has_small_state(call, catalog) for _, call in plain):
-        computed = in_one_pass(rows, distinct, plain, catalog)
-        return _with_results(rows, computed, _results(calls + plain, computed))
-    needed = {column for value in rows.expressions for column in value.columns}
-    stored = [column for column in rows.input.columns if column in needed]
-    rows = rows.over(rel.Stored(rows.input, rel.kept(stored)))
-    others = [(own, replace(rows, calls=set_markers(rows) + own)) for own in ordered]
-    if distinct:
-        others.append((calls, in_one_pass(rows, distinct, (), catalog)))
-    return _joined(rows, plain, others)
+    # If there are further orders, the plain calls include the first order, whose state is large.
+    if not rows.sets and all(_has_small_state(call, catalog) for _, call in groups.plain):
+        one_pass = aggregate_in_one_pass(rows, groups.distinct, groups.plain, catalog)
+        results = _call_results(groups.all_distinct + groups.plain, one_pass)
+        return _project_results(rows, one_pass, results)
+    return _aggregate_separately(rows, groups, catalog)
 
 
-def _classified(calls: Calls) -> tuple[dict[Values, Calls], Calls, list[Calls]]:
-    """The distinct calls by their values, the plain calls, and those of each further order."""
-    distinct: dict[Values, Calls] = defaultdict(tuple)
-    by_order: dict[object, Calls] = defaultdict(tuple)
+def _group_calls(calls: Calls) -> _CallGroups:
+    distinct: dict[DistinctInput, Calls] = defaultdict(tuple)
+    by_order: dict[tuple[tuple[Key, ...], bool], Calls] = defaultdict(tuple)
     plain: Calls = ()
-    for result, call in calls:
+    for output, call in calls:
         if call.distinct and call.name not in _KEEPING_DISTINCT:
-            values = (*call.args, *(key.value for key in call.order))
-            columns = tuple(dict.fromkeys(value for value in values if isinstance(value, Column)))
-            once = replace(call, distinct=False, condition=ex.TRUE)
-            distinct[Values(columns, call.condition)] += ((result, once),)
-        elif call.order and call.name in (*_COLLECTING, "nth_value"):
-            by_order[call.order, call.distinct] += ((result, call),)
+            bare_call = replace(call, distinct=False, condition=ex.TRUE)
+            distinct[_distinct_input(call)] += ((output, bare_call),)
+        elif call.order and call.name in _NEEDING_SORTED_INPUT:
+            by_order[call.order, call.distinct] += ((output, call),)
         else:
-            plain += ((result, call),)
-    first, *ordered = list(by_order.values()) or [()]
-    return distinct, plain + first, ordered
+            plain += ((output, call),)
+    ordered = list(by_order.values())
+    if ordered:
+        plain += ordered[0]
+    return _CallGroups(distinct, plain, further_orders=ordered[1:])
+
+
+def _distinct_input(call: Call) -> DistinctInput:
+    sort_values = [key.value for key in call.order]
+    columns = [value for value in (*call.args, *sort_values) if isinstance(value, Column)]
+    return DistinctInput(tuple(dict.fromkeys(columns)), call.condition)
 
 
 def _has_small_state(call: Call, catalog: Catalog) -> bool:
-    return call.name.startswith(_SMALL_STATE) and call.name not in catalog.user_functions
+    return call.name.startswith(_SMALL_STATE_PREFIXES) and call.name not in catalog.user_functions
 
 
-def _joined(rows: Aggregate, plain: Calls, others: list[tuple[Calls, Aggregate]]) -> Relation:
-    """Each of ``others`` has the keys, the markers, and the results of its calls."""
-    markers = set_markers(rows)
-    joined: Relation = replace(rows, calls=plain + markers or (Call("count").named(),))
-    keys = [*rows.keys, *(marker for marker, _ in markers)]
+def _deduplicate_first(
+    aggregate: Aggregate, distinct_input: DistinctInput, calls: Calls, catalog: Catalog
+) -> Aggregate:
+    """Compute ``calls`` over the distinct rows of the input.
+
+    ::
+
+        before: SELECT k, median(DISTINCT a) FROM t GROUP BY k
+        after:  SELECT k, median(a) FROM (SELECT DISTINCT k, a FROM t) GROUP BY k
+    """
+    for _, call in calls:
+        if call.name not in _DEDUPLICATED_BY_DATAFUSION or len(call.args) != 1:
+            catalog.faults.add(Fault.DISTINCT_AGGREGATE)
+    keys = tuple(dict.fromkeys((*aggregate.keys, *distinct_input.columns)))
+    return replace(aggregate, input=Aggregate(aggregate.input, (), keys), calls=calls)
+
+
+def _aggregate_separately(aggregate: Aggregate, groups: _CallGroups, catalog: Catalog) -> Relation:
+    """Store the input, aggregate it once for each kind of call, and join the results.
+
+    ::
+
+        before: SELECT k, array_agg(s ORDER BY a), array_agg(s ORDER BY b) FROM t GROUP BY k
+        after:  SELECT x.k, by_a, by_b
+                FROM (SELECT k, array_agg(s ORDER BY a) AS by_a FROM stored GROUP BY k) x
+                LEFT JOIN (SELECT k, array_agg(s ORDER BY b) AS by_b FROM stored GROUP BY k) y
+                ON x.k IS NOT DISTINCT FROM y.k
+    """
+    aggregate = _store_input(aggregate)
+    # The columns of a part are the keys, the markers, and the results of its calls.
+    parts: list[tuple[Calls, Aggregate]] = []
+    for calls in groups.further_orders:
+        parts.append((calls, replace(aggregate, calls=grouping_set_markers(aggregate) + calls)))
+    if groups.distinct:
+        one_pass = aggregate_in_one_pass(aggregate, groups.distinct, (), catalog)
+        parts.append((groups.all_distinct, one_pass))
+
+    markers = grouping_set_markers(aggregate)
+    left_calls = groups.plain + markers
+    if not left_calls:
+        left_calls = (Call("count").named(),)
+    joined: Relation = replace(aggregate, calls=left_calls)
+    left_keys = list(aggregate.keys) + [column for column, _ in markers]
+
     results: dict[Column, Expr] = {}
-    for calls, aggregate in others:
-        other = rel.renamed(replace(aggregate, sets=tuple(dict.fromkeys(aggregate.sets))))
-        joined = Join("left", joined, other, ex.same(keys, other.columns[: len(keys)]))
-        results |= _results(calls, other)
-    return _with_results(rows, joined, results)
+    for calls, part in parts:
+        unique_sets = tuple(dict.fromkeys(part.sets))  # a repeated set would match twice
+        right = rel.renamed(replace(part, sets=unique_sets))
+        right_keys = right.columns[: len(left_keys)]
+        joined = Join("left", joined, right, ex.same(left_keys, right_keys))
+        results |= _call_results(calls, right)
+    return _project_results(aggregate, joined, results)
 
 
-def _results(calls: Calls, computed: Relation) -> dict[Column, Expr]:
-    """The value of each call, from the last columns of ``computed``."""
-    pairs = zip(calls, computed.columns[-len(calls) :], strict=True)
-    return {result: call.or_empty(column) for (result, call), column in pairs}
+def _store_input(aggregate: Aggregate) -> Aggregate:
+    """Return ``aggregate`` over a stored copy of the input columns that it uses."""
+    used_columns: set[Column] = set()
+    for expression in aggregate.expressions:
+        used_columns |= expression.columns
+    stored_columns = [column for column in aggregate.input.columns if column in used_columns]
+    return aggregate.over(rel.Stored(aggregate.input, rel.kept(stored_columns)))
 
 
-def _with_results(rows: Aggregate, computed: Relation, results: dict[Column, Expr]) -> Project:
-    return Project(
-        computed, tuple((column, results.get(column, column)) for column in rows.columns)
-    )
+def _call_results(calls: Calls, computed: Relation) -> dict[Column, Expr]:
+    """Map the output of each call to its value, given that ``computed`` ends with these calls."""
+    result_columns = computed.columns[-len(calls) :]
+    results = {}
+    for (output, call), column in zip(calls, result_columns, strict=True):
+        results[output] = call.or_empty(column)
+    return results
+
+
+def _project_results(
+    original: Aggregate, computed: Relation, results: dict[Column, Expr]
+) -> Project:
+    """Give ``computed`` the columns of the ``original`` aggregation."""
+    items = tuple((output, results.get(output, output)) for output in original.columns)
+    return Project(computed, items)

@@ -1,11 +1,13 @@
-"""Keeps an expression that can fail away from the rows that an inner query has filtered out.
+"""Keeps an expression that can fail away from the rows that the query has filtered out.
 
-DataFusion moves both conditions and projections below such a filter.
+A *guard* is a filter, join or limit that removes rows before such a *fallible* expression sees
+them. DataFusion moves both conditions and projections below a guard, so that a valid query fails.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from laminar.query.corrections.algebra import relations as rel
@@ -14,152 +16,203 @@ from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr
 from laminar.query.corrections.algebra.pruning import pruned
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import fenced, lineage, unknown, unsimplified
+from laminar.query.corrections.rules.barriers import behind_fence, unknown, unsimplified
+from laminar.query.corrections.rules.lineage import lineage, lineage_columns
 from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 
 
 @dataclass(slots=True)
-class _Uses:
-    """How the conditions above a relation use its columns."""
+class _ConditionUses:
+    """How the conditions that DataFusion could push down to a relation use its columns."""
 
     tested: set[Column] = field(default_factory=set)
     """All columns of the conditions."""
     risky: set[Column] = field(default_factory=set)
-    """The columns that are operands of an expression that can fail."""
+    """The columns that are operands of a fallible expression."""
 
-    def add_condition(self, value: Expr, catalog: Catalog) -> None:
-        self.tested |= value.columns
-        for node in value.walk():
+    def add_condition(self, condition: Expr, catalog: Catalog) -> None:
+        self.tested |= condition.columns
+        for node in condition.walk():
             if can_fail(node, catalog):
                 self.risky |= node.columns
 
 
-def with_guarded_filters(root: Relation, catalog: Catalog) -> Relation:
-    """Put a barrier above each filter, join or limit that a fallible condition could pass.
+def guard_filters(root: Relation, catalog: Catalog) -> Relation:
+    """Put a barrier above each guard that a fallible condition could pass.
 
-    DataFusion merges the conditions of ``SELECT * FROM (SELECT * FROM t WHERE qty <> 0) WHERE
-    total / qty > 3``, and evaluates both for every row. The inner query therefore selects ``qty``
-    and ``total`` behind a barrier. Conditions on other columns still move down to the scan.
+    DataFusion merges these two conditions and evaluates both for every row, so the query fails
+    with a division by zero::
+
+        before: SELECT * FROM (SELECT id, total, qty FROM t WHERE qty <> 0) WHERE total / qty > 3
+        after:  SELECT * FROM (SELECT id, unknown(total) AS total, unknown(qty) AS qty
+                               FROM behind_fence(t WHERE qty <> 0)) WHERE total / qty > 3
+
+    Conditions on other columns, such as ``id``, still move down to the scan.
     """
-    relations = list(rel.walk(root))
-    guards = {rows for parent in relations for rows in parent.inputs if _is_guard(rows, parent)}
-    above_guards: set[Relation] = set()
-    for rows in relations:
-        if any(below in guards or below in above_guards for below in rows.inputs):
-            above_guards.add(rows)
-    uses: dict[Relation, _Uses] = defaultdict(_Uses)
+    bottom_up = list(rel.walk(root))
+    guards, above_guards = _find_guards(bottom_up)
+
+    # Follow the conditions down, as DataFusion would push them.
+    uses: dict[Relation, _ConditionUses] = defaultdict(_ConditionUses)
     risky_inputs: dict[Relation, set[Column]] = {}
-    for rows in reversed(relations):
+    for rows in reversed(bottom_up):
         if rows not in above_guards:
             continue
-        own = uses[rows]
-        if rows in guards:
-            own = _Uses(own.tested - own.risky)
-        passed = _passed_down(rows, own, catalog)
-        risky_inputs[rows] = passed.risky
-        for below in rows.inputs:
-            uses[below].tested |= passed.tested.intersection(below.columns)
-            uses[below].risky |= passed.risky.intersection(below.columns)
+        output_uses = uses[rows]
+        if rows in guards:  # its barrier will stop the conditions on risky columns
+            output_uses = _ConditionUses(tested=output_uses.tested - output_uses.risky)
+        input_uses = _push_uses_through(rows, output_uses, catalog)
+        risky_inputs[rows] = input_uses.risky
+        for child in rows.inputs:
+            uses[child].tested |= input_uses.tested.intersection(child.columns)
+            uses[child].risky |= input_uses.risky.intersection(child.columns)
 
-    def guarded(original: Relation, rows: Relation) -> Relation:
-        if isinstance(rows, Filter | Join) and (risky := risky_inputs.get(original)):
-            rows = rows.mapped(lambda condition: _without_inference(condition, risky, catalog))
+    def add_barriers(original: Relation, rows: Relation) -> Relation:
+        if isinstance(rows, Filter | Join) and risky_inputs.get(original):
+            rows = _hide_equalities(rows, risky_inputs[original], catalog)
         if original not in guards or not uses[original].risky:
             return rows
         catalog.faults.add(Fault.GUARD)
-        return _with_barrier(rows, uses[original].risky)
+        return _hide_columns(rows, uses[original].risky)
 
-    return rel.rebuilt(root, guarded)
-
-
-def with_guarded_projections(root: Relation, catalog: Catalog) -> Relation:
-    """Put a fence below each fallible projection that could pass a filter or a limit.
-
-    DataFusion computes ``SELECT qty, (price + tax) / qty FROM t WHERE qty <> 0`` before its filter,
-    because that narrows the rows and keeps the column of the condition.
-    """
-    watched: dict[Relation, set[Expr]] = defaultdict(set)
-
-    def guarded(original: Relation, rows: Relation) -> Relation:
-        if not isinstance(rows, Project | Filter | Sort | Union):
-            return rows
-        tested = _tested_by(rows).union(*(watched[below] for below in original.inputs))
-        if isinstance(rows, Project) and tested and _may_move_and_fail(rows, tested, catalog):
-            catalog.faults.add(Fault.GUARD)
-            used = set[Column]().union(*(value.columns for value in rows.expressions if value.args))
-            operands = [column for column in rows.input.columns if column in used]
-            return rows.over(fenced(rows.input, operands))
-        watched[original] = tested
-        return rows
-
-    return rel.rebuilt(pruned(root), guarded)
+    return rel.rebuilt(root, add_barriers)
 
 
-def _tested_by(rows: Relation) -> set[Expr]:
-    """What a projection must keep to pass ``rows``; ``TRUE`` stands for nothing at all."""
-    if isinstance(rows, Sort) and rows.drops_rows:
-        return {TRUE}
-    if not isinstance(rows, Filter):
-        return set()
-    if isinstance(rows.input, Join) and rows.input.kind == "inner":  # it becomes part of the join
-        return set()
-    if not rows.condition.columns:
-        return {TRUE}
-    return {node for node in lineage(rows.condition) if isinstance(node, Column)}
-
-
-def _may_move_and_fail(rows: Project, tested: set[Expr], catalog: Catalog) -> bool:
-    nodes = (node for value in rows.expressions for node in value.walk())
-    if not any(can_fail(node, catalog) for node in nodes):
-        return False
-    kept = (value for value in rows.expressions if isinstance(value, Column))
-    return TRUE in tested or any(not tested.isdisjoint(lineage(column)) for column in kept)
+def _find_guards(bottom_up: Sequence[Relation]) -> tuple[set[Relation], set[Relation]]:
+    """Return the guards, and the relations that have a guard anywhere below them."""
+    guards = set()
+    for parent in bottom_up:
+        for child in parent.inputs:
+            if _is_guard(child, parent):
+                guards.add(child)
+    above_guards: set[Relation] = set()
+    for parent in bottom_up:
+        if any(child in guards or child in above_guards for child in parent.inputs):
+            above_guards.add(parent)
+    return guards, above_guards
 
 
 def _is_guard(rows: Relation, parent: Relation) -> bool:
-    """The joins and the filter of one ``SELECT`` may run in any order, so only the last counts."""
     if isinstance(rows, Sort):
         return rows.drops_rows
+    # The joins and the filter of one SELECT may run in any order, so only the topmost counts.
     return isinstance(rows, Filter | Join) and not isinstance(parent, Filter | Join)
 
 
-def _passed_down(rows: Relation, uses: _Uses, catalog: Catalog) -> _Uses:
-    """The uses of the inputs of ``rows``, once DataFusion has pushed all conditions through it."""
+def _push_uses_through(rows: Relation, uses: _ConditionUses, catalog: Catalog) -> _ConditionUses:
+    """Translate the ``uses`` of an operator's output into uses of its inputs."""
     if isinstance(rows, Sort) and rows.drops_rows:
-        return _Uses()
-    passed = _Uses(set(uses.tested), set(uses.risky))
+        return _ConditionUses()
+    input_uses = _ConditionUses(set(uses.tested), set(uses.risky))
     definitions: list[tuple[Column, Expr]] = []
     if isinstance(rows, Filter | Join):
-        passed.add_condition(rows.condition, catalog)
+        input_uses.add_condition(rows.condition, catalog)
     elif isinstance(rows, Project):
         definitions += rows.items
     elif isinstance(rows, Union):
         for branch in rows.branches:
             definitions += zip(rows.columns, branch.columns, strict=True)
-    for column, value in definitions:
-        if column in uses.tested:
-            passed.add_condition(value, catalog)
+    for column, definition in definitions:
+        if column in uses.tested:  # the definition becomes part of the pushed condition
+            input_uses.add_condition(definition, catalog)
         if column in uses.risky:
-            passed.risky |= value.columns
-    return passed
+            input_uses.risky |= definition.columns
+    return input_uses
 
 
-def _without_inference(condition: Expr, risky: set[Column], catalog: Catalog) -> Expr:
-    """From ``a = b AND 10 / a > 1``, DataFusion derives ``10 / b > 1`` for the other table."""
+def _hide_equalities(rows: Filter | Join, risky: set[Column], catalog: Catalog) -> Relation:
+    """Replace ``a = b`` with ``unsimplified(a) = b`` if either column is risky.
 
-    def hidden(node: Expr) -> Expr:
-        is_key = node.op == "=" and all(isinstance(operand, Column) for operand in node.args)
-        if not is_key or risky.isdisjoint(node.args):
+    From ``a = b AND 10 / a > 1``, DataFusion would derive ``10 / b > 1`` for the other table.
+    """
+
+    def hide_equality(node: Expr) -> Expr:
+        if node.op != "=" or risky.isdisjoint(node.args):
+            return node
+        left, right = node.args
+        if not (isinstance(left, Column) and isinstance(right, Column)):
             return node
         catalog.faults.add(Fault.GUARD)
-        return node.over([unsimplified(node.args[0]), node.args[1]])
+        return node.over([unsimplified(left), right])
 
-    return condition.mapped(hidden)
+    return rows.mapped(lambda condition: condition.mapped(hide_equality))
 
 
-def _with_barrier(rows: Relation, columns: set[Column]) -> Relation:
-    values = [unknown(column) if column in columns else column for column in rows.columns]
-    # DataFusion computes a repeated part of a condition in a projection, which could pass too.
-    operands = [column for column in rows.columns if column in columns]
-    hidden = rel.renamed(rows if isinstance(rows, Join) else fenced(rows, operands), values)
-    return Project(hidden, tuple(zip(rows.columns, hidden.columns, strict=True)))
+def _hide_columns(guard: Relation, risky: set[Column]) -> Relation:
+    """Return ``guard`` behind a projection that no condition on a ``risky`` column can pass."""
+    rows = guard
+    if not isinstance(guard, Join):
+        # DataFusion computes a repeated part of a condition in a projection, which could pass too.
+        rows = behind_fence(guard, [column for column in guard.columns if column in risky])
+    values = [unknown(column) if column in risky else column for column in guard.columns]
+    hidden = rel.renamed(rows, values)
+    return Project(hidden, tuple(zip(guard.columns, hidden.columns, strict=True)))
+
+
+def guard_projections(root: Relation, catalog: Catalog) -> Relation:
+    """Put a fence below each fallible projection that could pass a filter or a limit.
+
+    DataFusion computes a projection before a filter if it narrows the rows and keeps the columns
+    of the condition. So this query fails with a division by zero::
+
+        before: SELECT qty, (price + tax) / qty FROM t WHERE qty <> 0
+        after:  SELECT qty, (price + tax) / qty FROM behind_fence(t WHERE qty <> 0)
+    """
+    # For each relation, the columns of the guards that a projection above it could reach.
+    reachable_guard_columns: dict[Relation, set[Expr]] = defaultdict(set)
+
+    def add_fence(original: Relation, rows: Relation) -> Relation:
+        if not isinstance(rows, Project | Filter | Sort | Union):
+            return rows
+        guard_columns = _guard_columns(rows)
+        for child in original.inputs:
+            guard_columns |= reachable_guard_columns[child]
+        if isinstance(rows, Project) and _may_move_and_fail(rows, guard_columns, catalog):
+            catalog.faults.add(Fault.GUARD)
+            return rows.over(behind_fence(rows.input, _operand_columns(rows)))
+        reachable_guard_columns[original] = guard_columns
+        return rows
+
+    return rel.rebuilt(pruned(root), add_fence)
+
+
+def _guard_columns(rows: Relation) -> set[Expr]:
+    """Return the columns that a projection must keep to pass ``rows``, with their lineage.
+
+    The result is empty if ``rows`` is no such guard, and ``{TRUE}`` if any projection can pass.
+    """
+    if isinstance(rows, Sort) and rows.drops_rows:
+        return {TRUE}
+    if not isinstance(rows, Filter):
+        return set()
+    if isinstance(rows.input, Join) and rows.input.kind == "inner":
+        return set()  # the filter becomes part of the join
+    if not rows.condition.columns:
+        return {TRUE}
+    return set(lineage_columns(rows.condition))
+
+
+def _may_move_and_fail(projection: Project, guard_columns: set[Expr], catalog: Catalog) -> bool:
+    if not guard_columns or not _is_fallible(projection, catalog):
+        return False
+    if TRUE in guard_columns:
+        return True
+    kept_columns = [value for value in projection.expressions if isinstance(value, Column)]
+    return any(not guard_columns.isdisjoint(lineage(column)) for column in kept_columns)
+
+
+def _is_fallible(projection: Project, catalog: Catalog) -> bool:
+    for expression in projection.expressions:
+        for node in expression.walk():
+            if can_fail(node, catalog):
+                return True
+    return False
+
+
+def _operand_columns(projection: Project) -> list[Column]:
+    """Return the input columns from which ``projection`` computes something."""
+    operands: set[Column] = set()
+    for expression in projection.expressions:
+        if expression.args:
+            operands |= expression.columns
+    return [column for column in projection.input.columns if column in operands]

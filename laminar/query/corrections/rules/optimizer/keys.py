@@ -1,6 +1,7 @@
-"""Keys that DataFusion may wrongly take for constant, equal, sorted or unique.
+"""Hides the keys that DataFusion may wrongly take for constant, equal, sorted or unique.
 
-It omits sorts and groupings by such knowledge, so these keys are made unknown to it.
+DataFusion omits sorts and groupings by such knowledge, so rows come out in the wrong order, or in
+the wrong groups. :mod:`.doubts` finds the columns that are affected.
 """
 
 from __future__ import annotations
@@ -8,9 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
 
-from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, defined
@@ -24,233 +23,227 @@ from laminar.query.corrections.algebra.relations import (
     Project,
     Relation,
     Sort,
-    Union,
     Window,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import behind_join, lineage, unknown
-
-_MANY_TO_ONE: Final = ("CAST", "arrow_cast", "/", "*")
-"""From ``f(x) = 1``, DataFusion concludes that ``x`` is constant."""
-_ASCENDING: Final = ("row_number", "rank", "dense_rank")
-
-
-def with_unknown_keys(root: Relation, catalog: Catalog) -> Relation:
-    """A rule for the whole query."""
-    return rel.transformed(root, _Keys(_narrowed(root), _limited_groups(root), catalog).corrected)
+from laminar.query.corrections.rules.barriers import behind_join, unknown
+from laminar.query.corrections.rules.optimizer.doubts import (
+    DoubtAnalysis,
+    Doubts,
+    unique_row_numbers,
+)
 
 
-def with_unconstrained_groups(root: Relation, catalog: Catalog) -> Relation:
-    """A rule for the whole query. A join drops the physical constraint that groups are unique.
+def hide_doubtful_keys(root: Relation, catalog: Catalog) -> Relation:
+    """Put a barrier around the doubtful keys of all sorts, groupings and windows in a query.
 
-    DataFusion moves it to the first columns of any projection. Once rows are sorted by those, it
-    omits a sort by further keys; so it takes two orders above an aggregation.
+    For example, DataFusion concludes from this condition that ``v`` is constant. It omits the
+    sort, and returns the values 2 and 3 in the order in which they are stored::
+
+        before: SELECT v FROM t WHERE v / 2 = 1 ORDER BY v DESC
+        after:  SELECT v FROM t WHERE v / 2 = 1 ORDER BY unknown(v) DESC
+    """
+    return rel.transformed(root, _KeyHider(root, catalog).correct_operator)
+
+
+def hide_group_uniqueness(root: Relation, catalog: Catalog) -> Relation:
+    """Put a join above an aggregation, which drops the physical constraint that groups are unique.
+
+    DataFusion moves that constraint to the first columns of any projection. Once rows are sorted
+    by those columns, it omits a sort by further keys, so the fault takes two orders above the
+    aggregation. Here ``n`` passes for unique, and rows with equal ``n`` are not sorted by ``a``::
+
+        before: SELECT n, a, rank() OVER (ORDER BY n)
+                FROM (SELECT count(*) AS n, a FROM t GROUP BY a) ORDER BY n, a DESC
+        after:  SELECT n, a, rank() OVER (ORDER BY n)
+                FROM behind_join(SELECT count(*) AS n, a FROM t GROUP BY a) ORDER BY n, a DESC
     """
     orders_above: Counter[Relation] = Counter()
     for relation in reversed(list(rel.walk(root))):
-        count = orders_above[relation] + _order_count(relation)
-        for below in relation.inputs:
-            orders_above[below] = max(orders_above[below], count)
-    exposed = {it.columns for it, count in orders_above.items() if count > 1 and _has_groups(it)}
+        order_count = orders_above[relation] + _count_orders(relation)
+        for child in relation.inputs:
+            orders_above[child] = max(orders_above[child], order_count)
 
-    def hidden(rows: Relation) -> Relation:
-        if not (_has_groups(rows) and rows.columns in exposed):
+    # An aggregation is identified by its columns, which it keeps when its input is rebuilt.
+    affected_outputs = set()
+    for relation, order_count in orders_above.items():
+        if order_count > 1 and _is_grouping(relation):
+            affected_outputs.add(relation.columns)
+
+    def add_join(rows: Relation) -> Relation:
+        if not _is_grouping(rows) or rows.columns not in affected_outputs:
             return rows
         catalog.faults.add(Fault.KEYS)
         return rel.selected(behind_join(rows), rows.columns)
 
-    return rel.transformed(root, hidden)
+    return rel.transformed(root, add_join)
 
 
-def _has_groups(rows: Relation) -> bool:
+class _KeyHider:
+    """Applies :func:`hide_doubtful_keys` to the operators of one query, from the bottom up."""
+
+    def __init__(self, root: Relation, catalog: Catalog) -> None:
+        self._analysis = DoubtAnalysis(root)
+        self._limited_outputs = _outputs_of_limited_groupings(root)
+        self._catalog = catalog
+
+    def correct_operator(self, rows: Relation) -> Relation:
+        if isinstance(rows, Project) and rows.unnests:
+            return self._hide_unnest_input(rows)
+        if not isinstance(rows, Sort | Computing):
+            return rows
+        doubts = self._analysis.doubts_about(rows.input)
+        if isinstance(rows, Sort):
+            return rel.resorted(rows, self._hide_all_if_doubtful(rows.expressions, doubts.sorted))
+
+        hidden_calls = self._hide_call_keys(rows, doubts.sorted)
+        input_rows, calls = rel.with_arguments(rows.input, hidden_calls)
+        corrected = replace(rows, input=input_rows, calls=calls)
+        if isinstance(corrected, Aggregate):
+            return self._hide_group_keys(corrected, doubts)
+        return rel.selected(corrected, rows.columns)
+
+    def _hide(self, key: Expr, variant: int) -> Expr:
+        """Hide one key. The keys of an operator need different variants, or may pass for equal."""
+        self._catalog.faults.add(Fault.KEYS)
+        return unknown(key, variant)
+
+    def _hide_all_if_doubtful(
+        self, keys: Sequence[Expr], doubtful: frozenset[Column]
+    ) -> Sequence[Expr]:
+        """Hide all ``keys`` if any of them is doubtful."""
+        if doubtful.isdisjoint(keys):
+            return keys
+        return [self._hide(key, position) for position, key in enumerate(keys)]
+
+    def _hide_group_keys(self, aggregate: Aggregate, doubts: Doubts) -> Relation:
+        """Hide the doubtful keys of ``GROUP BY``."""
+        if aggregate.columns in self._limited_outputs or _may_have_equal_set_keys(aggregate):
+            doubtful = frozenset(aggregate.keys)
+        elif len(aggregate.keys) > 1:
+            doubtful = doubts.constant | doubts.repeated
+        else:
+            doubtful = doubts.constant
+
+        key_values: list[Expr] = list(aggregate.keys)
+        for position, key in enumerate(aggregate.keys):
+            if key in doubtful:
+                key_values[position] = self._hide(key, position)
+        input_rows, key_columns = rel.extended(aggregate.input, key_values)
+        new_keys = dict(zip(aggregate.keys, key_columns, strict=True))
+        regrouped = rel.regrouped(aggregate, input_rows, new_keys)
+        if regrouped.columns == aggregate.columns:
+            return regrouped
+        items = tuple((output, new_keys.get(output, output)) for output in aggregate.columns)
+        return Project(regrouped, items)
+
+    def _hide_call_keys(
+        self, rows: Computing, doubtful: frozenset[Column]
+    ) -> list[tuple[Column, Call]]:
+        """Hide the doubtful keys in the ``ORDER BY`` and ``PARTITION BY`` of each call."""
+        first_variants = _first_variant_by_order(rows)
+        may_run_backwards = _may_run_backwards(rows, order_count=len(first_variants))
+        calls = []
+        for output, call in rows.calls:
+            order = list(call.order)
+            keys_are_arguments = call.frame is None and (call.within_group or call.distinct)
+            is_doubtful = may_run_backwards or any(key.value in doubtful for key in call.order)
+            if is_doubtful and not keys_are_arguments:
+                for position, key in enumerate(call.order):
+                    variant = first_variants[call.order] + position
+                    order[position] = key._replace(value=self._hide(key.value, variant))
+            partition = self._hide_all_if_doubtful(call.partition, doubtful)
+            calls.append((output, replace(call, order=tuple(order), partition=tuple(partition))))
+        return calls
+
+    def _hide_unnest_input(self, projection: Project) -> Relation:
+        """Hide all input columns of an ``unnest`` above a grouping or a ``row_number()``.
+
+        DataFusion takes group keys and row numbers for unique even after ``unnest`` has repeated
+        them, so that a later ``SELECT DISTINCT`` returns duplicates.
+        """
+        input_rows = projection.input
+        if not any(_is_grouping(rows) or unique_row_numbers(rows) for rows in rel.walk(input_rows)):
+            return projection
+        self._catalog.faults.add(Fault.KEYS)
+        hidden = rel.renamed(input_rows, map(unknown, input_rows.columns))
+        hidden_columns = dict(zip(input_rows.columns, hidden.columns, strict=True))
+        return projection.mapped(lambda value: value.replaced(hidden_columns)).over(hidden)
+
+
+def _is_grouping(rows: Relation) -> bool:
     return isinstance(rows, Aggregate) and bool(rows.keys)
 
 
-def _row_numbers(rows: Relation) -> frozenset[Column]:
-    calls = rows.calls if isinstance(rows, Window) else ()
-    return frozenset(out for out, it in calls if it.name == "row_number" and not it.partition)
-
-
-def _order_count(rows: Relation) -> int:
+def _count_orders(rows: Relation) -> int:
+    """Return the number of different orders in which an operator sorts its input."""
+    if isinstance(rows, Sort) and rows.keys:
+        return 1
+    orders = set()
     if isinstance(rows, Computing):
-        return len({(it.partition, it.order) for _, it in rows.calls if it.partition or it.order})
-    return isinstance(rows, Sort) and bool(rows.keys)
+        for _, call in rows.calls:
+            if call.partition or call.order:
+                orders.add((call.partition, call.order))
+    return len(orders)
 
 
-def _narrowed(root: Relation) -> set[Column]:
-    """The columns that a condition, wherever it is pushed, may be taken to make constant."""
-    relations = [it for it in rel.walk(root) if isinstance(it, Filter | Join)]
-    tests = [test for relation in relations for test in ex.conjuncts(relation.condition)]
-    nodes = (it for test in tests for it in lineage(test) if it.op in _MANY_TO_ONE)
-    found = {it for node in nodes if len(node.columns) == 1 for it in lineage(node)}
-    for test in tests:
-        if test.op == "=" and all(it.op == "COLUMN" for it in test.args) and found & {*test.args}:
-            found.update(test.args)
-    return {it for it in found if isinstance(it, Column)}
+def _first_variant_by_order(rows: Computing) -> dict[tuple[Key, ...], int]:
+    """Number the keys of all different orders consecutively; return each order's first number."""
+    first_variants: dict[tuple[Key, ...], int] = {}
+    key_count = 0
+    for _, call in rows.calls:
+        if call.order and call.order not in first_variants:
+            first_variants[call.order] = key_count
+            key_count += len(call.order)
+    return first_variants
 
 
-def _limited_groups(root: Relation) -> set[tuple[Column, ...]]:
-    """The outputs of the aggregations that have a bare limit above them, and an order below.
+def _may_run_backwards(rows: Computing, order_count: int) -> bool:
+    """Whether DataFusion may evaluate a window backwards, as its input has the opposite order.
 
-    DataFusion pushes the limit into one, then adds the sort below it, and fails on sorted groups.
+    That reverses the lists of ``array_agg``, for example.
     """
-    limits = (it for it in rel.walk(root) if isinstance(it, Sort) and it.limit is not None)
-    bare = (it for it in limits if all(defined(key.value).is_constant for key in it.keys))
-    return {
-        groups.columns
-        for groups in {it for limit in bare for it in rel.walk(limit) if _has_groups(it)}
-        if any(isinstance(it, Computing) and _order_count(it) for it in rel.walk(groups.inputs[0]))
-    }
+    if not isinstance(rows, Window) or order_count == 0:
+        return False
+    if order_count > 1:
+        return True
+    return any(isinstance(below, Sort | Window) for below in rel.walk(rows.input))
 
 
-def _doubtful_constants(rows: Relation) -> tuple[Column, ...]:
-    """The columns to which an operator adds nulls; DataFusion keeps them constant.
+def _may_have_equal_set_keys(aggregate: Aggregate) -> bool:
+    """Whether ``aggregate`` has grouping sets, and two keys that DataFusion may know to be equal.
 
-    Also the literals below a join: it omits a sort by them, and then rejects its own plan.
+    DataFusion keeps such keys equal after a grouping set has replaced one of them with null.
     """
-    if isinstance(rows, Join):
-        left, right = rows.kind in ("right", "full"), rows.kind in ("left", "full")
-        literals = tuple(it for it in rows.columns if defined(it).is_constant)
-        return rows.left.columns * left + rows.right.columns * right + literals
-    return rows.keys if isinstance(rows, Aggregate) and rows.sets else ()
+    if not aggregate.sets or len(aggregate.keys) < 2:
+        return False
+    definitions = set(map(defined, aggregate.keys))
+    if len(definitions) < len(aggregate.keys):
+        return True
+    if not all(isinstance(definition, Column) for definition in definitions):
+        return True
+    return any(isinstance(rows, Filter | Join) for rows in rel.walk(aggregate.input))
 
 
-def _unordered(rows: Relation) -> tuple[Column, ...]:
-    """The columns by which the output of an operator cannot be sorted safely."""
-    if isinstance(rows, Window):  # a running minimum is sorted, but for its nulls
-        return tuple(out for out, call in rows.calls if call.name not in _ASCENDING)
-    # A sort is pushed into each branch without its constants, below an offset with its limit, and
-    # below the merge of a limit, which ignores its further keys.
-    if isinstance(rows, Sort):
-        return rows.columns if rows.offset or (rows.keys and rows.limit is not None) else ()
-    return rows.columns if isinstance(rows, Union) else ()
+def _outputs_of_limited_groupings(root: Relation) -> set[tuple[Column, ...]]:
+    """Return the columns of each grouping with an unordered limit above it, and an order below.
+
+    DataFusion pushes the limit into the grouping, then adds the sort below it, and fails on the
+    sorted groups. An example is ``SELECT DISTINCT k, count(*) OVER (PARTITION BY k) ... LIMIT 9``.
+    """
+    limited_groupings: set[Relation] = set()
+    for rows in rel.walk(root):
+        if _is_unordered_limit(rows):
+            limited_groupings.update(filter(_is_grouping, rel.walk(rows)))
+    outputs = set()
+    for grouping in limited_groupings:
+        below = rel.walk(grouping.inputs[0])
+        if any(isinstance(rows, Computing) and _count_orders(rows) > 0 for rows in below):
+            outputs.add(grouping.columns)
+    return outputs
 
 
-def _may_be_equal(keys: Sequence[Column], rows: Relation) -> bool:
-    """DataFusion keeps keys equal after a grouping set has replaced one of them with null."""
-    sources = set(map(defined, keys))
-    are_distinct = len(sources) == len(keys) and all(isinstance(it, Column) for it in sources)
-    is_narrowed = any(isinstance(it, Filter | Join) for it in rel.walk(rows))
-    return len(keys) > 1 and (is_narrowed or not are_distinct)
-
-
-class _Doubts(NamedTuple):
-    """Columns of a relation, by what DataFusion may take them for."""
-
-    constant: frozenset[Column]
-    sorted: frozenset[Column]
-    """Includes ``constant``."""
-    unique: frozenset[Column]
-    """The keys of an aggregation, and row numbers."""
-    repeated: frozenset[Column]
-    """Those keys after a join. Groups by them and others pass for unique by them alone."""
-
-
-def _uses(value: Expr, columns: frozenset[Column]) -> bool:
-    return value in columns or (
-        value.op != "UNKNOWN" and any(_uses(it, columns) for it in value.args)
-    )
-
-
-def _passed(rows: Relation, doubtful: frozenset[Column]) -> frozenset[Column]:
-    """The columns of an operator that it computes from doubtful ones, or passes on."""
-    if isinstance(rows, Project):
-        return frozenset(out for out, value in rows.items if _uses(value, doubtful))
-    if isinstance(rows, Union):
-        sources = zip(rows.columns, *(it.columns for it in rows.branches), strict=True)
-        return frozenset(out for out, *columns in sources if not doubtful.isdisjoint(columns))
-    return doubtful.intersection(rows.columns)
-
-
-class _Keys:
-    def __init__(
-        self, narrowed: set[Column], limited: set[tuple[Column, ...]], catalog: Catalog
-    ) -> None:
-        self._narrowed, self._limited, self._catalog = narrowed, limited, catalog
-        self._known: dict[Relation, _Doubts] = {}
-
-    def corrected(self, rows: Relation) -> Relation:
-        if isinstance(rows, Project) and rows.unnests:
-            return self._unnest(rows)
-        if not isinstance(rows, Sort | Computing):
-            return rows
-        doubts = self._doubts(rows.input)
-        if isinstance(rows, Sort):
-            return rel.resorted(rows, self._hidden(rows.expressions, doubts.sorted))
-        below, calls = rel.with_arguments(rows.input, self._calls(rows, doubts.sorted))
-        changed = replace(rows, input=below, calls=calls)
-        if not isinstance(changed, Aggregate):
-            return rel.selected(changed, rows.columns)
-        doubtful = doubts.constant | doubts.repeated if changed.keys[1:] else doubts.constant
-        if rows.columns in self._limited or (changed.sets and _may_be_equal(changed.keys, below)):
-            doubtful = frozenset(changed.keys)
-        hidden = self._hidden(changed.keys, doubtful)
-        values = [
-            new if old in doubtful else old for old, new in zip(changed.keys, hidden, strict=True)
-        ]
-        below, columns = rel.extended(below, values)
-        keys = dict(zip(changed.keys, columns, strict=True))
-        regrouped = rel.regrouped(changed, below, keys)
-        if regrouped.columns == rows.columns:
-            return regrouped
-        return Project(regrouped, tuple((out, keys.get(out, out)) for out in rows.columns))
-
-    def _doubts(self, root: Relation) -> _Doubts:
-        for rows in rel.walk(root):
-            if rows not in self._known:
-                below = [self._known[one] for one in rows.inputs]
-                constant, ordered, unique, repeated = (
-                    _passed(rows, frozenset().union(*(it[field] for it in below)))
-                    for field in range(len(_Doubts._fields))
-                )
-                constant = constant.union(
-                    _doubtful_constants(rows), self._narrowed.intersection(rows.columns)
-                )
-                ordered = ordered.union(constant, _unordered(rows))
-                if isinstance(rows, Aggregate):
-                    unique, repeated = frozenset(rows.keys), frozenset()
-                elif isinstance(rows, Join) and rows.kind not in ("semi", "anti"):
-                    repeated = unique
-                self._known[rows] = _Doubts(
-                    constant, ordered, unique | _row_numbers(rows), repeated
-                )
-        return self._known[root]
-
-    def _hidden(self, keys: Sequence[Expr], doubtful: frozenset[Column]) -> Sequence[Expr]:
-        """All keys, if one is doubtful; each in its own way, since they may pass for equal."""
-        if doubtful.isdisjoint(keys):
-            return keys
-        self._catalog.faults.add(Fault.KEYS)
-        return [unknown(key, position) for position, key in enumerate(keys)]
-
-    def _calls(self, rows: Computing, doubtful: frozenset[Column]) -> list[tuple[Column, Call]]:
-        orders = list(dict.fromkeys(call.order for _, call in rows.calls if call.order))
-        # A window is evaluated backwards if its input has the opposite order.
-        is_sorted = any(isinstance(it, Sort | Window) for it in rel.walk(rows.input))
-        may_reverse = isinstance(rows, Window) and len(orders) + is_sorted > 1
-
-        def order(call: Call) -> tuple[Key, ...]:
-            is_argument = call.frame is None and (call.within_group or call.distinct)
-            is_doubtful = may_reverse or any(key.value in doubtful for key in call.order)
-            if is_argument or not (call.order and is_doubtful):
-                return call.order
-            self._catalog.faults.add(Fault.KEYS)
-            keys = enumerate(call.order, sum(map(len, orders[: orders.index(call.order)])))
-            return tuple(key._replace(value=unknown(key.value, variant)) for variant, key in keys)
-
-        return [
-            (
-                out,
-                replace(it, order=order(it), partition=tuple(self._hidden(it.partition, doubtful))),
-            )
-            for out, it in rows.calls
-        ]
-
-    def _unnest(self, rows: Project) -> Relation:
-        """The keys of an aggregation, and row numbers, are not unique any more."""
-        if not any(_has_groups(it) or _row_numbers(it) for it in rel.walk(rows.input)):
-            return rows
-        self._catalog.faults.add(Fault.KEYS)
-        below = rel.renamed(rows.input, map(unknown, rows.input.columns))
-        others = dict(zip(rows.input.columns, below.columns, strict=True))
-        return rows.mapped(lambda value: value.replaced(others)).over(below)
+def _is_unordered_limit(rows: Relation) -> bool:
+    if not isinstance(rows, Sort) or rows.limit is None:
+        return False
+    return all(defined(key.value).is_constant for key in rows.keys)

@@ -1,7 +1,4 @@
-"""DataFusion drops the sort below an ``OFFSET`` without ``LIMIT`` unless its key is used later.
-
-A huge limit would keep the sort, but could not spill; so the rows are numbered.
-"""
+"""Keeps the order that decides which rows an ``OFFSET`` skips."""
 
 from __future__ import annotations
 
@@ -12,20 +9,32 @@ from laminar.query.corrections.algebra.relations import Filter, Key, Project, Re
 from laminar.query.corrections.faults import Fault
 
 
-def with_numbered_offsets(root: Relation, catalog: Catalog) -> Relation:
-    """A rule for the whole query. The sort of the result is never dropped."""
-    result = root
-    while isinstance(result, Project) and result.only_renames:
-        result = result.input
+def replace_offsets(root: Relation, catalog: Catalog) -> Relation:
+    """Replace each inner ``ORDER BY ... OFFSET`` without ``LIMIT`` with a filter on row numbers.
 
-    def numbered(rows: Relation) -> Relation:
-        if not (isinstance(rows, Sort) and rows.keys and rows.offset and rows.limit is None):
+    DataFusion can drop the sort unless its key is used later, so this query skips 12 arbitrary
+    rows instead of those with the lowest ``c``::
+
+        before: SELECT DISTINCT a, b, d FROM (SELECT * FROM t ORDER BY c, a, b, d OFFSET 12)
+        after:  SELECT DISTINCT a, b, d
+                FROM (SELECT *, row_number() OVER (ORDER BY c, a, b, d) AS n FROM t) WHERE n > 12
+
+    A huge limit would also keep the sort, but that sort could not spill.
+    """
+    top = root
+    while isinstance(top, Project) and top.only_renames:
+        top = top.input
+
+    def replace_offset(rows: Relation) -> Relation:
+        if not isinstance(rows, Sort):
             return rows
-        if rows.columns == result.columns and isinstance(result, Sort) and rows.keys == result.keys:
+        if not rows.keys or not rows.offset or rows.limit is not None:
             return rows
+        if isinstance(top, Sort) and rows.columns == top.columns and rows.keys == top.keys:
+            return rows  # DataFusion never drops the sort of the query's result
         catalog.faults.add(Fault.OFFSET)
-        below, position = rel.numbered(rows.input, (), rows.keys)
-        rest = Filter(below, ex.infix(">", position, ex.number(rows.offset)))
-        return rel.selected(Sort(rest, (Key(position),)), rows.columns)
+        numbered_rows, row_number = rel.numbered(rows.input, (), rows.keys)
+        remaining_rows = Filter(numbered_rows, ex.infix(">", row_number, ex.number(rows.offset)))
+        return rel.selected(Sort(remaining_rows, (Key(row_number),)), rows.columns)
 
-    return rel.transformed(root, numbered)
+    return rel.transformed(root, replace_offset)

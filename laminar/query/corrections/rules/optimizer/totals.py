@@ -1,4 +1,4 @@
-"""Aggregations without keys."""
+"""Protects *totals*: aggregations without keys, which return a row even for an empty input."""
 
 from __future__ import annotations
 
@@ -17,40 +17,61 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import behind_join, unknown
 
 
-def with_own_statistics(rows: Relation, catalog: Catalog) -> Relation:
-    """With ``FILTER``, it would get the results that statistics give for an aggregation below."""
+def hide_inner_statistics(rows: Relation, catalog: Catalog) -> Relation:
+    """Separate a total that has a ``FILTER`` from any total below it.
+
+    DataFusion gives the outer total the result that statistics give for the inner one. If the
+    largest ``c`` is 3, this query returns 3 instead of null::
+
+        before: SELECT max(m) FILTER (WHERE m > 99) FROM (SELECT max(c) AS m FROM t)
+        after:  SELECT max(m) FILTER (WHERE m > 99) FROM behind_join(SELECT max(c) AS m FROM t)
+    """
     if not isinstance(rows, Aggregate) or rows.keys:
         return rows
-    below = (it for it in rel.walk(rows.input) if isinstance(it, Aggregate) and not it.keys)
-    if all(call.condition == ex.TRUE for _, call in rows.calls) or not any(below):
+    has_filter = any(call.condition != ex.TRUE for _, call in rows.calls)
+    if not has_filter or not any(map(_is_total, rel.walk(rows.input))):
         return rows
     catalog.faults.add(Fault.AGGREGATE)
     return rows.over(behind_join(rows.input))
 
 
-def with_guarded_totals(root: Relation, catalog: Catalog) -> Relation:
-    """A rule for the whole query. Each emits a row even for no input, so no condition may pass it.
+def guard_totals(root: Relation, catalog: Catalog) -> Relation:
+    """Keep all conditions from being pushed below a total, or below an empty grouping set.
 
-    DataFusion pushes one below it that has no columns, or whose columns turn out to be constants.
+    DataFusion pushes down a condition that has no columns, or whose columns turn out to be
+    constants. If this condition is false, the query returns a count of 0 instead of no row::
+
+        before: SELECT count(*) FROM t HAVING (SELECT max(k) FROM s) > 99
+        after:  SELECT * FROM (SELECT count(*) FROM t LIMIT 1) WHERE (SELECT max(k) FROM s) > 99
     """
-    filtered: set[Relation] = set()
+    below_conditions: set[Relation] = set()
     for relation in reversed(list(rel.walk(root))):
-        if relation in filtered or isinstance(relation, Filter | Join):
-            filtered.update(relation.inputs)
-    totals = {
-        it.columns
-        for it in filtered
-        if isinstance(it, Aggregate) and (not it.keys or () in it.sets)
-    }
+        if relation in below_conditions or isinstance(relation, Filter | Join):
+            below_conditions.update(relation.inputs)
 
-    def guarded(rows: Relation) -> Relation:
-        if not isinstance(rows, Aggregate) or rows.columns not in totals:
+    # An aggregation is identified by its columns, which it keeps when its input is rebuilt.
+    affected_outputs = set()
+    for relation in below_conditions:
+        if _is_total(relation) or _has_empty_grouping_set(relation):
+            affected_outputs.add(relation.columns)
+
+    def add_barrier(rows: Relation) -> Relation:
+        if not isinstance(rows, Aggregate) or rows.columns not in affected_outputs:
             return rows
         catalog.faults.add(Fault.TOTAL)
         if not rows.keys:
             return Sort(rows, limit=1)
-        # A limit would gather the groups. Such a condition goes to the left side of a join.
+        # A limit would gather all groups in one task. A join works too, because DataFusion pushes
+        # a condition without columns to the join's left side.
         hidden = rel.renamed(behind_join(rows), map(unknown, rows.columns))
         return Project(hidden, tuple(zip(rows.columns, hidden.columns, strict=True)))
 
-    return rel.transformed(root, guarded)
+    return rel.transformed(root, add_barrier)
+
+
+def _is_total(rows: Relation) -> bool:
+    return isinstance(rows, Aggregate) and not rows.keys
+
+
+def _has_empty_grouping_set(rows: Relation) -> bool:
+    return isinstance(rows, Aggregate) and () in rows.sets

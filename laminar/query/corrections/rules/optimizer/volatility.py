@@ -1,8 +1,9 @@
-"""What can differ between two evaluations is evaluated once."""
+"""Evaluates a *volatile* value or relation, which can differ between evaluations, only once."""
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
 import pyarrow.types as pat
@@ -22,44 +23,76 @@ from laminar.query.corrections.algebra.relations import (
 )
 from laminar.query.corrections.faults import Fault
 
-_EXACT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
+_ORDER_INDEPENDENT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
 _EQUAL_FOR_TIES: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
-_REPEATING: Final = ("IN", "coalesce", "nvl", "ifnull")
+_REPEATING_OPERANDS: Final = ("IN", "coalesce", "nvl", "ifnull")
+"""Operators whose operands DataFusion may evaluate more than once."""
 
 
-def with_random_columns(rows: Relation, catalog: Catalog) -> Relation:
-    """DataFusion repeats the operands of some operators, and moves conditions to other rows."""
+def compute_random_values_once(rows: Relation, catalog: Catalog) -> Relation:
+    """Compute a random value as a column if its evaluation could be repeated or moved.
+
+    DataFusion repeats the operands of some operators, and moves conditions to other rows. Here it
+    draws a number for each bound, and keeps 30 % of the rows instead of 10 %::
+
+        before: SELECT * FROM t WHERE random() BETWEEN 0.45 AND 0.55
+        after:  SELECT * FROM (SELECT *, random() AS r FROM t) WHERE r >= 0.45 AND r <= 0.55
+    """
     if not isinstance(rows, Project | Filter):
         return rows
-    nodes = [node for value in rows.expressions for node in value.walk()]
-    calls = Counter(node for node in nodes if node.op == "RANDOM")
-    calls.update(it for node in nodes if node.op in _REPEATING for it in node.walk() if it in calls)
-    is_moved = isinstance(rows, Filter)
-    values = [call for call, count in calls.items() if count > 1 or (is_moved and not call.args)]
-    if not values:
+    random_calls = []
+    for call, evaluations in _count_random_evaluations(rows.expressions).items():
+        may_be_moved = isinstance(rows, Filter) and not call.args
+        if evaluations > 1 or may_be_moved:
+            random_calls.append(call)
+    if not random_calls:
         return rows
+
     catalog.faults.add(Fault.VOLATILE)
-    below, columns = rel.extended(rows.input, values)
-    others: dict[Expr, Expr] = dict(zip(values, columns, strict=True))
-    return rel.selected(rows.mapped(lambda it: it.replaced(others)).over(below), rows.columns)
+    input_rows, columns = rel.extended(rows.input, random_calls)
+    column_by_call: dict[Expr, Expr] = dict(zip(random_calls, columns, strict=True))
+    corrected = rows.mapped(lambda expression: expression.replaced(column_by_call))
+    return rel.selected(corrected.over(input_rows), rows.columns)
 
 
-def shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
-    """Stored relations, and volatile ones that are read twice, in the order in which they run."""
-    relations = list(rel.walk(root))
-    reads = Counter(below for relation in relations for below in relation.below)
+def _count_random_evaluations(expressions: Iterable[Expr]) -> Counter[Expr]:
+    """Count the occurrences of each random call, and once more where an operator may repeat it."""
+    nodes: list[Expr] = []
+    for expression in expressions:
+        nodes.extend(expression.walk())
+    evaluations = Counter(node for node in nodes if node.op == "RANDOM")
+    for node in nodes:
+        if node.op in _REPEATING_OPERANDS:
+            evaluations.update(operand for operand in node.walk() if operand in evaluations)
+    return evaluations
+
+
+def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
+    """Return the relations to compute once, as queries of their own, in the order of execution.
+
+    The result has the ``Stored`` relations, and the volatile relations that are read twice.
+    DataFusion evaluates a CTE again for each reader, so this query misses a quarter of the ids::
+
+        before: WITH a AS (SELECT id, random() AS r FROM t)
+                SELECT id FROM a WHERE r < 0.5 UNION SELECT id FROM a WHERE r >= 0.5
+        after:  SELECT id, random() AS r FROM t;  -- kept as the table "shared"
+                SELECT id FROM shared WHERE r < 0.5 UNION SELECT id FROM shared WHERE r >= 0.5
+    """
+    bottom_up = list(rel.walk(root))
+    reader_counts: Counter[Relation] = Counter()
+    for relation in bottom_up:
+        reader_counts.update(relation.below)
+    recursive_steps = _find_recursive_steps(bottom_up)
+
     shared: list[Relation] = []
     volatile: set[Relation] = set()
-    iterated: set[Relation] = set()  # these differ in each step of a recursion
-    for relation in relations:
-        ends_recursion = isinstance(relation, Union) and relation.work_table is not None
-        is_work_table = isinstance(relation, Source) and relation.is_work_table
-        if is_work_table or not (ends_recursion or iterated.isdisjoint(relation.below)):
-            iterated.add(relation)
-        if isinstance(relation, rel.Stored) and relation not in iterated:
+    for relation in bottom_up:
+        can_be_shared = relation not in recursive_steps
+        has_volatile_input = not volatile.isdisjoint(relation.below)
+        if isinstance(relation, rel.Stored) and can_be_shared:
             shared.append(relation)
-        elif not volatile.isdisjoint(relation.below) or _is_volatile(relation, catalog):
-            if reads[relation] > 1 and relation not in iterated:
+        elif has_volatile_input or _is_volatile(relation, catalog):
+            if reader_counts[relation] > 1 and can_be_shared:
                 catalog.faults.add(Fault.SHARED)
                 shared.append(relation)
             else:
@@ -67,8 +100,21 @@ def shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
     return shared
 
 
+def _find_recursive_steps(bottom_up: Iterable[Relation]) -> set[Relation]:
+    """Return the relations whose rows differ in each step of a recursive CTE."""
+    steps: set[Relation] = set()
+    for relation in bottom_up:
+        if isinstance(relation, Union) and relation.work_table is not None:
+            continue  # the recursion ends here
+        is_work_table = isinstance(relation, Source) and relation.is_work_table
+        if is_work_table or not steps.isdisjoint(relation.below):
+            steps.add(relation)
+    return steps
+
+
 def _is_volatile(rows: Relation, catalog: Catalog) -> bool:
-    if any(value.has("RANDOM") for value in rows.expressions):
+    """Whether an operator can give different results for the same input rows."""
+    if any(expression.has("RANDOM") for expression in rows.expressions):
         return True
     if isinstance(rows, Computing):
         return not all(_is_repeatable(call, catalog) for _, call in rows.calls)
@@ -76,9 +122,10 @@ def _is_volatile(rows: Relation, catalog: Catalog) -> bool:
 
 
 def _is_repeatable(call: Call, catalog: Catalog) -> bool:
-    """Others depend on the order of ties, or of floating-point additions."""
+    """Whether ``call`` depends neither on the order of ties nor on the order of float additions."""
     if call.frame and call.frame.startswith("ROWS"):
         return False
     if call.name in rel.SUMS:
-        return not any(pat.is_floating(catalog.type_of(it)) for it in (*call.args, call.expression))
-    return call.name in (*_EXACT, *_EQUAL_FOR_TIES)
+        arguments_and_result = (*call.args, call.expression)
+        return not any(pat.is_floating(catalog.type_of(value)) for value in arguments_and_result)
+    return call.name in (*_ORDER_INDEPENDENT, *_EQUAL_FOR_TIES)

@@ -1,1 +1,13 @@
-"""Rules for scalars."""
+"""Corrections of single scalar functions and operators.
+
+- ``casts``: casts through which statistics and comparisons must not pass.
+- ``literals``: exact arithmetic and comparisons with literals such as ``0.07``.
+- ``overflow``: an error instead of a number that wraps around.
+- ``unsigned``: integer division of unsigned 64-bit integers.
+- ``times``: dates, durations and time zones.
+- ``date_patterns``: the patterns of ``to_char`` and ``to_timestamp``.
+- ``strings``: ``LIKE``, ``SIMILAR TO``, ``~`` and ``levenshtein``.
+- ``replacements``: group references in ``regexp_replace``.
+- ``structs``: the fields of a null struct.
+- ``simplification``: identities that DataFusion applies although they do not always hold.
+"""

@@ -1,9 +1,4 @@
-"""Casts that DataFusion must not look through.
-
-It casts the minimum and maximum of a file, and takes the results for the bounds of the cast. So
-``CAST(ts AS TIME) > '09:00'`` would skip a file from Monday 03:00 to Friday 05:00. In a comparison
-with a constant, it also casts the constant instead, although the cast may drop digits.
-"""
+"""Hides the casts that DataFusion must not look through."""
 
 from __future__ import annotations
 
@@ -23,43 +18,62 @@ _TRY_FUNCTIONS: Final = ("arrow_try_cast", "try_cast_to_type")
 CASTS: Final = ("CAST", "arrow_cast", "cast_to_type", *_TRY_FUNCTIONS)
 
 
-def is_try_cast(node: Expr) -> bool:
-    """Whether it is a cast that gives null for a value that does not fit."""
-    return node.op in _TRY_FUNCTIONS or node.template.startswith(("(TRY_CAST", "(SAFE_CAST"))
+def hide_unsafe_cast(node: Expr, catalog: Catalog) -> Expr:
+    """Put a barrier around ``node`` if it is a cast that is not known to be safe.
 
+    DataFusion casts the minimum and maximum of a file, and takes the results for the bounds of the
+    cast. So this condition skips a file from Monday 03:00 to Friday 05:00, and finds no rows::
 
-def opaque(node: Expr, catalog: Catalog) -> Expr:
-    """Put a barrier around ``node`` if it is a cast that is not known to be safe."""
+        before: CAST(ts AS TIME) > '09:00'
+        after:  unsimplified(CAST(ts AS TIME)) > '09:00'
+
+    In a comparison with a constant, DataFusion also casts the constant instead of the value, even
+    if the cast drops digits or gives null. ``CAST(price AS INT) = 1`` then misses the price 1.25.
+    """
     if node.op not in (*CASTS, "ATTIMEZONE") or node.is_constant:
         return node
-    source, target = catalog.type_of(node.args[0]), catalog.type_of(node)
+    source = catalog.type_of(node.args[0])
+    target = catalog.type_of(node)
     if pat.is_dictionary(target):
         target = target.value_type
     if source == target or pat.is_nested(target) or pat.is_null(source):
         return node
+
     if is_try_cast(node) or _drops_digits(source, target):
         catalog.faults.add(Fault.SIMPLIFICATION)
     elif _keeps_order(source, target):
         return node
     else:
         catalog.faults.add(Fault.STATISTICS)
-    if pat.is_dictionary(catalog.type_of(node)):  # the barrier would decode its result
+
+    if pat.is_dictionary(catalog.type_of(node)):
+        # A barrier around the cast would decode the dictionary, so the operand gets it.
         return node.over([unsimplified(node.args[0]), *node.args[1:]])
     return unsimplified(node)
 
 
+def is_try_cast(node: Expr) -> bool:
+    """Whether ``node`` is a cast that gives null for a value that does not fit."""
+    return node.op in _TRY_FUNCTIONS or node.template.startswith(("(TRY_CAST", "(SAFE_CAST"))
+
+
 def _keeps_order(source: pa.DataType, target: pa.DataType) -> bool:
+    """Whether a cast between these types is known to be monotonic."""
     if pat.is_timestamp(source) and pat.is_timestamp(target):
         return (source.tz is None) == (target.tz is None)
-    families = (is_number, is_text, _is_date_or_timestamp)
-    return any(is_member(source) and is_member(target) for is_member in families)
+    return (
+        (is_number(source) and is_number(target))
+        or (is_text(source) and is_text(target))
+        or (_is_date_or_timestamp(source) and _is_date_or_timestamp(target))
+    )
 
 
-def _is_date_or_timestamp(kind: pa.DataType) -> bool:
-    return pat.is_date(kind) or pat.is_timestamp(kind)
+def _is_date_or_timestamp(data_type: pa.DataType) -> bool:
+    return pat.is_date(data_type) or pat.is_timestamp(data_type)
 
 
 def _drops_digits(source: pa.DataType, target: pa.DataType) -> bool:
+    """Whether a cast between these types drops fractional digits of a decimal."""
     if not pat.is_decimal(source):
         return False
     if pat.is_decimal(target):

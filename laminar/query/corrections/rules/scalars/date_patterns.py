@@ -1,7 +1,9 @@
-"""Refuses the date patterns of other dialects, which DataFusion copies or ignores.
+"""Checks the patterns of the functions that format and parse times.
 
-``to_char(day, 'YYYY-MM')`` would give the text ``YYYY-MM``. Patterns are not translated, because
-dialects disagree: ``mm`` is the month in PostgreSQL, and the minute in Spark.
+DataFusion takes strftime patterns, and copies or ignores the patterns of other dialects:
+``to_char(day, 'YYYY-MM')`` gives the text ``YYYY-MM``. Such a *foreign* pattern is refused. It is
+not translated, because dialects disagree: ``mm`` is the month in PostgreSQL, and the minute in
+Spark.
 """
 
 from __future__ import annotations
@@ -16,69 +18,103 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import failing
+from laminar.query.corrections.rules.barriers import fail_if
 from laminar.query.script import check_time_zone
 
-_FORMATTING: Final = ("to_char", "date_format")
-_PARSING: Final = ("to_date", "to_time", "to_unixtime")
-"""Prefixes, which include all forms of ``to_timestamp``."""
+_FORMATTERS: Final = ("to_char", "date_format")
+_PARSER_PREFIXES: Final = ("to_date", "to_time", "to_unixtime")
+"""The prefix ``to_time`` also matches all forms of ``to_timestamp``."""
 _REMEDY: Final = "write a strftime pattern, such as %Y-%m-%d %H:%M:%S"
 
 
-def checked(node: Expr, catalog: Catalog) -> Expr:
-    """Raises :class:`~laminar.errors.QueryError`; a pattern in a column is checked for each row."""
+def check_date_pattern(node: Expr, catalog: Catalog) -> Expr:
+    """Correct the pattern of a call, or refuse it with :class:`~laminar.errors.QueryError`."""
     if len(node.args) < 2 or node.op in catalog.user_functions:
         return node
-    if node.op in _FORMATTING:
-        return _formatting(node, catalog)
-    value, *patterns = node.args
-    if node.op.startswith(_PARSING):
-        if is_number(catalog.type_of(value)):
-            _refuse(
-                f"{node.op} applies no pattern to a number: cast it to text, or omit the pattern"
-            )
-        texts = [catalog.constant_text(pattern) for pattern in patterns]
-        if not pat.is_temporal(catalog.type_of(value)) and all(map(_is_foreign, texts)):
-            _refuse(f"{node.op} cannot apply the pattern {texts[0]!r}: {_REMEDY}")
-        if any("%f" in text for text in texts):
-            catalog.faults.add(Fault.PATTERN)
-            return node.over([value, *map(_with_fractions, patterns, texts)])
-    if node.op == "from_unixtime" and (zone := catalog.constant_text(patterns[0])):
-        try:
-            check_time_zone(zone)
-        except ConfigError:
-            _refuse(f"from_unixtime takes a time zone, not {zone!r}: format a time with to_char")
+    if node.op in _FORMATTERS:
+        return _check_formatter(node, catalog)
+    if node.op.startswith(_PARSER_PREFIXES):
+        return _check_parser(node, catalog)
+    if node.op == "from_unixtime":
+        _check_zone_argument(node, catalog)
     return node
 
 
-def _formatting(node: Expr, catalog: Catalog) -> Expr:
+def _check_formatter(node: Expr, catalog: Catalog) -> Expr:
+    """Refuse a constant pattern that would not be applied; check other patterns for each row.
+
+    ::
+
+        before: to_char(day, pattern)
+        after:  fail_if(regexp_like(pattern, '^[^%]+$'), '...', to_char(day, pattern))
+    """
     value, pattern = node.args[:2]
-    kind, text = catalog.type_of(value), catalog.constant_text(pattern)
-    if pat.is_duration(kind) or pat.is_interval(kind):
-        if text and text.lower() not in ("pretty", "iso8601"):
+    value_type = catalog.type_of(value)
+    pattern_text = catalog.constant_text(pattern)
+    if pat.is_duration(value_type) or pat.is_interval(value_type):
+        if pattern_text and pattern_text.lower() not in ("pretty", "iso8601"):
             _refuse(f"{node.op} applies no pattern to a duration: use extract for its fields")
         return node
-    if is_number(kind):
+    if is_number(value_type):
         _refuse(f"{node.op} formats only dates and times: use format_string for a number")
-    if _is_foreign(text):
-        _refuse(f"{node.op} cannot apply the pattern {text!r}: {_REMEDY}")
+    if _is_foreign(pattern_text):
+        _refuse(f"{node.op} cannot apply the pattern {pattern_text!r}: {_REMEDY}")
     if pattern.is_constant:
         return node
+
     catalog.faults.add(Fault.PATTERN)
-    is_foreign = ex.call("regexp_like", pattern, ex.string("^[^%]+$"))
-    return failing(
-        is_foreign, f"a pattern of {node.op} has no field: write a strftime pattern", node
-    )
+    has_no_field = ex.call("regexp_like", pattern, ex.string("^[^%]+$"))
+    message = f"a pattern of {node.op} has no field: write a strftime pattern"
+    return fail_if(has_no_field, message, node)
 
 
-def _with_fractions(pattern: Expr, text: str) -> Expr:
-    """DataFusion reads ``%f`` as a number of nanoseconds, so ``.5`` would be five of them."""
-    parts = (part.replace(".%f", "%.f").replace("%f", "%9f") for part in text.split("%%"))
-    return ex.string("%%".join(parts)) if text else pattern
+def _check_parser(node: Expr, catalog: Catalog) -> Expr:
+    """Refuse a call such as ``to_date`` if none of its patterns applies, and correct ``%f``."""
+    value, *patterns = node.args
+    value_type = catalog.type_of(value)
+    if is_number(value_type):
+        _refuse(f"{node.op} applies no pattern to a number: cast it to text, or omit the pattern")
+    pattern_texts = [catalog.constant_text(pattern) for pattern in patterns]
+    if not pat.is_temporal(value_type) and all(map(_is_foreign, pattern_texts)):
+        _refuse(f"{node.op} cannot apply the pattern {pattern_texts[0]!r}: {_REMEDY}")
+    if not any("%f" in text for text in pattern_texts):
+        return node
+    catalog.faults.add(Fault.PATTERN)
+    corrected_patterns = map(_correct_fraction_field, patterns, pattern_texts)
+    return node.over([value, *corrected_patterns])
 
 
-def _is_foreign(pattern: str) -> bool:
-    return bool(pattern) and ("%" not in pattern or "yyyy" in pattern.lower())
+def _correct_fraction_field(pattern: Expr, pattern_text: str) -> Expr:
+    """Make ``%f`` in a constant pattern parse a fraction of a second.
+
+    DataFusion reads ``%f`` as a number of nanoseconds, so ``01.5`` gives 1.000000005 seconds::
+
+        before: to_timestamp(s, '%Y-%m-%d %H:%M:%S.%f')
+        after:  to_timestamp(s, '%Y-%m-%d %H:%M:%S%.f')
+    """
+    if not pattern_text:
+        return pattern
+    parts = []
+    for part in pattern_text.split("%%"):  # an escaped percent sign starts no field
+        parts.append(part.replace(".%f", "%.f").replace("%f", "%9f"))
+    return ex.string("%%".join(parts))
+
+
+def _check_zone_argument(node: Expr, catalog: Catalog) -> None:
+    """Refuse a pattern as the second argument of ``from_unixtime``."""
+    zone = catalog.constant_text(node.args[1])
+    if not zone:
+        return
+    try:
+        check_time_zone(zone)
+    except ConfigError:
+        _refuse(f"from_unixtime takes a time zone, not {zone!r}: format a time with to_char")
+
+
+def _is_foreign(pattern_text: str) -> bool:
+    if not pattern_text:  # also stands for a pattern that is not constant
+        return False
+    return "%" not in pattern_text or "yyyy" in pattern_text.lower()
 
 
 def _refuse(reason: str) -> NoReturn:

@@ -1,8 +1,4 @@
-"""References to groups in the replacement of ``regexp_replace``.
-
-DataFusion reads ``'$1_$2'`` as the groups ``1_`` and ``2``, and inserts nothing for a group that
-the pattern lacks. That replacement becomes ``'${1}_${2}'``, and ``'$USD'`` is refused.
-"""
+"""Corrects the references to groups in the replacement text of ``regexp_replace``."""
 
 from __future__ import annotations
 
@@ -16,38 +12,52 @@ from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
 
 _REFERENCE: Final = re.compile(r"\$(\$|\d+|\w+|(?=\\))", re.ASCII)
+"""Matches ``$$``, ``$1``, ``$name``, and a dollar sign before a backslash."""
 _GROUP_START: Final = re.compile(r"\\.|(\((?!\?[^P<]))")
-"""The first alternative skips an escaped character."""
+"""Captures the parenthesis that opens a capturing group, and skips escaped characters."""
 
 
-def with_delimited_groups(node: Expr, catalog: Catalog) -> Expr:
-    """Correct a constant replacement. Raises :class:`~laminar.errors.QueryError`."""
+def delimit_group_references(node: Expr, catalog: Catalog) -> Expr:
+    """Put braces around each group that a constant replacement refers to.
+
+    DataFusion reads ``'$1_$2'`` as the groups ``1_`` and ``2``, and inserts nothing for a group
+    that the pattern lacks. So this call gives ``b`` instead of ``a_b``::
+
+        before: regexp_replace('ab', '(a)(b)', '$1_$2')
+        after:  regexp_replace('ab', '(a)(b)', '${1}_${2}')
+
+    Raises :class:`~laminar.errors.QueryError` for a missing group, as in ``'$USD'``.
+    """
     if node.op != "regexp_replace" or len(node.args) < 3 or node.op in catalog.user_functions:
         return node
-    replacement = catalog.constant_text(node.args[2])
-    if "$" not in replacement:
+    value, pattern, replacement, *flags = node.args
+    replacement_text = catalog.constant_text(replacement)
+    if "$" not in replacement_text:
         return node
-    pattern = catalog.constant_text(node.args[1])
+    pattern_text = catalog.constant_text(pattern)
 
-    def delimited(reference: re.Match[str]) -> str:
+    def delimit(reference: re.Match[str]) -> str:
         group = reference[1]
-        if group in ("$", ""):  # DataFusion would join the dollar sign of $\1 with its own ${1}
+        if group in ("$", ""):
+            # DataFusion turns \1 into ${1}, so the dollar sign of $\1 must be escaped too.
             return "$$"
-        if pattern and not _may_have_group(pattern, group):
+        if pattern_text and not _may_have_group(pattern_text, group):
             raise QueryError(
-                f"invalid query: the pattern {pattern!r} of regexp_replace has no group ${group}: "
+                f"invalid query: the pattern {pattern_text!r} of regexp_replace "
+                f"has no group ${group}: "
                 "write $$ for a dollar sign, and ${1} for a group that other text follows"
             )
-        return f"${{{group}}}"
+        return "${" + group + "}"
 
-    corrected = _REFERENCE.sub(delimited, replacement)
-    if corrected == replacement:
+    corrected_text = _REFERENCE.sub(delimit, replacement_text)
+    if corrected_text == replacement_text:
         return node
     catalog.faults.add(Fault.PATTERN)
-    return node.over([*node.args[:2], ex.string(corrected), *node.args[3:]])
+    return node.over([value, pattern, ex.string(corrected_text), *flags])
 
 
-def _may_have_group(pattern: str, group: str) -> bool:
+def _may_have_group(pattern_text: str, group: str) -> bool:
     if group.isdecimal():
-        return int(group) <= _GROUP_START.findall(pattern).count("(")
-    return f"<{group}>" in pattern
+        group_count = _GROUP_START.findall(pattern_text).count("(")
+        return int(group) <= group_count
+    return f"<{group}>" in pattern_text

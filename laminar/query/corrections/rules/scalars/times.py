@@ -1,7 +1,11 @@
-"""Rules for each node of an expression: dates, durations and time zones."""
+"""Corrects arithmetic, casts and comparisons of dates, durations and timestamps.
+
+In the examples, ``tokyo`` is the timestamp 2024-03-30 00:00 in the zone Asia/Tokyo.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import permutations
 from typing import Final
 
@@ -13,144 +17,215 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr, defined
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
-from laminar.query.corrections.rules.equality.canonical import NANOSECONDS
+from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
 
-_UTC: Final = (None, "UTC", "+00:00", "Etc/UTC")
-_NOW: Final = ("now", "current_timestamp")
+_UTC_ZONES: Final = ("UTC", "+00:00", "Etc/UTC")
+_NOW_FUNCTIONS: Final = ("now", "current_timestamp")
+_COMPARISONS: Final = (*ex.COMPARISONS, "IN")
 _CHOICES: Final = ("CASE", "coalesce", "nvl", "ifnull", "nullif", "greatest", "least")
-_MIXING: Final = (*ex.COMPARISONS, *_CHOICES, "IN", "-", "ATTIMEZONE")
-_FIELD_LIMITS: Final = {"hour": 24, "minute": 60, "second": 60}
+_ZONE_MIXING_OPERATORS: Final = (*_COMPARISONS, *_CHOICES, "-", "ATTIMEZONE")
+_MODULUS_BY_FIELD: Final = {"hour": 24, "minute": 60, "second": 60}
+_NAIVE_TIMESTAMP: Final = "Timestamp(Microsecond, None)"
 
 
-def date_with_time(node: Expr, catalog: Catalog) -> Expr:
-    """A date plus an interval is a date in DataFusion, which loses the hours."""
-    if node.op not in ("+", "-") or not any(pat.is_date(catalog.type_of(it)) for it in node.args):
-        return node
-    if not any(_has_time(arg, catalog) for arg in node.args):
-        return node
-    catalog.faults.add(Fault.TIME)
-    return node.over(
-        ex.cast(arg, "Timestamp(Microsecond, None)") if pat.is_date(catalog.type_of(arg)) else arg
-        for arg in node.args
-    )
+def keep_hours_added_to_date(node: Expr, catalog: Catalog) -> Expr:
+    """Cast a date to a timestamp before an interval with a time part is added or subtracted.
 
+    In DataFusion a date plus an interval is a date, so this sum is just ``day``::
 
-def duration_field(node: Expr, catalog: Catalog) -> Expr:
-    """The hours of a difference of timestamps include its days in DataFusion."""
-    if node.op not in ("date_part", "datepart") or not node.args[1:]:
-        return node
-    limit = _FIELD_LIMITS.get((ex.string_of(node.args[0]) or "").lower().removesuffix("s"))
-    if limit is None or not pat.is_duration(catalog.type_of(node.args[1])):
-        return node
-    catalog.faults.add(Fault.TIME)
-    return ex.infix("%", node, ex.cast(ex.number(limit), "Int32"))
-
-
-def local_time(node: Expr, catalog: Catalog) -> Expr:
-    """A cast that removes a time zone gives the time in UTC in DataFusion."""
-    if node.op != "CAST" or _zone(node.args[0], catalog) in _UTC or _is_instant(node):
-        return node
-    if not pat.is_timestamp(target := catalog.type_of(node)) or target.tz:
-        return node
-    catalog.faults.add(Fault.TIME)
-    return node.over([ex.call("to_local_time", node.args[0])])
-
-
-def common_zone(node: Expr, catalog: Catalog) -> Expr:
-    """Beside a timestamp with a zone, dates and timestamps without one are local times.
-
-    Exceptions are ``now()`` and TIMESTAMPTZ, which are in UTC where DataFusion gives them no zone.
+        before: day + INTERVAL '5 hours'
+        after:  CAST(day AS TIMESTAMP) + INTERVAL '5 hours'
     """
-    if node.op not in _MIXING:
+    if node.op not in ("+", "-"):
         return node
-    zones = [zone for arg in node.args if (zone := _zone(arg, catalog)) not in _UTC]
-    if not zones and node.op != "ATTIMEZONE":
+    if not any(pat.is_date(catalog.type_of(operand)) for operand in node.args):
         return node
-
-    def zoned(value: Expr) -> Expr:
-        kind = catalog.type_of(value)
-        if pat.is_date(kind) and zones:
-            local = ex.cast(value, "Timestamp(Microsecond, None)")
-            return unsimplified(ex.cast(local, catalog.name_of(pa.timestamp("us", zones[0]))))
-        if not pat.is_timestamp(kind) or kind.tz:
-            return value
-        if _is_instant(value):
-            return ex.cast(value, catalog.name_of(pa.timestamp(kind.unit, "UTC")))
-        is_misread = zones and node.op not in (*ex.COMPARISONS, "IN")
-        return (
-            ex.cast(value, catalog.name_of(pa.timestamp(kind.unit, zones[0])))
-            if is_misread
-            else value
-        )
-
-    if (changed := node.over(map(zoned, node.args))) == node:
+    if not any(_may_have_time_part(operand, catalog) for operand in node.args):
         return node
     catalog.faults.add(Fault.TIME)
-    return changed
+    operands = []
+    for operand in node.args:
+        if pat.is_date(catalog.type_of(operand)):
+            operands.append(ex.cast(operand, _NAIVE_TIMESTAMP))
+        else:
+            operands.append(operand)
+    return node.over(operands)
 
 
-def distant_dates(node: Expr, catalog: Catalog) -> Expr:
-    """A date is compared with a timestamp in nanoseconds, which end in the year 2262."""
-    if node.op not in ex.COMPARISONS:
-        return node
-    kinds = [catalog.type_of(arg) for arg in node.args]
-    for (date, kind), (other, other_kind) in permutations(zip(node.args, kinds, strict=True)):
-        if not pat.is_date(kind) or date.is_constant or not pat.is_timestamp(other_kind):
-            continue
-        if NANOSECONDS[other_kind.unit] > 1 or other.op in _NOW:
-            catalog.faults.add(Fault.TIME)
-            common = catalog.name_of(pa.timestamp("us", other_kind.tz))
-            return node.over(ex.cast(arg, common) for arg in node.args)
-    return node
-
-
-def timestamp_bounds(node: Expr, catalog: Catalog) -> Expr:
-    """A constant is cast to the type of a column, which drops further digits, or its zone."""
-    if node.op not in (*ex.COMPARISONS, "IN"):
-        return node
-    values = [arg for arg in node.args if not arg.is_constant]
-    if len(values) != 1 or not pat.is_timestamp(kind := catalog.type_of(values[0])):
-        return node
-    constants = [arg for arg in node.args if arg.is_constant]
-    zones = [zone for it in constants if (zone := _zone(it, catalog)) not in _UTC]
-    is_finer = any(_is_finer(it, kind.unit, catalog) for it in constants)
-    if not (is_finer or (zones and kind.tz is None)):
-        return node
-    catalog.faults.add(Fault.TIME)
-    common = catalog.name_of(
-        pa.timestamp("ns" if is_finer else kind.unit, kind.tz or next(iter(zones), None))
-    )
-    return node.over(unsimplified(ex.cast(it, common)) if it in values else it for it in node.args)
-
-
-def _is_finer(constant: Expr, unit: str, catalog: Catalog) -> bool:
-    if unit == "ns" or not ("." in constant.key or constant.has("PARAMETER")):
+def _may_have_time_part(value: Expr, catalog: Catalog) -> bool:
+    """Whether ``value`` is an interval or a duration that is not known to be whole days."""
+    data_type = catalog.type_of(value)
+    if not (pat.is_interval(data_type) or pat.is_duration(data_type)):
         return False
-    count = catalog.value_of(ex.cast(ex.cast(constant, "Timestamp(Nanosecond, None)"), "Int64"))
-    return bool(count and count % NANOSECONDS[unit])
-
-
-def _has_time(value: Expr, catalog: Catalog) -> bool:
-    kind, value = catalog.type_of(value), defined(value)
-    if not (pat.is_interval(kind) or pat.is_duration(kind)):
-        return False
-    if value.is_constant:
-        length = catalog.value_of(ex.cast(value, "Interval(MonthDayNano)"))
-        return length is not None and length.nanoseconds != 0
-    if value.op == "CAST" and value.args[0].op == "||":  # as in (n || ' days')::interval
-        unit = (ex.string_of(value.args[0].args[-1]) or "").strip().lower().removesuffix("s")
+    definition = defined(value)
+    if definition.is_constant:
+        interval = catalog.value_of(ex.cast(definition, "Interval(MonthDayNano)"))
+        return interval is not None and interval.nanoseconds != 0
+    if definition.op == "CAST" and definition.args[0].op == "||":  # as in (n || ' days')::interval
+        suffix = ex.string_of(definition.args[0].args[-1]) or ""
+        unit = suffix.strip().lower().removesuffix("s")
         return unit not in ("day", "week", "month", "year")
     return True
 
 
-def _zone(value: Expr, catalog: Catalog) -> str | None:
-    kind = catalog.type_of(value)
-    return kind.tz if pat.is_timestamp(kind) else None
+def correct_duration_field(node: Expr, catalog: Catalog) -> Expr:
+    """Exclude the larger units from the hours, minutes or seconds of a duration.
+
+    For timestamps that are two days and three hours apart, DataFusion gives 51 instead of 3::
+
+        before: extract(hour FROM a - b)
+        after:  extract(hour FROM a - b) % 24
+    """
+    if node.op not in ("date_part", "datepart") or len(node.args) < 2:
+        return node
+    field = ex.string_of(node.args[0]) or ""
+    modulus = _MODULUS_BY_FIELD.get(field.lower().removesuffix("s"))
+    if modulus is None or not pat.is_duration(catalog.type_of(node.args[1])):
+        return node
+    catalog.faults.add(Fault.TIME)
+    return ex.infix("%", node, ex.cast(ex.number(modulus), "Int32"))
+
+
+def cast_to_local_time(node: Expr, catalog: Catalog) -> Expr:
+    """Make a cast that removes a time zone keep the local time.
+
+    DataFusion gives the time in UTC, here 2024-03-29 15:00::
+
+        before: CAST(tokyo AS TIMESTAMP)
+        after:  CAST(to_local_time(tokyo) AS TIMESTAMP)
+    """
+    if node.op != "CAST":
+        return node
+    operand = node.args[0]
+    if _first_local_zone([operand], catalog) is None or _is_instant(node):
+        return node
+    target_type = catalog.type_of(node)
+    if not pat.is_timestamp(target_type) or target_type.tz:
+        return node
+    catalog.faults.add(Fault.TIME)
+    return node.over([ex.call("to_local_time", operand)])
+
+
+def unify_time_zones(node: Expr, catalog: Catalog) -> Expr:
+    """Read dates and timestamps without a zone as local times of the zone that they meet.
+
+    DataFusion reads them as UTC, so this condition is false::
+
+        before: tokyo = DATE '2024-03-30'
+        after:  tokyo = unsimplified(CAST(DATE '2024-03-30' AS TIMESTAMP) AT TIME ZONE 'Asia/Tokyo')
+
+    The exceptions are ``now()`` and TIMESTAMPTZ, which are in UTC even where DataFusion gives
+    them no zone.
+    """
+    if node.op not in _ZONE_MIXING_OPERATORS:
+        return node
+    zone = _first_local_zone(node.args, catalog)
+    if zone is None and node.op != "ATTIMEZONE":
+        return node
+
+    def add_zone(operand: Expr) -> Expr:
+        data_type = catalog.type_of(operand)
+        if pat.is_date(data_type) and zone is not None:
+            midnight = ex.cast(operand, _NAIVE_TIMESTAMP)
+            return unsimplified(ex.cast(midnight, catalog.name_of(pa.timestamp("us", zone))))
+        if not pat.is_timestamp(data_type) or data_type.tz:
+            return operand
+        if _is_instant(operand):
+            return ex.cast(operand, catalog.name_of(pa.timestamp(data_type.unit, "UTC")))
+        if zone is not None and node.op not in _COMPARISONS:  # comparisons read it correctly
+            return ex.cast(operand, catalog.name_of(pa.timestamp(data_type.unit, zone)))
+        return operand
+
+    corrected = node.over(map(add_zone, node.args))
+    if corrected == node:
+        return node
+    catalog.faults.add(Fault.TIME)
+    return corrected
+
+
+def compare_dates_in_microseconds(node: Expr, catalog: Catalog) -> Expr:
+    """Compare a date with a timestamp in microseconds.
+
+    DataFusion compares in nanoseconds, which end in 2262, so it fails for the day 9999-12-31::
+
+        before: ts < day
+        after:  CAST(ts AS TIMESTAMP(6)) < CAST(day AS TIMESTAMP(6))
+    """
+    if node.op not in ex.COMPARISONS:
+        return node
+    types = {operand: catalog.type_of(operand) for operand in node.args}
+    for date, timestamp in permutations(node.args):
+        timestamp_type = types[timestamp]
+        if not pat.is_date(types[date]) or date.is_constant or not pat.is_timestamp(timestamp_type):
+            continue
+        if timestamp_type.unit != "ns" or timestamp.op in _NOW_FUNCTIONS:
+            catalog.faults.add(Fault.TIME)
+            common_type = catalog.name_of(pa.timestamp("us", timestamp_type.tz))
+            return node.over(ex.cast(operand, common_type) for operand in node.args)
+    return node
+
+
+def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
+    """Cast a timestamp to the precision and zone of the constants that it is compared with.
+
+    DataFusion casts the constant to the column's type, which drops further digits, or the zone.
+    So for a column of microseconds, this condition is true at midnight::
+
+        before: ts >= TIMESTAMP '2024-03-30 00:00:00.0000005'
+        after:  unsimplified(CAST(ts AS TIMESTAMP(9))) >= TIMESTAMP '2024-03-30 00:00:00.0000005'
+    """
+    if node.op not in _COMPARISONS:
+        return node
+    variables = [operand for operand in node.args if not operand.is_constant]
+    if len(variables) != 1:
+        return node
+    [variable] = variables
+    data_type = catalog.type_of(variable)
+    if not pat.is_timestamp(data_type):
+        return node
+
+    constants = [operand for operand in node.args if operand.is_constant]
+    constant_zone = _first_local_zone(constants, catalog)
+    loses_digits = any(_is_finer_than(constant, data_type.unit, catalog) for constant in constants)
+    loses_zone = constant_zone is not None and data_type.tz is None
+    if not (loses_digits or loses_zone):
+        return node
+
+    catalog.faults.add(Fault.TIME)
+    common_type = pa.timestamp(
+        "ns" if loses_digits else data_type.unit, data_type.tz or constant_zone
+    )
+    converted = unsimplified(ex.cast(variable, catalog.name_of(common_type)))
+    operands = list(node.args)
+    operands[operands.index(variable)] = converted
+    return node.over(operands)
+
+
+def _is_finer_than(constant: Expr, unit: str, catalog: Catalog) -> bool:
+    """Whether the timestamp ``constant`` has digits that ``unit`` cannot hold."""
+    may_have_fraction = "." in constant.key or constant.has("PARAMETER")
+    if unit == "ns" or not may_have_fraction:
+        return False
+    timestamp = ex.cast(constant, "Timestamp(Nanosecond, None)")
+    nanoseconds: int | None = catalog.value_of(ex.cast(timestamp, "Int64"))
+    return nanoseconds is not None and nanoseconds % NANOSECONDS_PER_UNIT[unit] != 0
+
+
+def _first_local_zone(values: Sequence[Expr], catalog: Catalog) -> str | None:
+    """Return the first time zone other than UTC among the types of ``values``."""
+    types = [catalog.type_of(value) for value in values]
+    for data_type in types:
+        if pat.is_timestamp(data_type) and data_type.tz not in (None, *_UTC_ZONES):
+            return str(data_type.tz)
+    return None
 
 
 def _is_instant(value: Expr) -> bool:
-    value = defined(value)
-    if value.op in ("+", "-"):
-        return sum(map(_is_instant, value.args)) == 1 and "INTERVAL" in value.key
-    is_zoned = "TIMESTAMPTZ" in value.template or "WITH TIME ZONE" in value.template
-    return value.op in _NOW or (is_zoned and value.op in ("CAST", "TYPEDSTRING"))
+    """Whether ``value`` is ``now()`` or a TIMESTAMPTZ, possibly shifted by an interval."""
+    definition = defined(value)
+    if definition.op in ("+", "-"):
+        instants = list(filter(_is_instant, definition.args))
+        return len(instants) == 1 and "INTERVAL" in definition.key
+    if definition.op in ("CAST", "TYPEDSTRING"):
+        return "TIMESTAMPTZ" in definition.template or "WITH TIME ZONE" in definition.template
+    return definition.op in _NOW_FUNCTIONS

@@ -1,8 +1,4 @@
-"""Division of unsigned 64-bit integers.
-
-DataFusion mixes them with signed integers as decimals, so ``(id - 1) / 10`` would have a fraction.
-It becomes ``CAST((n - n % 10) / 10 AS DECIMAL(38, 0))``, where ``n`` is ``id - 1``.
-"""
+"""Keeps the division of unsigned 64-bit integers an integer division."""
 
 from __future__ import annotations
 
@@ -16,36 +12,51 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr, Subquery, defined
 from laminar.query.corrections.faults import Fault
 
-_KEEPING_INTEGERS: Final = (
+_INTEGER_PRESERVING: Final = (
     *("+", "-", "*", "%", "NEGATIVE", "abs", "CASE", "UNION"),
     *("coalesce", "ifnull", "nvl", "nullif", "greatest", "least"),
     *("sum", "min", "max", "any_value", "first_value", "last_value", "nth_value", "lag", "lead"),
 )
+"""Operators and functions whose result is an integer if their operands are."""
+
 _QUOTIENT: Final = "QUOTIENT"
+"""Marks a corrected division, so that a division of its result is corrected too."""
 
 
-def integer_division(node: Expr, catalog: Catalog) -> Expr:
-    """Truncate the quotient if ``node`` divides two integers as decimals."""
+def truncate_integer_division(node: Expr, catalog: Catalog) -> Expr:
+    """Truncate the quotient if ``node`` divides two integers as decimals.
+
+    DataFusion coerces a mix of unsigned 64-bit and signed integers to decimals. So for the
+    unsigned ``id`` 25 and the signed ``n`` 10, both divisions give 2.5 instead of 2::
+
+        before: id / 10
+        after:  id / CAST(10 AS BIGINT UNSIGNED)
+
+        before: id / n
+        after:  CAST((id - id % n) / n AS DECIMAL(38, 0))
+    """
     if node.op != "/" or not pat.is_decimal(catalog.type_of(node)):
         return node
-    if any(_is_true_decimal(operand, catalog) for operand in node.args):
+    dividend, divisor = node.args
+    if _is_true_decimal(dividend, catalog) or _is_true_decimal(divisor, catalog):
         return node
     catalog.faults.add(Fault.UNSIGNED)
-    dividend, divisor = node.args
     if catalog.type_of(dividend) == pa.uint64() and divisor.key.isdecimal():
         return node.over([dividend, ex.cast(divisor, "UInt64")])
-    multiple = ex.infix("-", dividend, ex.infix("%", dividend, divisor))
-    quotient = ex.cast(ex.infix("/", multiple, divisor), "Decimal128(38, 0)")
+    remainder = ex.infix("%", dividend, divisor)
+    exact_multiple = ex.infix("-", dividend, remainder)
+    quotient = ex.cast(ex.infix("/", exact_multiple, divisor), "Decimal128(38, 0)")
     return Expr(_QUOTIENT, "{0}", [quotient])
 
 
 def _is_true_decimal(value: Expr, catalog: Catalog) -> bool:
-    """Whether it is a decimal for another reason than a mix of integer types."""
-    kind, node = catalog.type_of(value), defined(value)
-    if not pat.is_decimal(kind) or node.op == _QUOTIENT:
+    """Whether ``value`` is a decimal for another reason than a mix of integer types."""
+    data_type = catalog.type_of(value)
+    definition = defined(value)
+    if not pat.is_decimal(data_type) or definition.op == _QUOTIENT:
         return False
-    if isinstance(node, Subquery):
-        return _is_true_decimal(node.relation.columns[0], catalog)
-    if kind.scale or node.op not in _KEEPING_INTEGERS:
+    if isinstance(definition, Subquery):
+        return _is_true_decimal(definition.relation.columns[0], catalog)
+    if data_type.scale or definition.op not in _INTEGER_PRESERVING:
         return True
-    return any(_is_true_decimal(operand, catalog) for operand in node.args)
+    return any(_is_true_decimal(operand, catalog) for operand in definition.args)

@@ -1,1 +1,6 @@
-"""Rules for subqueries."""
+"""Turns subqueries into ordinary joins.
+
+- ``lowering``: replaces ``EXISTS``, ``IN``, ``ANY`` and scalar subqueries with lateral joins.
+- ``decorrelation``: replaces a lateral join with a join of two independent relations.
+- ``domain``: the general method of decorrelation, for joins that no simpler method covers.
+"""

@@ -1,41 +1,56 @@
-"""Doubles as 256-bit integers, whose sums are exact in any order."""
+"""Represents doubles as 256-bit integers, whose sums are exact in any order.
+
+A double is multiplied by a power of two, the *scale*, and cast to :data:`INT256`. That works only
+for a limited range of magnitudes. Any other value fails the query with ``EXTREME_VALUE``, and the
+query restarts with ``expects_extreme_values``, which avoids fixed point.
+"""
 
 from __future__ import annotations
 
 import math
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.rules.barriers import failing
+from laminar.query.corrections.rules.barriers import fail_if
 from laminar.query.corrections.rules.equality.canonical import float_literal
 from laminar.query.engine import EXTREME_VALUE
 
-INTEGER: Final = "Decimal256(76, 0)"
+INT256: Final = "Decimal256(76, 0)"
+
+
+class MagnitudeRange(NamedTuple):
+    """The absolute values, apart from 0, that a fixed-point format accepts."""
+
+    smallest: float
+    largest: float
 
 
 def double(value: float) -> Expr:
-    """A constant."""
+    """Return a constant of type DOUBLE."""
     return float_literal(repr(value), pa.float64())
 
 
 def is_finite(value: Expr) -> Expr:
-    """NaN without a sign is greater than infinity."""
+    """Return the condition that the double ``value`` is neither infinite nor NaN."""
+    # In DataFusion, a NaN without a sign is greater than infinity.
     return ex.infix("<", ex.call("abs", value), double(math.inf))
 
 
-def scaled(value: Expr, one: float, sizes: tuple[float, float]) -> Expr:
-    """``value`` times ``one``, or 0 for NaN and infinity.
+def scale_up(value: Expr, scale: float, magnitudes: MagnitudeRange) -> Expr:
+    """Return the double ``value * scale``, or 0 for NaN and infinity.
 
-    A magnitude outside ``sizes``, other than 0, makes the query start again without fixed point.
+    A value outside ``magnitudes`` makes the query restart without fixed point.
     """
-    size, (least, most) = ex.call("abs", value), map(double, sizes)
-    is_tiny = ex.all_of([ex.infix(">", size, double(0)), ex.infix("<", size, least)])
-    is_extreme = ex.infix("OR", is_tiny, ex.infix(">", size, most))
+    magnitude = ex.call("abs", value)
+    is_nonzero = ex.infix(">", magnitude, double(0))
+    is_too_small = ex.all_of([is_nonzero, ex.infix("<", magnitude, double(magnitudes.smallest))])
+    is_too_large = ex.infix(">", magnitude, double(magnitudes.largest))
+    is_extreme = ex.infix("OR", is_too_small, is_too_large)
     return ex.case(
         *(ex.negated(is_finite(value)), double(0)),
-        *(is_extreme, failing(is_extreme, EXTREME_VALUE, value)),
-        ex.infix("*", value, double(one)),
+        *(is_extreme, fail_if(is_extreme, EXTREME_VALUE, value)),
+        ex.infix("*", value, double(scale)),
     )

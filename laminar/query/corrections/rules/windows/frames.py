@@ -1,13 +1,8 @@
-"""Windows that are ordered by a time of day, a duration, bytes or a struct.
-
-DataFusion refuses a RANGE frame for these keys, also the default one. Without an offset, a GROUPS
-frame has the same rows, so ``sum(x) OVER (ORDER BY time)`` gets ``GROUPS UNBOUNDED PRECEDING``.
-"""
+"""Supports windows that are ordered by a time of day, a duration, bytes or a struct."""
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
 
 import pyarrow as pa
 import pyarrow.types as pat
@@ -21,34 +16,49 @@ from laminar.query.corrections.binding.calls import DEFAULT_FRAME
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.equality.canonical import is_plain_list
 
-_RANGE_KEYS: Final = (is_number, is_text, pat.is_boolean, pat.is_date, pat.is_timestamp)
 
+def replace_unsupported_frames(rows: Relation, catalog: Catalog) -> Relation:
+    """Replace ``RANGE`` with ``GROUPS`` where DataFusion does not support the sort key's type.
 
-def with_supported_frames(rows: Relation, catalog: Catalog) -> Relation:
-    """A rule for each operator."""
+    DataFusion fails such a query even for the default frame. Without an offset, both kinds of
+    frame have the same rows::
+
+        before: sum(x) OVER (ORDER BY time_of_day)
+        after:  sum(x) OVER (ORDER BY time_of_day GROUPS UNBOUNDED PRECEDING)
+
+    Raises :class:`~laminar.errors.QueryError` if the frame has an offset.
+    """
     if not isinstance(rows, Window):
         return rows
-    calls = ((result, _with_supported_frame(call, catalog)) for result, call in rows.calls)
-    return replace(rows, calls=tuple(calls))
+    calls = tuple((output, _replace_frame(call, catalog)) for output, call in rows.calls)
+    return replace(rows, calls=calls)
 
 
-def _with_supported_frame(call: Call, catalog: Catalog) -> Call:
+def _replace_frame(call: Call, catalog: Catalog) -> Call:
     frame = call.frame or DEFAULT_FRAME
     if not call.order or not frame.startswith("RANGE"):
         return call
-    kind = catalog.type_of(call.order[0].value)
-    if _supports_range(kind):
+    key_type = catalog.type_of(call.order[0].value)
+    if _supports_range(key_type):
         return call
     if call.has_range_offset:
         raise QueryError(
-            f"invalid query: RANGE with an offset is not supported for a key of type {kind}: "
+            f"invalid query: RANGE with an offset is not supported for a key of type {key_type}: "
             "order by a number, such as extract(epoch from key)"
         )
     catalog.faults.add(Fault.WINDOW)
     return replace(call, frame=frame.replace("RANGE", "GROUPS"))
 
 
-def _supports_range(kind: pa.DataType) -> bool:
-    if pat.is_dictionary(kind):
-        kind = kind.value_type
-    return pat.is_null(kind) or is_plain_list(kind) or any(test(kind) for test in _RANGE_KEYS)
+def _supports_range(key_type: pa.DataType) -> bool:
+    if pat.is_dictionary(key_type):
+        key_type = key_type.value_type
+    return (
+        pat.is_null(key_type)
+        or is_plain_list(key_type)
+        or is_number(key_type)
+        or is_text(key_type)
+        or pat.is_boolean(key_type)
+        or pat.is_date(key_type)
+        or pat.is_timestamp(key_type)
+    )

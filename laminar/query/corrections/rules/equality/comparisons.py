@@ -1,0 +1,135 @@
+"""Makes comparisons of floats and intervals use their :mod:`.canonical` forms."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.rules.equality.canonical import (
+    canonical,
+    has_nested_floats,
+    length_in_nanoseconds,
+)
+from laminar.query.corrections.rules.lineage import is_source_column, lineage
+
+_CHOICES: Final = ("nullif", "greatest", "least")
+"""Functions that compare their arguments to choose a result."""
+_NAN_FREE_OPERATORS: Final = (
+    *("COLUMN", "NUMBER", "SUBQUERY", "UNION", "CASE"),
+    *("+", "-", "*", "avg", "sum"),
+)
+"""Operators that give no NaN if their operands are ordinary numbers."""
+
+
+def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
+    """Compare floats and intervals by value.
+
+    In DataFusion a NaN with a sign bit is less than every number, so it fails this condition::
+
+        before: x > 100
+        after:  canonical(x) > 100
+
+    DataFusion compares intervals field by field, so this condition is false::
+
+        before: INTERVAL '1 day' = INTERVAL '24 hours'
+        after:  canonical(INTERVAL '1 day') = canonical(INTERVAL '24 hours')
+    """
+    is_choice = node.op in _CHOICES and len(node.args) > 1
+    is_comparison = node.op in (*ex.COMPARISONS, "IN")
+    if not (is_choice or is_comparison) or node.op in catalog.user_functions:
+        return node
+    operand_types = [catalog.type_of(operand) for operand in node.args]
+    if not any(map(_needs_canonical_form, operand_types)):
+        return node
+
+    if node.op == "nullif":
+        return _expand_nullif(node, catalog)
+    if any(map(pat.is_interval, operand_types)):
+        if is_choice:
+            return _expand_greatest_or_least(node, catalog)
+        return node.over(length_in_nanoseconds(operand, catalog) for operand in node.args)
+    if not any(_may_be_nan_or_negative_zero(operand, catalog) for operand in node.args):
+        return node
+
+    corrected = node.over(_comparable_floats(node.args, catalog))
+    if is_choice and catalog.type_of(corrected) != catalog.type_of(node):
+        return ex.cast(corrected, catalog.name_of(catalog.type_of(node)))
+    has_literal_upper_bound = node.op in ("<", "<=", "=") and node.args[1].op == "NUMBER"
+    if has_literal_upper_bound and pat.is_float64(operand_types[0]):
+        # Statistics skip row groups only by the original condition. Keeping it is safe here,
+        # because NaN fails the corrected condition anyway.
+        return ex.all_of([corrected, node])
+    return corrected
+
+
+def _needs_canonical_form(data_type: pa.DataType) -> bool:
+    return pat.is_floating(data_type) or pat.is_interval(data_type) or has_nested_floats(data_type)
+
+
+def _expand_nullif(node: Expr, catalog: Catalog) -> Expr:
+    """Write ``nullif(a, b)`` as a ``CASE``, if ``a = b`` needs a correction."""
+    equality = ex.infix("=", *node.args)
+    corrected_equality = correct_comparison(equality, catalog)
+    if corrected_equality == equality:
+        return node
+    first, second = node.args[:2]
+    first_in_common_type = ex.call("coalesce", first, ex.case(ex.FALSE, second))
+    return ex.case(corrected_equality, ex.NULL, first_in_common_type)
+
+
+def _expand_greatest_or_least(node: Expr, catalog: Catalog) -> Expr:
+    """Write ``greatest`` or ``least`` as nested ``CASE``, with corrected comparisons."""
+    operator = ">" if node.op == "greatest" else "<"
+    best, *candidates = node.args
+    for candidate in candidates:
+        is_better = correct_comparison(ex.infix(operator, candidate, best), catalog)
+        best = ex.case(is_better, candidate, ex.call("coalesce", best, candidate))
+    return best
+
+
+def _comparable_floats(operands: Sequence[Expr], catalog: Catalog) -> list[Expr]:
+    """Return the canonical operands, cast so that DataFusion's own coercion rounds none of them.
+
+    DataFusion would round a float to a decimal, and an integer to single precision.
+    """
+    in_single_precision = _compares_in_single_precision(operands, catalog)
+    comparable = []
+    for operand in operands:
+        data_type = catalog.type_of(operand)
+        converted = operand
+        if in_single_precision:
+            if operand.op == "NUMBER":
+                converted = ex.cast(operand, "Float32")
+        elif pat.is_decimal(data_type) or pat.is_float32(data_type):
+            converted = ex.cast(operand, "Float64")
+        comparable.append(canonical(converted, catalog))
+    return comparable
+
+
+def _compares_in_single_precision(operands: Sequence[Expr], catalog: Catalog) -> bool:
+    """Whether the operands are 32-bit floats, and literals with a decimal point.
+
+    A literal such as 0.1 means the nearest value of the type that it is compared with.
+    """
+    types = {catalog.type_of(operand) for operand in operands if operand.op != "NUMBER"}
+    if types != {pa.float32()}:
+        return False
+    return all("." in operand.key for operand in operands if operand.op == "NUMBER")
+
+
+def _may_be_nan_or_negative_zero(value: Expr, catalog: Catalog) -> bool:
+    """Whether ``value`` can be or contain NaN or -0.0, as far as its lineage tells."""
+    data_type = catalog.type_of(value)
+    if not pat.is_floating(data_type):
+        return has_nested_floats(data_type)
+    for node in lineage(value):
+        may_have_any_value = node.op not in _NAN_FREE_OPERATORS or is_source_column(node)
+        if may_have_any_value and pat.is_floating(catalog.type_of(node)):
+            return True
+    return False

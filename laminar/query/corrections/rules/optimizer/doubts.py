@@ -1,0 +1,166 @@
+"""Finds the columns that DataFusion may wrongly take for constant, sorted or unique.
+
+Such a column is *doubtful*. A doubt arises at one operator, and spreads upwards to every column
+that is computed from the doubtful one. :mod:`.keys` hides doubtful columns where they are keys.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.expressions import Column, Expr, defined
+from laminar.query.corrections.algebra.relations import (
+    Aggregate,
+    Filter,
+    Join,
+    Project,
+    Relation,
+    Sort,
+    Union,
+    Window,
+)
+from laminar.query.corrections.rules.lineage import lineage, lineage_columns
+
+_MANY_TO_ONE: Final = ("CAST", "arrow_cast", "/", "*")
+"""Operators ``f`` for which DataFusion concludes from ``f(x) = 1`` that ``x`` is constant."""
+_ASCENDING_FUNCTIONS: Final = ("row_number", "rank", "dense_rank")
+
+
+class Doubts(NamedTuple):
+    """The columns of a relation, by what DataFusion may take them for."""
+
+    constant: frozenset[Column]
+    """Columns that may pass for constant."""
+    sorted: frozenset[Column]
+    """Columns that may pass for sorted, including all of ``constant``."""
+    unique: frozenset[Column]
+    """The keys of an aggregation, and row numbers."""
+    repeated: frozenset[Column]
+    """The ``unique`` columns that a join may have repeated since. DataFusion takes groups by such
+    a column and further keys for unique by that column alone."""
+
+
+class DoubtAnalysis:
+    """Computes and caches the :class:`Doubts` of the relations of the query ``root``."""
+
+    def __init__(self, root: Relation) -> None:
+        self._pinned_columns = _columns_pinned_by_conditions(root)
+        self._doubts: dict[Relation, Doubts] = {}
+
+    def doubts_about(self, rows: Relation) -> Doubts:
+        """Return the doubtful columns in the output of ``rows``."""
+        for relation in rel.walk(rows):
+            if relation not in self._doubts:
+                self._doubts[relation] = self._derive(relation)
+        return self._doubts[rows]
+
+    def _derive(self, rows: Relation) -> Doubts:
+        """Combine the doubts that ``rows`` inherits from its inputs with the ones that it adds."""
+        inputs = [self._doubts[child] for child in rows.inputs]
+        constant = _inherit(rows, [doubts.constant for doubts in inputs])
+        ordered = _inherit(rows, [doubts.sorted for doubts in inputs])
+        unique = _inherit(rows, [doubts.unique for doubts in inputs])
+        repeated = _inherit(rows, [doubts.repeated for doubts in inputs])
+
+        pinned = self._pinned_columns.intersection(rows.columns)
+        constant = constant.union(_doubtful_constants(rows), pinned)
+        ordered = ordered.union(constant, _doubtful_sort_keys(rows))
+        if isinstance(rows, Aggregate):
+            unique = frozenset(rows.keys)
+            repeated = frozenset()
+        elif isinstance(rows, Join) and rows.kind not in ("semi", "anti"):
+            repeated = unique
+        return Doubts(constant, ordered, unique | unique_row_numbers(rows), repeated)
+
+
+def unique_row_numbers(rows: Relation) -> set[Column]:
+    """Return the columns that ``rows`` computes as ``row_number()`` without ``PARTITION BY``."""
+    row_numbers = set()
+    if isinstance(rows, Window):
+        for output, call in rows.calls:
+            if call.name == "row_number" and not call.partition:
+                row_numbers.add(output)
+    return row_numbers
+
+
+def _columns_pinned_by_conditions(root: Relation) -> set[Column]:
+    """Return the columns that may pass for constant through a condition, wherever it is pushed."""
+    conditions = []
+    for rows in rel.walk(root):
+        if isinstance(rows, Filter | Join):
+            conditions += ex.conjuncts(rows.condition)
+
+    pinned: set[Column] = set()
+    for condition in conditions:
+        for node in lineage(condition):
+            if node.op in _MANY_TO_ONE and len(node.columns) == 1:
+                pinned |= lineage_columns(node)
+    for condition in conditions:
+        if _equates_columns(condition) and not pinned.isdisjoint(condition.args):
+            pinned |= condition.columns
+    return pinned
+
+
+def _equates_columns(condition: Expr) -> bool:
+    return condition.op == "=" and all(isinstance(operand, Column) for operand in condition.args)
+
+
+def _doubtful_constants(rows: Relation) -> tuple[Column, ...]:
+    """Return the columns for which ``rows`` makes DataFusion's knowledge of constants unsafe.
+
+    DataFusion keeps a column constant although an outer join or a grouping set adds nulls to it.
+    DataFusion also omits a sort by a literal from below a join, and then rejects its own plan.
+    """
+    if isinstance(rows, Aggregate) and rows.sets:
+        return rows.keys
+    if not isinstance(rows, Join):
+        return ()
+    columns = tuple(column for column in rows.columns if defined(column).is_constant)
+    if rows.kind in ("right", "full"):
+        columns += rows.left.columns
+    if rows.kind in ("left", "full"):
+        columns += rows.right.columns
+    return columns
+
+
+def _doubtful_sort_keys(rows: Relation) -> tuple[Column, ...]:
+    """Return the columns by which DataFusion cannot safely sort the output of ``rows``."""
+    if isinstance(rows, Window):
+        # A running minimum passes for sorted, although its nulls are not.
+        return tuple(output for output, call in rows.calls if call.name not in _ASCENDING_FUNCTIONS)
+    if isinstance(rows, Union):
+        # A later sort is pushed into each branch, without the keys that are constant there.
+        return rows.columns
+    if isinstance(rows, Sort) and rows.offset:
+        # A later sort is pushed below the offset, together with the limit.
+        return rows.columns
+    if isinstance(rows, Sort) and rows.keys and rows.limit is not None:
+        # A later sort is pushed below the limit's merge, which ignores that sort's further keys.
+        return rows.columns
+    return ()
+
+
+def _inherit(rows: Relation, doubtful_by_input: list[frozenset[Column]]) -> frozenset[Column]:
+    """Return the columns that ``rows`` passes on, or computes, from doubtful input columns."""
+    doubtful = frozenset[Column]().union(*doubtful_by_input)
+    if isinstance(rows, Project):
+        return frozenset(output for output, value in rows.items if _visibly_uses(value, doubtful))
+    if not isinstance(rows, Union):
+        return doubtful.intersection(rows.columns)
+    outputs = set()
+    for branch in rows.branches:
+        for output, column in zip(rows.columns, branch.columns, strict=True):
+            if column in doubtful:
+                outputs.add(output)
+    return frozenset(outputs)
+
+
+def _visibly_uses(value: Expr, columns: frozenset[Column]) -> bool:
+    """Whether ``value`` uses one of ``columns`` outside an ``unknown`` barrier."""
+    if value in columns:
+        return True
+    if value.op == "UNKNOWN":
+        return False
+    return any(_visibly_uses(operand, columns) for operand in value.args)

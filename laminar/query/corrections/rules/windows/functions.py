@@ -1,0 +1,86 @@
+"""Corrects the ``FILTER`` of a window aggregate, and the arguments of ``lead`` and ``lag``."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from decimal import Decimal
+from typing import Final
+
+import pyarrow.types as pat
+
+from laminar.errors import QueryError
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.relations import Call, Key
+from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.windows.moments import MOMENT_PREFIXES
+
+_IGNORING_NULLS: Final = (
+    *rel.IDEMPOTENT,
+    *rel.SUMS,
+    *MOMENT_PREFIXES,
+    "count",
+    "bit_xor",
+    "median",
+)
+"""The prefixes of the aggregates that skip a row whose first argument is null."""
+
+
+def correct_window_call(call: Call, catalog: Catalog) -> Call:
+    """Return an equivalent call that DataFusion gets right, or raise ``QueryError``."""
+    if call.condition != ex.TRUE and call.name.startswith(_IGNORING_NULLS):
+        return _move_filter_into_argument(call, catalog)
+    if call.name in ("lead", "lag"):
+        _refuse_fractional_default(call, catalog)
+        return _reverse_lookahead(call, catalog)
+    return call
+
+
+def _move_filter_into_argument(call: Call, catalog: Catalog) -> Call:
+    """Replace ``FILTER`` with an argument that is null for the excluded rows.
+
+    DataFusion's serialized plans lose the filter, so the query would have to run in one task::
+
+        before: sum(x) FILTER (WHERE ok) OVER w
+        after:  sum(CASE WHEN ok THEN x END) OVER w
+    """
+    catalog.faults.add(Fault.WINDOW)
+    arguments = list(call.args) or [ex.TRUE]  # count(*) has no argument
+    arguments[0] = ex.case(call.condition, arguments[0])
+    return replace(call, args=tuple(arguments), condition=ex.TRUE)
+
+
+def _refuse_fractional_default(call: Call, catalog: Catalog) -> None:
+    """Refuse ``lag(n, 1, 0.5)`` for an integer ``n``, where DataFusion's default would be 0."""
+    if len(call.args) < 3 or not pat.is_integer(catalog.type_of(call.args[0])):
+        return
+    default = catalog.value_of(call.args[2])
+    if isinstance(default, float | Decimal) and default % 1 != 0:
+        raise QueryError(
+            f"invalid query: the default {default} of {call.name} is not an integer: "
+            "cast the first argument to DOUBLE"
+        )
+
+
+def _reverse_lookahead(call: Call, catalog: Catalog) -> Call:
+    """Look back in the reverse order, instead of ahead by several values with ``IGNORE NULLS``.
+
+    Looking ahead, DataFusion misses the values beyond a run of nulls. For the values 5, 6, 7, 8,
+    null, null, 9 and 4, the row of the 7 gets null instead of 9::
+
+        before: lead(x, 2) IGNORE NULLS OVER (ORDER BY i)
+        after:  lag(x, 2) IGNORE NULLS OVER (ORDER BY i DESC)
+    """
+    if not call.ignore_nulls or len(call.args) < 2:
+        return call
+    offset = catalog.value_of(call.args[1])
+    if not isinstance(offset, int):
+        return call
+    values_ahead = offset if call.name == "lead" else -offset
+    if values_ahead <= 1:
+        return call
+    catalog.faults.add(Fault.WINDOW)
+    order = tuple(Key(key.value, not key.descending, not key.nulls_first) for key in call.order)
+    arguments = (call.args[0], ex.number(values_ahead), *call.args[2:])
+    return replace(call, name="lag", args=arguments, order=order)
