@@ -44,26 +44,28 @@ def exact_sum(values):
 @pytest.mark.parametrize("unit", ["rows", "range"])
 @pytest.mark.parametrize(("before", "after"), [(0, 0), (2, 1), (5, -2), (89, 0), (1000, 0)])
 def test_a_sliding_sum_is_that_of_its_own_frame(unit, before, after, tmp_path):
-    rng, values = random.Random(before), []
-    odd = [None, 0.0, math.nan, math.inf, -math.inf, 1e21, -1e21, 1e-26]
-    for value in rng.sample(odd, len(odd)):  # whole frames of each, which fill the counters
+    rng = random.Random(before)
+    values = []
+    special_values = [None, 0.0, math.nan, math.inf, -math.inf, 1e21, -1e21, 1e-26]
+    # Whole frames of each special value fill the counters.
+    for value in rng.sample(special_values, len(special_values)):
         values += [value] * (before + 2)
         values += [rng.uniform(-1, 1) * 10 ** rng.randint(-20, 20) for _ in range(before + 9)][:150]
-    values += rng.choices(odd, k=50)
+    values += rng.choices(special_values, k=50)
     pq.write_table(pa.table({"id": range(len(values)), "x": values}), tmp_path / "t.parquet")
     end = f"{abs(after)} {'following' if after > 0 else 'preceding'}"
     text = f"""select sum(x) over w, avg(x) over w from t
         window w as (order by id {unit} between {before} preceding and {end}) order by id"""
     outcome = run(text, {"t": tmp_path}, workers=1)
     assert (len(outcome.table), outcome.notes) == (len(values), ())
-    for row, found in enumerate(rows_of(outcome.table)):
+    for row, actual in enumerate(rows_of(outcome.table)):
         frame = values[max(0, row - before) : max(0, row + after + 1)]
         frame = [value for value in frame if value is not None]
         if frame:
             expected = exact_sum(frame), exact_sum(frame) / len(frame)
-            assert found == pytest.approx(expected, rel=1e-15, abs=0, nan_ok=True)
+            assert actual == pytest.approx(expected, rel=1e-15, abs=0, nan_ok=True)
         else:
-            assert found == (None, None)
+            assert actual == (None, None)
 
 
 @pytest.mark.parametrize(("unit", "outlier"), [("rows", 1e12), ("range", 1e12), ("rows", 1e40)])
@@ -80,11 +82,12 @@ def test_sliding_statistics_are_those_of_their_own_frames(unit, outlier, tmp_pat
     text = f"select id, {', '.join(items)} from t window w as (order by id {unit} 2 preceding)"
     outcome = run(text, {"t": tmp_path}, workers=1)
     assert_same(outcome.table, duckdb_alone(text, {"t": tmp_path}), ordered=False)
-    assert len(outcome.notes) == (outlier > 1e13)
+    expected_restarts = 1 if outlier > 1e13 else 0
+    assert len(outcome.notes) == expected_restarts
 
 
 @pytest.mark.parametrize("extreme", [1e300, -2e21, 1e-27, 5e-324])
-def test_an_extreme_value_starts_the_query_again(extreme, tmp_path):
+def test_an_extreme_value_restarts_the_query(extreme, tmp_path):
     pq.write_table(pa.table({"id": range(4), "x": [extreme, 0, 1, 2]}), tmp_path / "t.parquet")
     text = "select sum(x) over (order by id rows 1 preceding) from t order by id"
     outcome = run(text, {"t": tmp_path}, workers=1)

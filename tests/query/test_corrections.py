@@ -1,7 +1,7 @@
 """Each correction gives the right answer, and is still needed.
 
 When a release of DataFusion fails ``test_datafusion_alone_is_wrong`` for all queries of a rule,
-delete the rule.
+delete the rule. In a query, ``«a¦b»`` stands for ``a`` in Laminar and for ``b`` in DuckDB.
 """
 
 import pyarrow as pa
@@ -17,7 +17,9 @@ from laminar.query.worker.feeds import Fetch
 from tests.query.generated import dialect
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
-ODD = "(values (1, 1e0), (2, 'NaN'::double), (3, 'inf'::double), (4, 2e0), (5, 4e0)) odd(i, x)"
+NON_FINITE = (
+    "(values (1, 1e0), (2, 'NaN'::double), (3, 'inf'::double), (4, 2e0), (5, 4e0)) odd(i, x)"
+)
 MIDNIGHT = "(timestamp '2024-03-30' at time zone 'Asia/Tokyo')"
 GAP = "(values (1, 5), (2, 6), (3, 7), (4, 8), (5, null), (6, null), (7, 9), (8, 4)) gap(i, x)"
 
@@ -119,10 +121,10 @@ CASES = {
         "select count(*) from (select distinct {'x': f} from wide)",
         "select count(distinct [f]), 1 from wide",
         (
-            f"select i, sum(x) over w, avg(x) over w from {ODD} "
+            f"select i, sum(x) over w, avg(x) over w from {NON_FINITE} "
             "window w as (order by i rows 1 preceding)"
         ),
-        f"select i, sum(x) over (order by i range 1 preceding) from {ODD}",
+        f"select i, sum(x) over (order by i range 1 preceding) from {NON_FINITE}",
         (
             "select sum(x) over (order by x desc rows 1 preceding) "
             "from (values (1e20), (2e0), (1e0), (5e-1)) t(x)"
@@ -282,20 +284,20 @@ REFUSED = {
 @pytest.fixture(scope="module")
 def tables(typed_tables, tmp_path_factory):
     folder = tmp_path_factory.mktemp("corrections")
-    further = {
+    extra_tables = {
         "pairs": pa.table({"k": [1, 2], "r": [{"x": 5}, {"x": 6}]}),
         "singles": pa.table({"x": pa.array([0.1, 0.7], pa.float32())}),
         "digits": pa.table({"n": ["9", "250", "3"]}),
         "fours": pa.table({"x": [4.0, float("nan"), 4.0]}),
     }
-    for name, table in further.items():
+    for name, table in extra_tables.items():
         (folder / name).mkdir()
         pq.write_table(table, folder / name / "0.parquet")
-    return typed_tables | {name: folder / name for name in further}
+    return typed_tables | {name: folder / name for name in extra_tables}
 
 
-def alone(text, tables, **settings):
-    """DataFusion with Laminar's settings, or others."""
+def run_uncorrected(text, tables, **settings):
+    """Run a query in plain DataFusion, with Laminar's settings and these overrides."""
     chosen = SETTINGS | {"execution.target_partitions": "3"} | settings
     context = SessionContext(SessionConfig({f"datafusion.{k}": v for k, v in chosen.items()}))
     for name, path in tables.items():
@@ -304,14 +306,15 @@ def alone(text, tables, **settings):
 
 
 def is_ordered(text):
+    """Whether the outermost query has an ORDER BY."""
     return " order by" in text.rpartition(")")[2]
 
 
-def differs(text, expected, tables, **settings):
+def datafusion_is_wrong(text, expected, tables, **settings):
     try:
         with engine_errors("DataFusion alone"):
-            found = alone(text, tables, **settings)
-        assert_same(found, expected, ordered=is_ordered(text))
+            actual = run_uncorrected(text, tables, **settings)
+        assert_same(actual, expected, ordered=is_ordered(text))
     except (QueryError, AssertionError):
         return True
     return False
@@ -329,17 +332,17 @@ def test_the_correction_equals_duckdb(fault, text, duckdb_text, tables):
     assert fault in outcome.faults
 
 
-@pytest.mark.parametrize(("text", "duckdb_text"), [it[1:] for it in QUERIES])
+@pytest.mark.parametrize(("text", "duckdb_text"), [texts for _, *texts in QUERIES])
 @pytest.mark.slow
 def test_datafusion_alone_is_wrong(text, duckdb_text, tables):
-    assert differs(text, duckdb_alone(duckdb_text, tables), tables)
+    assert datafusion_is_wrong(text, duckdb_alone(duckdb_text, tables), tables)
 
 
 @pytest.mark.parametrize("text", OVERFLOWS)
 def test_an_overflow_is_an_error(text, tables):
     with pytest.raises(QueryError, match=r"(?i)overflow|shift must be"):
         run(text, tables, workers=2)
-    assert len(alone(text, tables)) > 0
+    assert len(run_uncorrected(text, tables)) > 0
 
 
 @pytest.mark.parametrize(("text", "message"), REFUSED.items())
@@ -349,9 +352,9 @@ def test_a_refusal_names_the_remedy(text, message, tables):
 
 
 def test_a_plan_that_datafusion_rejects_is_summarized_with_a_remedy(tables):
-    [text] = [it for it in CASES[Fault.KEYS] if "select 1 one" in it]
+    [text] = [query for query in CASES[Fault.KEYS] if "select 1 one" in query]
     with pytest.raises(Exception, match="SortPreservingMergeExec") as raised:
-        alone(text, tables)
+        run_uncorrected(text, tables)
     assert reason_of(raised.value) == (
         "Internal error: a plan that does not satisfy order requirements; "
         "store the result of a subquery, and make it an input"
@@ -383,8 +386,8 @@ def test_a_plan_that_datafusion_rejects_is_summarized_with_a_remedy(tables):
 )
 def test_a_rule_that_is_switched_off_is_still_wrong(setting, text, tables):
     expected = duckdb_alone(text, tables)
-    assert not differs(text, expected, tables)
-    assert differs(text, expected, tables, **{setting: "true"})
+    assert not datafusion_is_wrong(text, expected, tables)
+    assert datafusion_is_wrong(text, expected, tables, **{setting: "true"})
 
 
 @pytest.mark.parametrize(
@@ -397,7 +400,7 @@ def test_a_rule_that_is_switched_off_is_still_wrong(setting, text, tables):
 def test_nan_beside_one_other_value_is_read(text, tables):
     expected = duckdb_alone(text, tables)
     assert_same(run(text, tables).table, expected, ordered=False)
-    assert differs(text, expected, tables)
+    assert datafusion_is_wrong(text, expected, tables)
 
 
 @pytest.mark.parametrize(
@@ -441,7 +444,8 @@ def test_a_query_that_needs_no_correction_is_not_changed(text, tables):
     ],
 )
 def test_a_correction_keeps_the_names_and_types_of_the_result(text, tables):
-    outcome, expected = run(text, tables), alone(text, tables)
+    outcome = run(text, tables)
+    expected = run_uncorrected(text, tables)
     assert outcome.faults
     assert outcome.table.schema.names == expected.schema.names
     for ours, theirs in zip(outcome.table.schema.types, expected.schema.types, strict=True):
@@ -452,8 +456,12 @@ def test_a_correction_keeps_the_names_and_types_of_the_result(text, tables):
 def test_percentile_cont_still_merges_only_the_first_state_of_a_batch(tables, monkeypatch):
     text = "select percentile_cont(0.5) within group (order by value) from "
     text += "(select * from range(250) union all select * from range(250, 1000))"
-    fetched = Fetch.batches  # which divides the rows as they happen to arrive
-    monkeypatch.setattr(Fetch, "batches", lambda *it: [pa.concat_batches(list(fetched(*it)))])
+    fetch_batches = Fetch.batches  # divides the rows as they happen to arrive
+
+    def fetch_one_batch(*arguments):
+        return [pa.concat_batches(list(fetch_batches(*arguments)))]
+
+    monkeypatch.setattr(Fetch, "batches", fetch_one_batch)
     assert rows_of(run(text, tables, workers=2).table) == [(499.5,)]
     monkeypatch.setattr(properties, "merges_totals", lambda _: False)
     assert rows_of(run(text, tables, workers=2).table) != [(499.5,)]
@@ -470,13 +478,13 @@ def test_a_counted_series_still_loses_its_projection(monkeypatch):
 def test_input_file_name_is_still_a_path_in_the_object_store(tables):
     text = "select distinct input_file_name() from small"
     path = str(tables["small"] / "0.parquet")
-    assert rows_of(run(text, tables).table) == [(path,)] != rows_of(alone(text, tables))
+    assert rows_of(run(text, tables).table) == [(path,)] != rows_of(run_uncorrected(text, tables))
 
 
 def test_the_check_of_an_aggregate_schema_still_fails_valid_queries(tables):
     text = "select count(*) from (select (v <> k) is not true x from wide limit 99) group by x"
     setting = {"execution.skip_physical_aggregate_schema_check": "false"}
-    assert differs(text, alone(text, tables), tables, **setting)
+    assert datafusion_is_wrong(text, run_uncorrected(text, tables), tables, **setting)
 
 
 def test_a_construct_that_the_corrections_lack_runs_with_a_note(tables):
@@ -498,7 +506,7 @@ def test_a_construct_that_the_corrections_lack_runs_with_a_note(tables):
         (pa.decimal32(5, 2), [0, 1]),
         (pa.list_(pa.binary()), [[], [b""]]),
     ],
-    ids=lambda it: str(it) * isinstance(it, pa.DataType),
+    ids=lambda parameter: str(parameter) if isinstance(parameter, pa.DataType) else "",
 )
 def test_null_safe_joins_accept_types_that_duckdb_does_not_write(kind, values, tmp_path):
     table = pa.table({"n": range(3), "k": pa.array([*values, None], kind)})

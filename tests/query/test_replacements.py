@@ -1,3 +1,5 @@
+"""Group references in the replacement of ``regexp_replace`` end where a reader expects."""
+
 import random
 
 import pyarrow as pa
@@ -7,6 +9,7 @@ import pytest
 from laminar.errors import QueryError
 from tests.query.workers import rows_of, run
 
+# What each piece of a replacement inserts, when the groups are "ab" and "7".
 PIECES = {"$1": "ab", "$2": "7", "${1}": "ab", r"\2": "7", "$$": "$", "$$1": "$1", "$n ": "7 "}
 PIECES |= {text: text for text in ("_", "x", "-", "é")} | {r"$\2": "$7"}
 

@@ -1,4 +1,4 @@
-"""Whatever can order a result can also order a window, stated or implied."""
+"""Every type that can order a result can also order a window, explicit or added by a correction."""
 
 import pytest
 
