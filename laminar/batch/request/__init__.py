@@ -1,1 +1,9 @@
-"""What the caller asks for: options, inputs and workers, validated as a ``JobSpec``."""
+"""Turns the arguments of a batch job into a validated ``JobSpec``.
+
+- ``options``: the keyword arguments of the Python functions, in groups.
+- ``inputs``: the caller's data as named inputs; data in memory is written to files.
+- ``distributed_input``: writes Ray Datasets and Dask DataFrames to files.
+- ``sizing``: the defaults and limits for workers, threads and memory.
+- ``hosts``: requests room for the workers on a cluster.
+- ``spec``: ``JobSpec``, which the planner, the driver and the workers read.
+"""

@@ -1,6 +1,6 @@
-"""Ray Datasets and Dask DataFrames as inputs.
+"""Stages a Ray Dataset or a Dask DataFrame as files, which a job reads like any other input.
 
-Their own tasks write each block to shared storage, so no row passes through the driver, and the
+Tasks of Ray or Dask write each block to shared storage. No row passes through the driver, and the
 replacement of a lost worker reads the same rows again.
 """
 
@@ -22,9 +22,14 @@ if TYPE_CHECKING:
 
     import pyarrow as pa
 
-    Write: TypeAlias = Callable[[pa.Table], str]
+    WriteBlock: TypeAlias = Callable[[pa.Table], str]
+    """Writes one block to a new file, and returns the file's path or URI."""
 
-CPU_RELEASE_S: Final = 2.0
+CPU_RELEASE_TIMEOUT_S: Final = 2.0
+"""The longest wait for Ray to report the CPUs of the staging tasks as free again."""
+
+DASK_UNNAMED_INDEX: Final = "__null_dask_index__"
+"""The name under which Dask stores an unnamed index in Parquet files."""
 
 
 class RayDataset(Protocol):
@@ -42,11 +47,18 @@ class DaskFrame(Protocol):
 
 
 def engine_of(data: object) -> str | None:
-    """``ray`` or ``dask`` for their data, otherwise None. Imports neither."""
-    for module, name in (("ray.data", "Dataset"), ("dask.dataframe", "DataFrame")):
-        if isinstance(data, getattr(sys.modules.get(module), name, ())):
-            return module.partition(".")[0]
+    """Return ``"ray"`` for a Ray Dataset, ``"dask"`` for a Dask DataFrame, and otherwise None."""
+    if _is_instance(data, "ray.data", "Dataset"):
+        return "ray"
+    if _is_instance(data, "dask.dataframe", "DataFrame"):
+        return "dask"
     return None
+
+
+def _is_instance(data: object, module_name: str, class_name: str) -> bool:
+    """``isinstance`` without an import: a class that is not loaded has no instances."""
+    loaded_class = getattr(sys.modules.get(module_name), class_name, None)
+    return loaded_class is not None and isinstance(data, loaded_class)
 
 
 @contextmanager
@@ -59,19 +71,21 @@ def staged_blocks(
     on: str | None,
     scheduler: str | None,
 ) -> Iterator[tuple[str, ...]]:
-    """Compute ``data`` into files in ``staging`` or beside ``out``.
+    """Compute ``data`` into temporary files in ``staging``, or else beside ``out``.
 
-    Call it before reserving workers, which would leave no CPU for the tasks.
+    Yields the paths of the files. ``name`` identifies the input in errors. Stage the data before
+    reserving workers, which would leave no CPU for the tasks of Ray or Dask.
     """
     from laminar.io.write.block_files import block_folder, parent_of, write_block
 
-    with block_folder(os.fspath(staging) if staging else parent_of(os.fspath(out))) as folder:
+    parent = os.fspath(staging) if staging else parent_of(os.fspath(out))
+    with block_folder(parent) as folder:
         write = partial(write_block, folder=folder)
         try:
             if engine_of(data) == "ray":
                 files = _stage_ray(data, name, write)
             else:
-                files = _stage_dask(data, write, on == "dask", scheduler)
+                files = _stage_dask(data, write, scheduler, on_cluster=on == "dask")
         except LaminarError:
             raise
         except Exception as error:  # the tasks run the user's code
@@ -79,8 +93,7 @@ def staged_blocks(
         yield tuple(files)
 
 
-def _stage_ray(dataset: Any, name: str, write: Write) -> list[str]:
-    import pyarrow as pa
+def _stage_ray(dataset: Any, name: str, write: WriteBlock) -> list[str]:
     import ray
 
     def stage(block: pa.Table) -> dict[str, list[str]]:
@@ -89,26 +102,42 @@ def _stage_ray(dataset: Any, name: str, write: Write) -> list[str]:
         except LaminarError as error:  # Ray can be configured to drop blocks whose task raises
             return {"file": [""], "error": [str(error)]}
 
-    free = ray.available_resources().get("CPU", 0) if ray.is_initialized() else 0
+    def free_cpus() -> float:
+        return float(ray.available_resources().get("CPU", 0))
+
+    free_cpus_before = free_cpus() if ray.is_initialized() else 0
     files = []
-    for row in dataset.map_batches(stage, batch_size=None, batch_format="pyarrow").take_all():
-        if row["error"]:
-            raise InputError(row["error"])
-        files.append(str(row["file"]))
+    for result in dataset.map_batches(stage, batch_size=None, batch_format="pyarrow").take_all():
+        if result["error"]:
+            raise InputError(result["error"])
+        files.append(str(result["file"]))
     if not files:
-        schema = dataset.schema()
-        if schema is None or not schema.names:
-            raise InputError(f"{name} is a Ray Dataset with no rows and no schema")
-        types = [kind if isinstance(kind, pa.DataType) else pa.null() for kind in schema.types]
-        files = [write(pa.schema(list(zip(schema.names, types, strict=True))).empty_table())]
+        files = [write(_empty_ray_block(dataset, name))]
+
     # Ray reports released CPUs with a delay, and their number is the default worker count.
-    deadline = time.monotonic() + CPU_RELEASE_S
-    while ray.available_resources().get("CPU", 0) < free and time.monotonic() < deadline:
+    deadline = time.monotonic() + CPU_RELEASE_TIMEOUT_S
+    while free_cpus() < free_cpus_before and time.monotonic() < deadline:
         time.sleep(0.05)
     return files
 
 
-def _stage_dask(frame: Any, write: Write, on_cluster: bool, scheduler: str | None) -> list[str]:
+def _empty_ray_block(dataset: Any, name: str) -> pa.Table:
+    """A table without rows that has the columns of a Ray Dataset."""
+    import pyarrow as pa
+
+    schema = dataset.schema()
+    if schema is None or not schema.names:
+        raise InputError(f"{name} is a Ray Dataset with no rows and no schema")
+    fields = []
+    for column, ray_type in zip(schema.names, schema.types, strict=True):
+        arrow_type = ray_type if isinstance(ray_type, pa.DataType) else pa.null()
+        fields.append((column, arrow_type))
+    return pa.schema(fields).empty_table()
+
+
+def _stage_dask(
+    frame: Any, write: WriteBlock, scheduler: str | None, *, on_cluster: bool
+) -> list[str]:
     import dask
 
     with ExitStack() as stack:
@@ -118,18 +147,28 @@ def _stage_dask(frame: Any, write: Write, on_cluster: bool, scheduler: str | Non
             stack.enter_context(computing_on(scheduler))
         task = partial(_stage_partition, write, frame.dtypes.to_dict())
         stage = dask.delayed(task, f"stage-{secrets.token_hex(8)}")
-        written = dask.compute(*map(stage, frame.to_delayed()))
-    # The dtypes of an empty partition are often guesses.
-    return [file for file, rows in written if rows] or [written[0][0]]
+        results = dask.compute(*map(stage, frame.to_delayed()))
+
+    # The dtypes of an empty partition are often guesses, so use one only if all are empty.
+    files_with_rows = [file for file, rows in results if rows]
+    if files_with_rows:
+        return files_with_rows
+    first_file, _ = results[0]
+    return [first_file]
 
 
-def _stage_partition(write: Write, dtypes: dict[Any, Any], partition: Any) -> tuple[str, int]:
+def _stage_partition(
+    write: WriteBlock, declared_dtypes: dict[Any, Any], partition: Any
+) -> tuple[str, int]:
+    """Write one pandas partition of a Dask DataFrame; return its file and its row count."""
     import pyarrow as pa
 
     # pandas guesses the dtype of a column without values; the null type merges with any other.
     for name, column in partition.items():
-        if len(column) and column.dtype != dtypes.get(name, column.dtype) and column.isna().all():
+        declared_dtype = declared_dtypes.get(name, column.dtype)
+        if len(column) and column.dtype != declared_dtype and column.isna().all():
             partition = partition.copy(deep=False)
             partition[name] = None
-    named = any(name not in (None, "__null_dask_index__") for name in partition.index.names)
-    return write(pa.Table.from_pandas(partition, preserve_index=named)), len(partition)
+    has_named_index = any(name not in (None, DASK_UNNAMED_INDEX) for name in partition.index.names)
+    file = write(pa.Table.from_pandas(partition, preserve_index=has_named_index))
+    return file, len(partition)

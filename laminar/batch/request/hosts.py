@@ -1,4 +1,4 @@
-"""Opens the host of a batch job's workers."""
+"""Applies a batch job's ``WorkerOptions`` to the cluster support of :mod:`laminar.hosting`."""
 
 from __future__ import annotations
 
@@ -16,12 +16,18 @@ if TYPE_CHECKING:
     from laminar.hosting.agents.remote import RemoteHost
 
 TIMEOUTS: Final = Timeouts(check_interval_s=1.0, warning_s=5.0, kill_s=40.0, startup_s=120.0)
-"""Workers report at least once a second. The peers of a silent one report it after 30 s of failed
-connection attempts, or after at least 42 s on an established connection."""
+"""When the supervisor warns about a silent worker, and when it kills the worker.
+
+A healthy worker reports at least once a second. The peers of a silent worker report the failure
+after 30 s of failed connection attempts, or after at least 42 s on an established connection.
+"""
 
 
 def serve_if_agent(options: WorkerOptions) -> None:
-    """See :func:`~laminar.hosting.clusters.opening.serve_elsewhere`."""
+    """Run as an agent if the cluster started this process to host workers, not the driver.
+
+    See :func:`~laminar.hosting.clusters.opening.serve_elsewhere`.
+    """
     serve_elsewhere(options.on, options.advertise, options.scheduler, options.network)
 
 
@@ -32,21 +38,23 @@ def open_cluster(
     is_elastic: bool,
     on_wait: Callable[[str], None] | None = None,
 ) -> RemoteHost | None:
-    """Request capacity for the workers on a cluster; None means this machine.
+    """Request capacity for the workers on a cluster; return None if they run on this machine.
 
-    Unless the job ``is_elastic``, this waits until there is room for all of them. See
+    Unless the job ``is_elastic``, the call waits until there is room for all workers. See
     :func:`~laminar.hosting.clusters.opening.cluster_host`.
     """
     serve_if_agent(options)
     if options.on is None:
         return None
-    grows = is_elastic and options.workers is None
-    patience = Patience(options.capacity_timeout_s, is_elastic, grows)
+    may_grow = is_elastic and options.workers is None
+    patience = Patience(options.capacity_timeout_s, is_elastic, may_grow)
+    if on_wait:
+        patience = replace(patience, on_wait=on_wait)
     return cluster_host(
         options.on,
         sizing.on_cluster,
         scheduler=options.scheduler,
         advertise=options.advertise,
         options=options.network,
-        patience=replace(patience, on_wait=on_wait) if on_wait else patience,
+        patience=patience,
     )

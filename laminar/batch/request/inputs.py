@@ -1,4 +1,8 @@
-"""The inputs that a caller passes: their names and options, and files for those in memory."""
+"""Turns the data that a caller passes into the named inputs of a ``JobSpec``.
+
+Workers read only files. Any other data, such as a table in memory or a Ray Dataset, is therefore
+*staged*: written to temporary files before the job starts.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +32,11 @@ class ArrowStream(Protocol):
 
 
 Data: TypeAlias = Name | Iterable[Name] | ArrowStream | RayDataset | DaskFrame
+"""Everything that a caller can pass as one input."""
 
 
 def input_names(data: Data) -> tuple[str, ...]:
-    """The paths and URIs of ``data``, or a placeholder for a stream."""
+    """The paths and URIs of ``data``, or the placeholder ``STREAM`` if it must be staged."""
     if isinstance(data, ArrowStream) or engine_of(data):
         return (STREAM,)
     if hasattr(data, "__dask_graph__"):  # iterating would compute it, and yield values as paths
@@ -46,7 +51,7 @@ def input_names(data: Data) -> tuple[str, ...]:
 
 
 def checked_data(inputs: object) -> dict[str, Data]:
-    """The data by name. Raises :class:`~laminar.errors.ConfigError`."""
+    """Copy the argument ``inputs``, which must map names to data, or raise ``ConfigError``."""
     if not isinstance(inputs, Mapping) or not all(isinstance(name, str) for name in inputs):
         raise ConfigError("inputs must map names to data, like {'orders': 'orders/'}")
     return dict(inputs)
@@ -55,7 +60,10 @@ def checked_data(inputs: object) -> dict[str, Data]:
 def reading_inputs(
     sources: Mapping[str, tuple[str, ...]], reading: InputOptions, **options: Any
 ) -> tuple[NamedInput, ...]:
-    """Inputs without keys, which have ``reading`` with their values of ``options``."""
+    """Make a named input without a key for each entry of ``sources``.
+
+    ``reading`` has the default options, which ``options`` override as in :func:`with_options`.
+    """
     inputs = [NamedInput(name, files, (), reading) for name, files in sources.items()]
     return with_options(inputs, options)
 
@@ -63,35 +71,56 @@ def reading_inputs(
 def with_options(
     inputs: Sequence[NamedInput], options: Mapping[str, Any]
 ) -> tuple[NamedInput, ...]:
-    """Apply fields of ``InputOptions``, each a value for all inputs or a mapping by name.
+    """Copy ``inputs`` with other values for some fields of their ``InputOptions``.
+
+    An option has one value for all inputs, or values by input name::
+
+        {"union_by_name": True, "where": {"orders": "price > 0"}}
 
     Raises :class:`~laminar.errors.ConfigError`.
     """
-    check_names([one.name for one in inputs], options)
-    changed = []
-    for one in inputs:
-        own = {
-            option: value[one.name] if isinstance(value, Mapping) else value
-            for option, value in options.items()
-            if not isinstance(value, Mapping) or one.name in value
-        }
-        if own.get("select") is not None:
-            own["select"] = column_names(own["select"])
-        if own.get("bad_rows") is not None:
-            own["bad_rows"] = os.fspath(own["bad_rows"])
-        changed.append(replace(one, reading=replace(one.reading, **own)))
-    reports = [os.path.realpath(one.reading.bad_rows) for one in changed if one.reading.bad_rows]
-    if len(set(reports)) < len(reports):
+    check_names([named_input.name for named_input in inputs], options)
+    updated_inputs = []
+    for named_input in inputs:
+        reading = replace(named_input.reading, **_options_for(named_input.name, options))
+        updated_inputs.append(replace(named_input, reading=reading))
+    _check_bad_rows_paths(updated_inputs)
+    return tuple(updated_inputs)
+
+
+def _options_for(input_name: str, options: Mapping[str, Any]) -> dict[str, Any]:
+    """The values of ``options`` that apply to one input, in the types of ``InputOptions``."""
+    values = {}
+    for option, value in options.items():
+        if not isinstance(value, Mapping):
+            values[option] = value
+        elif input_name in value:
+            values[option] = value[input_name]
+    if values.get("select") is not None:
+        values["select"] = column_names(values["select"])
+    if values.get("bad_rows") is not None:
+        values["bad_rows"] = os.fspath(values["bad_rows"])
+    return values
+
+
+def _check_bad_rows_paths(inputs: Sequence[NamedInput]) -> None:
+    paths = []
+    for named_input in inputs:
+        if named_input.reading.bad_rows:
+            paths.append(os.path.realpath(named_input.reading.bad_rows))
+    if len(set(paths)) < len(paths):
         raise ConfigError("each input requires its own path for bad rows")
-    return tuple(changed)
 
 
 def check_names(names: Collection[str], options: Mapping[str, object]) -> None:
-    """Raise :class:`~laminar.errors.ConfigError` if an option is for an input that is not there."""
+    """Raise :class:`~laminar.errors.ConfigError` if an option names an unknown input."""
     for option, value in options.items():
-        if isinstance(value, Mapping) and (unknown := value.keys() - set(names)):
+        if not isinstance(value, Mapping):
+            continue
+        unknown_names = value.keys() - set(names)
+        if unknown_names:
             raise ConfigError(
-                f"{option} names {min(unknown)!r}, but the inputs are {', '.join(names)}"
+                f"{option} names {min(unknown_names)!r}, but the inputs are {', '.join(names)}"
             )
 
 
@@ -102,41 +131,57 @@ def check_table_names(names: Collection[str]) -> None:
 
 
 def with_staged(
-    inputs: Sequence[NamedInput], data: Mapping[str, Data], kept: ExitStack, **where: Any
+    inputs: Sequence[NamedInput], data: Mapping[str, Data], cleanup: ExitStack, **placement: Any
 ) -> tuple[NamedInput, ...]:
-    """Write the ``data`` that is not files to files; what is given twice is read once.
+    """Stage the ``data`` that is not in files, and return ``inputs`` with those files as sources.
 
-    ``where`` are the options of :func:`~.distributed_input.staged_blocks`.
+    An object that is passed under two names is read once. Closing ``cleanup`` deletes the files.
+    ``placement`` has the keyword arguments of :func:`~.distributed_input.staged_blocks`.
     """
-    sources: dict[int, tuple[str, ...]] = {}
-    for one in inputs:
-        if id(given := data.get(one.name)) in sources:
-            continue
-        if engine_of(given):
-            blocks = staged_blocks(given, f"input {one.name!r}", **where)
-            sources[id(given)] = kept.enter_context(blocks)
-        elif isinstance(given, ArrowStream):
-            columns = (*one.by, *(one.reading.select or ()))
-            if where["on"] is not None and not where["staging"]:
-                raise ConfigError(
-                    f"input {one.name!r} is in memory, but a cluster reads shared files: set "
-                    "staging to a folder or URI that every machine can read"
-                )
-            folder = kept.enter_context(staged(given, columns, one.reading.where))
-            sources[id(given)] = (str(folder),)
-            if where["on"] is not None:
-                from laminar.io.write.block_files import moved_files
+    staged_sources: dict[int, tuple[str, ...]] = {}  # by the id() of the caller's object
+    updated_inputs = []
+    for named_input in inputs:
+        value = data.get(named_input.name)
+        if id(value) not in staged_sources:
+            if engine_of(value):
+                blocks = staged_blocks(value, f"input {named_input.name!r}", **placement)
+                staged_sources[id(value)] = cleanup.enter_context(blocks)
+            elif isinstance(value, ArrowStream):
+                staged_sources[id(value)] = _stage_stream(value, named_input, cleanup, placement)
+        sources = staged_sources.get(id(value), named_input.sources)
+        updated_inputs.append(replace(named_input, sources=sources))
+    return tuple(updated_inputs)
 
-                sources[id(given)] = kept.enter_context(moved_files(folder, where["staging"]))
-    return tuple(
-        replace(it, sources=sources.get(id(data.get(it.name)), it.sources)) for it in inputs
-    )
+
+def _stage_stream(
+    stream: ArrowStream, named_input: NamedInput, cleanup: ExitStack, placement: Mapping[str, Any]
+) -> tuple[str, ...]:
+    """Write a stream to files that all workers can read, and return the input's new sources."""
+    is_on_cluster = placement["on"] is not None
+    if is_on_cluster and not placement["staging"]:
+        raise ConfigError(
+            f"input {named_input.name!r} is in memory, but a cluster reads shared files: set "
+            "staging to a folder or URI that every machine can read"
+        )
+    selected_columns = named_input.reading.select or ()
+    required_columns = (*named_input.by, *selected_columns)
+    folder = cleanup.enter_context(staged(stream, required_columns, named_input.reading.where))
+    if not is_on_cluster:
+        return (str(folder),)
+
+    from laminar.io.write.block_files import moved_files
+
+    return cleanup.enter_context(moved_files(folder, placement["staging"]))
 
 
 def staged(
     stream: ArrowStream, columns: Sequence[str], where: str | None
 ) -> AbstractContextManager[Path]:
-    """Check a stream for the ``columns`` and the filter, and stage it in a temporary folder."""
+    """Stage a stream in a temporary folder, which the returned context manager yields.
+
+    A stream that lacks one of the ``columns``, or does not fit the filter ``where``, is refused
+    before any file is written.
+    """
     from laminar.io.read.where.row_filter import RowFilter
     from laminar.io.schema import check_columns
     from laminar.io.write.stream_files import open_stream, stream_files
@@ -144,5 +189,5 @@ def staged(
     reader = open_stream(stream)
     check_columns(reader.schema, columns, STREAM)
     if where is not None:
-        RowFilter(where, reader.schema, STREAM)
+        RowFilter(where, reader.schema, STREAM)  # raises if the filter does not fit the schema
     return stream_files(reader)

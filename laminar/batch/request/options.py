@@ -1,4 +1,12 @@
-"""The keyword arguments of the batch functions and of ``Context``, each defined once."""
+"""The keyword arguments of the batch functions and of ``Context``, each defined once.
+
+The arguments are the fields of a few dataclasses, the *option groups*. A function accepts
+``**options``, declares its groups for ``help()``, and builds them from what it receives::
+
+    @takes(ReadOptions, WriteOptions)
+    def copy(source, **options):
+        reading, writing = divided("copy", options, ReadOptions, WriteOptions)
+"""
 
 from __future__ import annotations
 
@@ -30,6 +38,8 @@ CAPACITY_TIMEOUT_S: Final = 600.0
 DASHBOARD_ADDR: Final = "127.0.0.1:0"
 IDEMPOTENT_RETRIES: Final = 3
 
+_LOCAL_HTML_PATH: Final = r"(?i)(?!\w+:/)[^\0]+\.html?"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerOptions:
@@ -52,20 +62,20 @@ class WorkerOptions:
         timeout_s: object = self.capacity_timeout_s
         if not (isinstance(timeout_s, int | float) and timeout_s > 0):
             raise ConfigError(f"--capacity-timeout must be more than 0 seconds, got {timeout_s!r}")
-        self.network  # noqa: B018 - checks them
+        self.network  # noqa: B018 - NetworkOptions validates its arguments
         if self.spill_dir is not None:  # the working directory may change before a job runs
             object.__setattr__(self, "spill_dir", self.spill_dirs)
 
     @property
     def spill_dirs(self) -> tuple[str, ...]:
-        """The folders of ``spill_dir``, as absolute paths."""
-        given = self.spill_dir
-        if given is None:
+        """The folders of ``spill_dir``, as absolute paths without duplicates."""
+        if self.spill_dir is None:
             return ()
-        folders = given if isinstance(given, Sequence) and not isinstance(given, str) else [given]
-        if not folders:
+        if isinstance(self.spill_dir, str) or not isinstance(self.spill_dir, Sequence):
+            return (_absolute_spill_dir(self.spill_dir),)
+        if not self.spill_dir:
             raise ConfigError("--spill-dir is an empty list: name a folder, or omit it")
-        return tuple(dict.fromkeys(map(_local_folder, folders)))
+        return tuple(dict.fromkeys(map(_absolute_spill_dir, self.spill_dir)))
 
     @property
     def network(self) -> NetworkOptions:
@@ -89,12 +99,13 @@ class ReadOptions:
 
     @property
     def given(self) -> dict[str, Any]:
-        """Those that differ from their defaults, by their names in ``InputOptions``."""
-        return {
-            field.name.removeprefix("input_"): value
-            for field in fields(self)
-            if field.name != "staging" and (value := getattr(self, field.name)) is not field.default
-        }
+        """The options that the caller has set, by their field names in ``InputOptions``."""
+        options = {}
+        for field in fields(self):
+            value = getattr(self, field.name)
+            if field.name != "staging" and value is not field.default:
+                options[field.name.removeprefix("input_")] = value
+        return options
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,7 +125,7 @@ class WriteOptions:
     overwrite: bool = False
 
     def spec_fields(self, *, split_hot_keys: bool = False) -> dict[str, Any]:
-        """Them as arguments of ``JobSpec``. Raises :class:`~laminar.errors.ConfigError`."""
+        """Convert the options to keyword arguments of ``JobSpec``, or raise ``ConfigError``."""
         writing = OutputOptions(
             sort_by=column_names(self.sort_by),
             partition_by=column_names(self.partition_by),
@@ -126,8 +137,12 @@ class WriteOptions:
             replace_rows=self.replace_rows,
             replace_partitions=self.replace_partitions,
         )
-        others = ("output_format", "compression", "overwrite")
-        return {"writing": writing} | {name: getattr(self, name) for name in others}
+        return {
+            "writing": writing,
+            "output_format": self.output_format,
+            "compression": self.compression,
+            "overwrite": self.overwrite,
+        }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,94 +154,109 @@ class CallOptions:
     task_timeout_s: float | None = None
 
     def __post_init__(self) -> None:
-        retries, timeout_s = self.retries, self.task_timeout_s
-        if retries is not None and not (_is_a(retries, Integral) and retries >= 0):
+        retries = self.retries
+        if retries is not None and not (_is_number(retries, Integral) and retries >= 0):
             raise ConfigError(f"retries must be a whole number from 0, got {retries!r}")
-        if timeout_s is not None and not (_is_a(timeout_s, Real) and timeout_s > 0):
+        timeout_s = self.task_timeout_s
+        if timeout_s is not None and not (_is_number(timeout_s, Real) and timeout_s > 0):
             raise ConfigError(f"task_timeout_s must be more than 0 seconds, got {timeout_s!r}")
 
     @property
     def retry_count(self) -> int:
-        """``retries``, or its default."""
-        return IDEMPOTENT_RETRIES * bool(self.idempotent) if self.retries is None else self.retries
+        """How often a failed call is retried; by default, only an idempotent function is."""
+        if self.retries is not None:
+            return self.retries
+        return IDEMPOTENT_RETRIES if self.idempotent else 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportOptions:
-    """Where the page of a job is shown. Raises :class:`~laminar.errors.ConfigError`."""
+    """Where a job's report is saved or served. Raises :class:`~laminar.errors.ConfigError`."""
 
     report: Name | None = None
     dashboard: bool | str = False
 
     def __post_init__(self) -> None:
         path = os.fspath(self.report) if isinstance(self.report, os.PathLike) else self.report
-        is_page = isinstance(path, str) and re.fullmatch(r"(?i)(?!\w+:/)[^\0]+\.html?", path)
-        if path is not None and not is_page:  # which also keeps it from replacing an input
+        # Requiring the extension also keeps the report from replacing an input.
+        is_html_path = isinstance(path, str) and re.fullmatch(_LOCAL_HTML_PATH, path)
+        if path is not None and not is_html_path:
             raise ConfigError(f"--report must be a local path that ends in .html, got {path!r}")
-        given: object = self.dashboard
-        if not isinstance(given, bool | str | None):
-            raise ConfigError(f'dashboard must be True or "HOST:PORT", got {given!r}')
+        dashboard: object = self.dashboard
+        if not isinstance(dashboard, bool | str | None):
+            raise ConfigError(f'dashboard must be True or "HOST:PORT", got {dashboard!r}')
 
 
-def _is_a(number: object, kind: type) -> bool:
-    return isinstance(number, kind) and not isinstance(number, bool)
+def _is_number(value: object, number_type: type) -> bool:
+    return isinstance(value, number_type) and not isinstance(value, bool)
 
 
-def _local_folder(given: object) -> str:
-    folder = os.fspath(given) if isinstance(given, os.PathLike) else given
+def _absolute_spill_dir(value: object) -> str:
+    folder = os.fspath(value) if isinstance(value, os.PathLike) else value
     if not isinstance(folder, str) or not folder or "://" in folder or "\0" in folder:
-        raise ConfigError(f"--spill-dir must be a local folder on the workers, got {given!r}")
+        raise ConfigError(f"--spill-dir must be a local folder on the workers, got {value!r}")
     return os.path.abspath(os.path.expanduser(folder))
 
 
-def column_names(given: Columns) -> tuple[str, ...]:
-    """One column or several, as a tuple."""
-    return (given,) if isinstance(given, str) else tuple(given)
+def column_names(columns: Columns) -> tuple[str, ...]:
+    """Convert one column name, or a sequence of names, to a tuple."""
+    if isinstance(columns, str):
+        return (columns,)
+    return tuple(columns)
 
 
-def taken(kind: type[T], options: dict[str, Any]) -> T:
-    """Remove the options of ``kind`` from ``options``, and return them."""
-    names = inspect.signature(kind).parameters.keys() & options.keys()
-    return kind(**{name: options.pop(name) for name in names})
+def taken(group: type[T], options: dict[str, Any]) -> T:
+    """Build an option ``group`` from its entries in ``options``, and remove those entries."""
+    names = inspect.signature(group).parameters.keys() & options.keys()
+    return group(**{name: options.pop(name) for name in names})
 
 
 def divided(
-    caller: str, options: Mapping[str, Any], first: type[T], second: type[U]
+    caller: str, options: Mapping[str, Any], first_group: type[T], second_group: type[U]
 ) -> tuple[T, U]:
-    """The options of two kinds. Raises ``TypeError`` for any other."""
-    left = dict(options)
-    found = taken(first, left), taken(second, left)
-    check_all_taken(caller, left)
-    return found
+    """Split ``options`` into two option groups. Raises ``TypeError`` for an option of neither."""
+    remaining = dict(options)
+    first = taken(first_group, remaining)
+    second = taken(second_group, remaining)
+    check_all_taken(caller, remaining)
+    return first, second
 
 
-def check_all_taken(caller: str, options: Iterable[str]) -> None:
-    """Raise ``TypeError``, as Python would, if an option is left."""
-    for name in options:
-        is_for_workers = name in inspect.signature(WorkerOptions).parameters
-        hint = ": pass it to Context()" * is_for_workers
-        hint += ": options of a query or an output belong to its call" * (caller == "Context")
-        raise TypeError(f"{caller}() got an unexpected keyword argument {name!r}{hint}")
+def check_all_taken(caller: str, remaining: Iterable[str]) -> None:
+    """Raise ``TypeError``, as Python would, if the function ``caller`` has options left over."""
+    for name in remaining:
+        message = f"{caller}() got an unexpected keyword argument {name!r}"
+        if name in inspect.signature(WorkerOptions).parameters:
+            message += ": pass it to Context()"
+        if caller == "Context":
+            message += ": options of a query or an output belong to its call"
+        raise TypeError(message)
 
 
 class _WrappedSignature(inspect.Signature):
-    """``help()`` would print forty parameters with their types on one line."""
+    """A signature that prints on several lines, and without types.
+
+    Otherwise ``help()`` would print forty parameters with their types on one line.
+    """
 
     def __str__(self) -> str:
-        plain = [option.replace(annotation=option.empty) for option in self.parameters.values()]
-        text = str(inspect.Signature(plain)).replace(repr(CsvOptions()), "CsvOptions()")
+        untyped = [option.replace(annotation=option.empty) for option in self.parameters.values()]
+        text = str(inspect.Signature(untyped))
+        text = text.replace(repr(CsvOptions()), "CsvOptions()")
         return textwrap.fill(text, 88, subsequent_indent=" " * 8)
 
 
-def takes(*kinds: type) -> Callable[[F], F]:
-    """Show the fields of ``kinds`` in a function's signature, in place of its ``**options``."""
+def takes(*groups: type) -> Callable[[F], F]:
+    """A decorator that shows the fields of option ``groups`` in place of ``**options``."""
 
     def with_signature(function: F) -> F:
         signature = inspect.signature(function)
-        *own, _ = signature.parameters.values()
-        more = [it for kind in kinds for it in inspect.signature(kind).parameters.values()]
-        shown = _WrappedSignature([*own, *more], return_annotation=signature.return_annotation)
-        function.__signature__ = shown  # type: ignore[attr-defined]
+        parameters = list(signature.parameters.values())
+        parameters.pop()  # the **options
+        for group in groups:
+            parameters.extend(inspect.signature(group).parameters.values())
+        expanded = _WrappedSignature(parameters, return_annotation=signature.return_annotation)
+        function.__signature__ = expanded  # type: ignore[attr-defined]
         return function
 
     return with_signature

@@ -1,7 +1,13 @@
-"""The validated specification of a batch job."""
+"""``JobSpec``: the validated, immutable description of a batch job.
+
+The command line and the Python functions both build one, so its errors name command-line flags.
+A shuffle has one input, which the fields ``inputs``, ``by`` and ``reading`` describe. A query or a
+function has a ``NamedInput`` for each table or argument, in the field ``compute``.
+"""
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from abc import ABC
@@ -14,7 +20,7 @@ from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize, default_workers
 from laminar.io.input_options import InputOptions
 from laminar.io.location import location
-from laminar.io.memory_budget import Budget, divide
+from laminar.io.memory_budget import MIB, Budget, divide
 from laminar.io.output_options import ICEBERG, OutputFormat, OutputOptions
 from laminar.io.read.plan import Layout
 from laminar.io.sort_key import SortKey
@@ -42,12 +48,10 @@ CODECS: Final[dict[str, tuple[str, ...]]] = {
 }
 """Codec names per output format; the first one is the default."""
 
-
-BUCKETS: Final = "s3://, gs:// or az://"
-
-_OUT: Final = re.compile(
+_VALID_OUT: Final = re.compile(
     r"(s3a?|gs|gcs|az|abfss?)://[^/]|(?!file:|[a-z][a-z0-9]+:/)", re.IGNORECASE
 )
+"""Matches the URI of a bucket in a supported object store, or a path without a scheme."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +60,9 @@ class NamedInput:
 
     name: str
     sources: tuple[str, ...]
+    """Files, folders, globs or URIs."""
     by: tuple[str, ...]
-    """Its key; empty if it is broadcast."""
+    """The key columns; empty if the input is broadcast."""
     reading: InputOptions
 
 
@@ -67,12 +72,12 @@ class Compute:
 
     inputs: tuple[NamedInput, ...]
     choose_partitions: bool
-    """Whether the planner replaces ``JobSpec.partitions``."""
+    """Whether the planner chooses the partition count, and replaces ``JobSpec.partitions``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobSpec:
-    """One repartition job.
+    """What a shuffle, a query or a function reads and writes, and on how many workers.
 
     ``inputs`` are files, folders, globs or URIs; ``by`` are the key columns. ``compression``
     is a codec name of the output format, or None for that format's default.
@@ -102,35 +107,24 @@ class JobSpec:
     hash: HashName = "laminar"
     """The function that assigns a key to its partition."""
     compute: Compute | None = None
-    """With it, the output is the result of a computation, and keys and filters are per input."""
+    """The inputs of a query or a function, each with its own key and filter; None for a shuffle."""
     sizing: Sizing | None = None
     """The user's options from which the workers, threads and memory limit were derived."""
     spill_dirs: tuple[str, ...] = ()
     """The workers' folders for scratch files; empty for the default place."""
 
     def __post_init__(self) -> None:
-        is_constant = self.compute is not None and not self.compute.inputs  # as SELECT 1 is
-        if not (self.inputs or is_constant) or not all(self.inputs):
-            raise ConfigError("at least one input file, folder, glob or URI is required")
-        if not _OUT.match(str(self.out)):
-            raise ConfigError(f"--out must be a local folder or an {BUCKETS} URI: {self.out}")
-        object.__setattr__(self, "out", location(str(self.out)))
-        if self.reading.select is not None:
-            names = (*self.reading.select, *(column.name for column in self.writing.derived))
-            reading = replace(self.reading, select=tuple(dict.fromkeys(names)))
-            object.__setattr__(self, "reading", reading)
-        awaits_table = self.writing.table and not self.writing.partition_by  # see for_table
-        if self.by or (self.compute is None and not awaits_table):
-            self._check_keys()
+        self._check_inputs()
+        self._normalize_out()
+        self._select_derived_columns()
+        self._resolve_key()
         check_hash(self.hash, self.by)
         if self.hash == "spark":
-            self._follow_spark()
-        Sizing(*self.size, self.partitions)  # checks the ranges
-        adding = "--replace-partitions" if self.writing.replace_partitions else "--append"
-        if self.writing.append and self.overwrite:
-            raise ConfigError(f"{adding} and --overwrite are mutually exclusive")
-        if self.writing.append and isinstance(self.out, str):
-            raise ConfigError(f"{adding} requires a local folder: for object storage, use --table")
+            self._apply_spark_rules()
+        # Sizing checks the ranges of its arguments.
+        Sizing(self.workers, self.threads, self.memory_limit_bytes, self.partitions)
+        if self.writing.append:
+            self._check_append()
         if self.writing.table is not None:
             self._check_table()
         if not self.save_every_s > 0:
@@ -148,9 +142,15 @@ class JobSpec:
         size: WorkerSize,
         **options: Any,
     ) -> JobSpec:
-        """The job of a function or a query; ``options`` are further fields of it."""
+        """Make the spec of a function or a query; ``options`` are further fields of ``JobSpec``.
+
+        If ``partitions`` is None, the planner chooses their number.
+        """
+        all_sources: list[str] = []
+        for named_input in inputs:
+            all_sources.extend(named_input.sources)
         return cls(
-            inputs=tuple(source for one in inputs for source in one.sources),
+            inputs=tuple(all_sources),
             compute=Compute(inputs, choose_partitions=partitions is None),
             partitions=1 if partitions is None else partitions,
             **size._asdict(),
@@ -158,27 +158,68 @@ class JobSpec:
         )
 
     def with_inputs(self, inputs: tuple[NamedInput, ...]) -> JobSpec:
-        """This job with other named inputs."""
-        return replace(self, compute=self.compute and replace(self.compute, inputs=inputs))
+        """A copy of the spec with other named inputs."""
+        compute = self.compute
+        if compute is not None:
+            compute = replace(compute, inputs=inputs)
+        return replace(self, compute=compute)
+
+    def resized(self, size: WorkerSize) -> JobSpec:
+        """A copy of the spec with the workers, threads and memory limit of ``size``."""
+        return replace(self, **size._asdict())
+
+    def for_table(self, writing: OutputOptions | None) -> JobSpec:
+        """A copy of the spec with ``writing``, the output options of the job's target table.
+
+        The table's partition columns become the default key. None leaves the spec unchanged.
+        """
+        if writing is None:
+            return self
+        hash_name = self.hash
+        if self.compute is None:
+            if not (self.by or writing.partition_by):
+                raise ConfigError("--by is required, because the table is not partitioned")
+            # With another hash, every partition would write a file into every bucket.
+            if hash_name == "laminar" and _has_iceberg_buckets(writing, self.by):
+                hash_name = "iceberg"
+        return replace(self, writing=writing, hash=hash_name)
 
     @property
     def named_inputs(self) -> tuple[NamedInput, ...]:
-        """None for a shuffle."""
-        return self.compute.inputs if self.compute else ()
+        """The inputs of a query or a function; empty for a shuffle."""
+        if self.compute is None:
+            return ()
+        return self.compute.inputs
+
+    @property
+    def input_specs(self) -> dict[str, JobSpec]:
+        """For each named input, the spec of a job that reads just that input and writes nothing."""
+        specs = {}
+        for named_input in self.named_inputs:
+            try:
+                specs[named_input.name] = replace(
+                    self,
+                    inputs=named_input.sources,
+                    by=named_input.by,
+                    reading=named_input.reading,
+                    out=os.devnull,
+                    writing=OutputOptions(),
+                    output_format="arrow",
+                    compression=None,
+                )
+            except ConfigError as error:
+                raise ConfigError(f"input {named_input.name!r}: {error}") from error
+        return specs
 
     @property
     def size(self) -> WorkerSize:
-        """The workers, their threads and their memory limit."""
+        """The number of workers, and the threads and memory limit of each."""
         return WorkerSize(self.workers, self.threads, self.memory_limit_bytes)
 
     @property
     def cores(self) -> int:
-        """The threads of all workers."""
+        """The total number of threads over all workers."""
         return self.workers * self.threads
-
-    def resized(self, size: WorkerSize) -> JobSpec:
-        """This job with other workers."""
-        return replace(self, **size._asdict())
 
     @property
     def target(self) -> Target:
@@ -192,94 +233,32 @@ class JobSpec:
             is_shuffle=self.compute is None,
         )
 
-    def for_table(self, writing: OutputOptions | None) -> JobSpec:
-        """This job with its target table's ``writing``, whose partitions are the default key."""
-        if writing is None:
-            return self
-        name = self.hash
-        if self.compute is None:
-            if not (self.by or writing.partition_by):
-                raise ConfigError("--by is required, because the table is not partitioned")
-            buckets = [it for it in writing.derived if it.function.startswith(f"{ICEBERG}bucket")]
-            # With another hash, every partition would write a file into every bucket.
-            if name == "laminar" and any(
-                self.by == (it.source,) and it.function.count(":") == 1 for it in buckets
-            ):
-                name = "iceberg"
-        return replace(self, writing=writing, hash=name)
+    @property
+    def sort_columns(self) -> tuple[str, ...]:
+        """The names of the columns that the output is sorted by."""
+        return tuple(key.column for key in self.writing.order)
 
     @property
-    def input_specs(self) -> dict[str, JobSpec]:
-        """Each named input as a job of its own, which only reads."""
-        specs = {}
-        for one in self.named_inputs:
-            try:
-                specs[one.name] = replace(
-                    self,
-                    inputs=one.sources,
-                    by=one.by,
-                    reading=one.reading,
-                    out=os.devnull,
-                    writing=OutputOptions(),
-                    output_format="arrow",
-                    compression=None,
-                )
-            except ConfigError as error:
-                raise ConfigError(f"input {one.name!r}: {error}") from error
-        return specs
+    def codec(self) -> str:
+        """The codec to write with: ``compression``, or the default of the output format."""
+        return self.compression or CODECS[self.output_format][0]
 
     @property
     def has_checkpoints(self) -> bool:
-        """Whether a run can be resumed."""
+        """Whether the job is small enough to save the checkpoints that a resume needs."""
         return self.cores * self.partitions <= CHECKPOINT_COUNTS_MAX
-
-    def _follow_spark(self) -> None:
-        if both := set(self.by) & set(self.writing.partition_by):
-            raise ConfigError(
-                f"Spark cannot bucket by the --partition-by column {min(both)!r}: "
-                "name other columns in --by"
-            )
-        order = tuple(str(SortKey.parse(text, nulls_low=True)) for text in self.writing.sort_by)
-        object.__setattr__(self, "writing", replace(self.writing, sort_by=order))
 
     @property
     def is_spark_table(self) -> bool:
         """Whether Spark can register the output as a bucketed table."""
         return self.hash == "spark" and self.output_format == "parquet" and not self.writing.table
 
-    def _check_table(self) -> None:
-        if self.output_format != "parquet":
-            raise ConfigError("--table requires Parquet files: omit --format")
-        if self.writing.append or self.overwrite:
-            raise ConfigError(
-                "a --table may still refer to files of an earlier output: use a new folder, "
-                "without --append and --overwrite"
-            )
-
-    def _check_keys(self) -> None:
-        if not self.by:
-            object.__setattr__(self, "by", self.writing.partition_by)
-        if not self.by or not all(self.by):
-            raise ConfigError("--by must name one or more columns, separated by commas")
-        for column in self.by:
-            if self.by.count(column) > 1:
-                raise ConfigError(f"--by names column {column!r} twice")
-        for option, columns in (
-            ("--by", self.by),
-            ("--sort-by", [key.column for key in self.writing.order]),
-            ("--partition-by", self.writing.partition_by),
-        ):
-            for column in columns:
-                if self.reading.select is not None and column not in self.reading.select:
-                    raise ConfigError(
-                        f"--select leaves out {column!r}, which {option} needs: add it"
-                    )
-
     @property
     def least_memory_bytes(self) -> int:
         """The minimum memory limit for these workers and partitions; the input may need more."""
         # A function writes one partition at a time.
-        return least_memory_bytes(1 if self.compute else self.partitions, self.workers)
+        open_partitions = 1 if self.compute else self.partitions
+        return least_memory_bytes(open_partitions, self.workers)
 
     def budget(self, layout: Layout, columns: int) -> Budget:
         """How a worker divides its memory for an input of ``columns`` columns."""
@@ -293,13 +272,86 @@ class JobSpec:
             layout.reader_needs,
         )
 
-    def _check_memory(self) -> None:
-        least = self.least_memory_bytes
-        if self.memory_limit_bytes < least:
+    # The steps of __post_init__. The class is frozen, so they assign with object.__setattr__.
+
+    def _check_inputs(self) -> None:
+        needs_input = self.compute is None or bool(self.compute.inputs)  # SELECT 1 needs none
+        if (needs_input and not self.inputs) or not all(self.inputs):
+            raise ConfigError("at least one input file, folder, glob or URI is required")
+
+    def _normalize_out(self) -> None:
+        if not _VALID_OUT.match(str(self.out)):
             raise ConfigError(
-                f"--memory-limit must be at least {-(-least >> 20):,}MiB per worker for "
+                f"--out must be a local folder or an s3://, gs:// or az:// URI: {self.out}"
+            )
+        object.__setattr__(self, "out", location(str(self.out)))
+
+    def _select_derived_columns(self) -> None:
+        """Add derived columns, such as ``day`` in ``date(ts) as day``, to ``--select``."""
+        if self.reading.select is None:
+            return
+        derived_names = [column.name for column in self.writing.derived]
+        unique_names = dict.fromkeys([*self.reading.select, *derived_names])
+        object.__setattr__(self, "reading", replace(self.reading, select=tuple(unique_names)))
+
+    def _resolve_key(self) -> None:
+        """Fill in the default of ``by``, and check the key columns."""
+        if not self.by:
+            if self.compute is not None:
+                return  # each named input has its own key
+            if self.writing.table and not self.writing.partition_by:
+                return  # for_table supplies the table's partition columns later
+            object.__setattr__(self, "by", self.writing.partition_by)
+        if not self.by or not all(self.by):
+            raise ConfigError("--by must name one or more columns, separated by commas")
+        for column in self.by:
+            if self.by.count(column) > 1:
+                raise ConfigError(f"--by names column {column!r} twice")
+        self._check_selected("--by", self.by)
+        self._check_selected("--sort-by", self.sort_columns)
+        self._check_selected("--partition-by", self.writing.partition_by)
+
+    def _check_selected(self, option: str, columns: tuple[str, ...]) -> None:
+        if self.reading.select is None:
+            return
+        for column in columns:
+            if column not in self.reading.select:
+                raise ConfigError(f"--select leaves out {column!r}, which {option} needs: add it")
+
+    def _apply_spark_rules(self) -> None:
+        """Refuse a key that Spark cannot bucket by, and sort nulls lowest by default."""
+        partition_keys = set(self.by) & set(self.writing.partition_by)
+        if partition_keys:
+            raise ConfigError(
+                f"Spark cannot bucket by the --partition-by column {min(partition_keys)!r}: "
+                "name other columns in --by"
+            )
+        sort_by = tuple(str(SortKey.parse(text, nulls_low=True)) for text in self.writing.sort_by)
+        object.__setattr__(self, "writing", replace(self.writing, sort_by=sort_by))
+
+    def _check_append(self) -> None:
+        flag = "--replace-partitions" if self.writing.replace_partitions else "--append"
+        if self.overwrite:
+            raise ConfigError(f"{flag} and --overwrite are mutually exclusive")
+        if isinstance(self.out, str):
+            raise ConfigError(f"{flag} requires a local folder: for object storage, use --table")
+
+    def _check_table(self) -> None:
+        if self.output_format != "parquet":
+            raise ConfigError("--table requires Parquet files: omit --format")
+        if self.writing.append or self.overwrite:
+            raise ConfigError(
+                "a --table may still refer to files of an earlier output: use a new folder, "
+                "without --append and --overwrite"
+            )
+
+    def _check_memory(self) -> None:
+        if self.memory_limit_bytes < self.least_memory_bytes:
+            required_mib = math.ceil(self.least_memory_bytes / MIB)
+            raise ConfigError(
+                f"--memory-limit must be at least {required_mib:,}MiB per worker for "
                 f"{self.partitions:,} partitions on {self.workers:,} workers, got "
-                f"{self.memory_limit_bytes / (1 << 20):,.1f} MiB"
+                f"{self.memory_limit_bytes / MIB:,.1f} MiB"
             )
 
     def _check_codec(self) -> None:
@@ -307,14 +359,19 @@ class JobSpec:
             raise ConfigError(
                 f"--format must be one of {', '.join(CODECS)}, got {self.output_format!r}"
             )
-        known = CODECS[self.output_format]
-        if self.compression is not None and self.compression not in known:
+        codecs = CODECS[self.output_format]
+        if self.compression is not None and self.compression not in codecs:
             raise ConfigError(
-                f"--compression for {self.output_format} must be one of {', '.join(known)}, got "
+                f"--compression for {self.output_format} must be one of {', '.join(codecs)}, got "
                 f"{self.compression!r}"
             )
 
-    @property
-    def codec(self) -> str:
-        """The codec to write with, the format's default filled in."""
-        return self.compression or CODECS[self.output_format][0]
+
+def _has_iceberg_buckets(writing: OutputOptions, key: tuple[str, ...]) -> bool:
+    """Whether the target table is partitioned by Iceberg's bucket transform of ``key``."""
+    for column in writing.derived:
+        is_bucket = column.function.startswith(f"{ICEBERG}bucket")
+        is_of_whole_column = column.function.count(":") == 1  # and not of a nested field
+        if is_bucket and is_of_whole_column and key == (column.source,):
+            return True
+    return False
