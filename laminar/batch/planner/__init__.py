@@ -1,1 +1,25 @@
-"""Planning of the inputs of a batch job: schema, splits and the checks that precede a run."""
+"""Inspects the input files of a batch job, and divides them into splits for the workers to read.
+
+Making a plan:
+
+- ``request``: ``PlanRequest``, the planner's arguments.
+- ``planning``: lists the files and opens the ones that may match the filter. Start here.
+- ``input_schema``: finds the common schema of the files.
+- ``splits``: groups the files' row groups into splits, and builds the ``Plan``.
+- ``inputs``, ``input_cache``: plan the named inputs of a query or function, and cache the plans.
+
+Checking the output:
+
+- ``overlap``: the output must not contain an input, nor be inside one.
+- ``appending``: new files must match the existing ones.
+- ``replacing``: a job should have read the rows that it replaces.
+- ``result_layout``: the output must be able to store a computed result.
+- ``spark_table``: the types and the ``CREATE TABLE`` statement for Spark.
+
+Looking at rows:
+
+- ``split_reader``: reads splits, for the planner and for the workers.
+- ``sampling``: picks the files or splits to look at.
+- ``skew``, ``hot_partitions``: report hot keys, and spread their partitions over all workers.
+- ``category_order``: finds the sort order of categorical columns.
+"""

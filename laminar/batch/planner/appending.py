@@ -7,15 +7,15 @@ key, columns and partition count, each row hashes to the partition that already 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from laminar.batch.planner.sampling import evenly_spaced
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, OutputError
 from laminar.io.commit.outputs import files_in, parts_in
@@ -33,38 +33,77 @@ SAMPLED_FILES: Final = 32
 SAMPLED_ROWS: Final = 256
 """Rows read from the start of each sampled file."""
 
-_PADDED: Final = re.compile(r"0[0-9]+")
+_ZERO_PADDED: Final = re.compile(r"0[0-9]+")
 
 
 def existing_schema(spec: JobSpec) -> pa.Schema | None:
-    """The columns of the output that ``--append`` adds to, if it has files.
+    """The columns of the output that ``--append`` adds to; None if there are no such files.
 
-    Those of its folders are included if their types are known and the input provides them.
+    A partition column, which only folder names store, is included if its type is known and the
+    input provides the column.
     """
-    out = Path(spec.out)
-    names = sorted(parts_in(out)) if spec.writing.append else []
-    if not names:
+    if not spec.writing.append:
         return None
-    derived = {it.name for it in spec.writing.derived}
-    folders = [name for name in spec.writing.partition_by if name not in derived]
-    sampled = names[:: -(-len(names) // SAMPLED_FILES)] if folders else names[:1]
-    schemas = [_sample(out, name)[0] for name in sampled]
-    schema, records = schemas[0], [recorded_types(it) for it in schemas]
-    keys = {keys_of(name): name for name in names}
-    for folder in folders:
-        values = {value: name for it, name in keys.items() for key, value in it if key == folder}
-        kind = written_type({it[folder] for it in records if folder in it}, values)
-        if kind is None and any(_PADDED.fullmatch(value or "") for value in values):
-            kind = pa.string()  # earlier releases kept no record, but never padded a number
-        if kind is not None and folder not in schema.names:
-            schema = schema.append(pa.field(folder, kind))
+    out = Path(spec.out)
+    file_names = sorted(parts_in(out))
+    if not file_names:
+        return None
+    derived_names = {derived.name for derived in spec.writing.derived}
+    folder_columns = [name for name in spec.writing.partition_by if name not in derived_names]
+    if not folder_columns:
+        return _read_schema(out, file_names[0])
+
+    schemas = [_read_schema(out, name) for name in evenly_spaced(file_names, SAMPLED_FILES)]
+    schema = schemas[0]
+    for field in _folder_fields(folder_columns, file_names, schemas):
+        if field.name not in schema.names:
+            schema = schema.append(field)
+    return schema
+
+
+def _folder_fields(
+    folder_columns: Sequence[str], file_names: Sequence[str], sampled_schemas: Sequence[pa.Schema]
+) -> Iterator[pa.Field[Any]]:
+    """Yield each partition column whose type the files' metadata or the folder names reveal."""
+    type_records = list(map(recorded_types, sampled_schemas))
+    file_by_folder = {keys_of(file_name): file_name for file_name in file_names}
+    for name in folder_columns:
+        file_by_value = {}
+        for folder_keys, file_name in file_by_folder.items():
+            for key, value in folder_keys:
+                if key == name:
+                    file_by_value[value] = file_name
+        types = {record[name] for record in type_records if name in record}
+        data_type = written_type(types, file_by_value)
+        if data_type is not None:
+            yield pa.field(name, data_type)
+        elif any(_ZERO_PADDED.fullmatch(value or "") for value in file_by_value):
+            # Earlier releases recorded no type, but never padded a number with zeros.
+            yield pa.field(name, pa.string())
+
+
+def with_existing_indices(schema: pa.Schema, existing: pa.Schema) -> pa.Schema:
+    """Widen the index type of each dictionary column to its width in the ``existing`` files."""
+    existing_dictionaries: dict[str, Any] = {}
+    for field in existing:
+        if pa.types.is_dictionary(field.type):
+            existing_dictionaries[field.name] = field.type
+    for position, field in enumerate(schema):
+        existing_type = existing_dictionaries.get(field.name)
+        new_type = field.type
+        if existing_type is None or not pa.types.is_dictionary(new_type):
+            continue
+        if new_type.bit_width < existing_type.bit_width:
+            wider = pa.dictionary(existing_type.index_type, new_type.value_type, new_type.ordered)
+            schema = schema.set(position, field.with_type(wider))
     return schema
 
 
 def with_existing_order(spec: JobSpec) -> JobSpec:
-    """An append to a Spark table, sorted like its files: ``SORTED BY`` may have promised that.
+    """Make an append to a Spark table sort its rows like the existing files.
 
-    An explicit ``--sort-by`` is kept; see :func:`order_notes`.
+    The table may have been registered with ``SORTED BY``, which promises that order. An explicit
+    ``--sort-by`` is kept; see :func:`order_notes`.
     """
     if spec.writing.sort_by:
         return spec
@@ -73,48 +112,56 @@ def with_existing_order(spec: JobSpec) -> JobSpec:
 
 
 def order_notes(spec: JobSpec) -> tuple[str, ...]:
-    """A warning if an append to a Spark table is not sorted like its files."""
-    common = _existing_order(Path(spec.out)) if spec.writing.append else []
-    given = [key for key in spec.writing.order if key.column not in spec.writing.partition_by]
+    """A warning if an append to a Spark table is not sorted like the existing files."""
+    if not spec.writing.append:
+        return ()
+    existing_order = _existing_order(Path(spec.out))
+    new_order = [key for key in spec.writing.order if key.column not in spec.writing.partition_by]
+    if new_order[: len(existing_order)] == existing_order:
+        return ()
+    columns = ", ".join(key.column for key in existing_order)
     note = (
-        f"warning: the existing buckets are sorted by {', '.join(key.column for key in common)}, "
+        f"warning: the existing buckets are sorted by {columns}, "
         "and the new files are not: if the table was registered with SORTED BY, register it again "
         "without, or Spark may skip a sort that it needs"
     )
-    return () if given[: len(common)] == common else (note,)
+    return (note,)
 
 
 def _existing_order(out: Path) -> list[SortKey]:
+    """The leading sort keys that a sample of the Spark buckets in ``out`` have in common."""
+    orders = []
     try:
-        names = sorted(name for name in parts_in(out) if hash_of(name) == "spark")
-        sampled = names[:: max(1, -(-len(names) // SAMPLED_FILES))]
-        orders = [_declared_order(out / name) for name in sampled if name.endswith(".parquet")]
+        bucket_files = sorted(name for name in parts_in(out) if hash_of(name) == "spark")
+        for name in evenly_spaced(bucket_files, SAMPLED_FILES):
+            if not name.endswith(".parquet"):
+                continue
+            order = _declared_order(out / name)
+            if order is not None:
+                orders.append(order)
     except READ_ERRORS as error:
         raise OutputError(f"cannot append to {out}: {reason(error)}") from error
-    columns = zip(*(order for order in orders if order is not None), strict=False)
-    return [same[0] for same in takewhile(lambda keys: len(set(keys)) == 1, columns)]
+
+    common_prefix = []
+    for keys_at_position in zip(*orders, strict=False):
+        if len(set(keys_at_position)) > 1:
+            break
+        common_prefix.append(keys_at_position[0])
+    return common_prefix
 
 
 def _declared_order(path: Path) -> list[SortKey] | None:
-    """The leading ascending sort columns of a Parquet file; None if it has no rows."""
+    """The leading ascending sort columns of a Parquet file; None if the file has no rows."""
+    order = []
     with pq.ParquetFile(path) as file:
         if not file.metadata.num_rows:
             return None
-        stated = file.metadata.row_group(0).sorting_columns
-        ascending = takewhile(lambda key: key.nulls_first and not key.descending, stated)
-        names = [file.schema.column(key.column_index).name for key in ascending]
-    return [SortKey(name, descending=False, nulls_first=True) for name in names]
-
-
-def with_existing_indices(schema: pa.Schema, existing: pa.Schema) -> pa.Schema:
-    """Widen dictionary indices to those of the existing files."""
-    kinds: dict[str, Any] = {it.name: it.type for it in existing if pa.types.is_dictionary(it.type)}
-    for position, field in enumerate(schema):
-        ours, there = field.type, kinds.get(field.name)
-        if there is not None and pa.types.is_dictionary(ours) and ours.bit_width < there.bit_width:
-            wider = pa.dictionary(there.index_type, ours.value_type, ours.ordered)
-            schema = schema.set(position, field.with_type(wider))
-    return schema
+        for key in file.metadata.row_group(0).sorting_columns:
+            if key.descending or not key.nulls_first:
+                break
+            name = file.schema.column(key.column_index).name
+            order.append(SortKey(name, descending=False, nulls_first=True))
+    return order
 
 
 def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
@@ -123,87 +170,122 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
     A missing or empty output accepts any schema.
     """
     out = Path(spec.out)
-    files = files_in(out) if out.exists() else ()
-    names = [name for name in files if partition_of(name) is not None]
-    if not names:
+    if not out.exists():
         return
-    folders = spec.writing.partition_by
-    for name in names:
-        if not name.endswith(EXTENSION[spec.output_format]):
-            raise _mismatch_error(spec, name, "has a different --format")
-        if hash_of(name) != spec.hash:
-            raise _mismatch_error(
-                spec, name, f"was written with --hash {hash_of(name)}, not {spec.hash}"
-            )
-        if tuple(key for key, _ in keys_of(name)) != folders:
-            raise _mismatch_error(spec, name, "does not match the --partition-by layout")
-    there = {partition_of(name) for name in names}
-    fits = there <= set(range(spec.partitions)) and (folders or len(there) == spec.partitions)
-    if spec.by and not fits:  # the result of a function has no key
-        raise OutputError(f"cannot append to {out}: it was written with --partitions {len(there)}")
-    hashing = spec.by and HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
-    for name in names[:: -(-len(names) // SAMPLED_FILES)]:
-        found, rows = _sample(out, name)
-        difference = _difference(found, without(schema, folders))
-        if difference is not None:
-            raise OutputError(
-                f"cannot append to {out}: {name} {difference}: match its schema with "
-                "--select, --csv-types or --folder-types"
-            )
-        _check_metadata(out, name, found, schema)
-        for key, value in keys_of(name):
-            kind = schema.field(key).type
-            if not is_spelled_as(kind, value):
-                raise _mismatch_error(spec, name, f"is in a folder whose {key!r} is not {kind}")
-            rows = rows.append_column(key, column(value, kind, rows.num_rows))
-        if hashing and set(hashing.vnodes(rows).tolist()) - {partition_of(name)}:
-            raise _mismatch_error(spec, name, "was written with a different --by or --partitions")
+    file_names = [name for name in files_in(out) if partition_of(name) is not None]
+    if not file_names:
+        return
+    for name in file_names:
+        _check_file_name(spec, name)
+    partitioner = None
+    if spec.by:  # the result of a function has no key
+        _check_partition_count(spec, file_names)
+        partitioner = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
+    for name in evenly_spaced(file_names, SAMPLED_FILES):
+        _check_file_contents(spec, name, schema, partitioner)
 
 
-def _check_metadata(out: Path, name: str, found: pa.Schema, added: pa.Schema) -> None:
+def _check_file_name(spec: JobSpec, name: str) -> None:
+    """Check the options that a file's path reveals: its format, hash and partition folders."""
+    if not name.endswith(EXTENSION[spec.output_format]):
+        raise _mismatch_error(spec, name, "has a different --format")
+    if hash_of(name) != spec.hash:
+        raise _mismatch_error(
+            spec, name, f"was written with --hash {hash_of(name)}, not {spec.hash}"
+        )
+    folder_columns = tuple(key for key, _ in keys_of(name))
+    if folder_columns != spec.writing.partition_by:
+        raise _mismatch_error(spec, name, "does not match the --partition-by layout")
+
+
+def _check_partition_count(spec: JobSpec, file_names: Sequence[str]) -> None:
+    existing = set(map(partition_of, file_names))
+    expected = set(range(spec.partitions))
+    if existing == expected:
+        return
+    if spec.writing.partition_by and existing < expected:
+        return  # with partition folders, some partitions may have no file
+    raise OutputError(
+        f"cannot append to {Path(spec.out)}: it was written with --partitions {len(existing)}"
+    )
+
+
+def _check_file_contents(
+    spec: JobSpec, name: str, new_schema: pa.Schema, partitioner: HashPartitioner | None
+) -> None:
+    """Check an existing file's schema, and that its first rows hash to its partition."""
+    out = Path(spec.out)
+    file_schema, rows = _sample_file(out, name)
+    difference = _describe_difference(file_schema, without(new_schema, spec.writing.partition_by))
+    if difference is not None:
+        raise OutputError(
+            f"cannot append to {out}: {name} {difference}: match its schema with "
+            "--select, --csv-types or --folder-types"
+        )
     try:
-        metadata.merged(found, [(name, found), ("the input", added)])
+        metadata.merged(file_schema, [(name, file_schema), ("the input", new_schema)])
     except InputError as error:
         raise OutputError(f"cannot append to {out}: {error}") from error
 
+    # The key may include partition columns, whose values are only in the path.
+    for key, value in keys_of(name):
+        data_type = new_schema.field(key).type
+        if not is_spelled_as(data_type, value):
+            raise _mismatch_error(spec, name, f"is in a folder whose {key!r} is not {data_type}")
+        rows = rows.append_column(key, column(value, data_type, rows.num_rows))
+    if partitioner is not None:
+        other_partitions = set(partitioner.vnodes(rows).tolist()) - {partition_of(name)}
+        if other_partitions:
+            raise _mismatch_error(spec, name, "was written with a different --by or --partitions")
 
-def _sample(out: Path, name: str) -> tuple[pa.Schema, pa.RecordBatch]:
-    try:
-        return _first_rows(out / name)
-    except READ_ERRORS as error:
-        raise OutputError(f"cannot append to {out}: {name}: {reason(error)}") from error
+
+def _mismatch_error(spec: JobSpec, name: str, problem: str) -> OutputError:
+    return OutputError(f"cannot append to {spec.out}: {name} {problem}: use the original options")
 
 
-def _mismatch_error(spec: JobSpec, name: str, how: str) -> OutputError:
-    return OutputError(f"cannot append to {spec.out}: {name} {how}: use the original options")
-
-
-def _difference(there: pa.Schema, added: pa.Schema) -> str | None:
-    """How a file's schema differs from that of the new rows; None if they match."""
-    if there.names != added.names:
+def _describe_difference(file_schema: pa.Schema, new_schema: pa.Schema) -> str | None:
+    """How a file's schema differs from the schema of the new rows; None if they match."""
+    if file_schema.names != new_schema.names:
         return "has different columns"
-    for one, other in zip(there, added, strict=True):
-        if not one.equals(other, check_metadata=False):
+    for file_field, new_field in zip(file_schema, new_schema, strict=True):
+        if not file_field.equals(new_field, check_metadata=False):
             return (
-                f"has column {one.name!r} as {_format_field(one)}, but the new rows have it as "
-                f"{_format_field(other)}"
+                f"has column {file_field.name!r} as {_format_type(file_field)}, but the new rows "
+                f"have it as {_format_type(new_field)}"
             )
     return None
 
 
-def _format_field(field: pa.Field[Any]) -> str:
-    return f"{field.type}{'' if field.nullable else ' not null'}"
+def _format_type(field: pa.Field[Any]) -> str:
+    if field.nullable:
+        return str(field.type)
+    return f"{field.type} not null"
 
 
-def _first_rows(path: Path) -> tuple[pa.Schema, pa.RecordBatch]:
-    """The schema of a file, and some rows."""
+def _read_schema(out: Path, name: str) -> pa.Schema:
+    schema, _ = _sample_file(out, name)
+    return schema
+
+
+def _sample_file(out: Path, name: str) -> tuple[pa.Schema, pa.RecordBatch]:
+    """Read the schema and the first rows of an existing file, or raise ``OutputError``."""
+    try:
+        return _read_first_rows(out / name)
+    except READ_ERRORS as error:
+        raise OutputError(f"cannot append to {out}: {name}: {reason(error)}") from error
+
+
+def _read_first_rows(path: Path) -> tuple[pa.Schema, pa.RecordBatch]:
+    first_batch: pa.RecordBatch | None = None
     if path.suffix == ".parquet":
         with pq.ParquetFile(path) as file:
-            found = file.schema_arrow
-            batches: Iterator[pa.RecordBatch] = file.iter_batches(SAMPLED_ROWS)
-            first = next(batches, None)
+            schema = file.schema_arrow
+            first_batch = next(file.iter_batches(SAMPLED_ROWS), None)
     else:
         with pa.ipc.open_file(pa.memory_map(str(path))) as reader:
-            found = reader.schema
-            first = reader.get_batch(0) if reader.num_record_batches else None
-    return found, pa.RecordBatch.from_pylist([], found) if first is None else first[:SAMPLED_ROWS]
+            schema = reader.schema
+            if reader.num_record_batches:
+                first_batch = reader.get_batch(0)
+    if first_batch is None:
+        return schema, pa.RecordBatch.from_pylist([], schema)
+    return schema, first_batch[:SAMPLED_ROWS]

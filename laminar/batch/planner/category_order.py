@@ -1,4 +1,7 @@
-"""Sort order of ordered categorical columns, such as those of pandas."""
+"""Finds the sort order of ordered categorical columns, such as those of pandas.
+
+Such a column sorts by the position of each category, as in ``low < medium < high``.
+"""
 
 from __future__ import annotations
 
@@ -18,33 +21,39 @@ from laminar.io.schema import unpack_schema
 def category_order(spec: JobSpec, plan: Plan) -> Mapping[str, tuple[str, ...]]:
     """The categories, in order, of each sort column that is an ordered categorical.
 
-    The first batch of a file has all of that file's categories. Raises
-    :class:`~laminar.errors.InputError` if they differ between files.
+    Raises :class:`~laminar.errors.InputError` if the categories differ between files.
     """
-    logical = unpack_schema(plan.layout.schema)
-    found: dict[str, tuple[str, ...]] = {}
-    enums: dict[str, tuple[str, ...]] = {}
-    for key in spec.writing.order:
-        kind: Any = logical.field(key.column).type
-        if categories := declared(logical.field(key.column)):
-            enums[key.column] = categories
-        elif pa.types.is_dictionary(kind) and kind.ordered:
-            found[key.column] = ()
-    if not found:
-        return enums
-    reader = SplitReader(spec, plan.layout, list(found))
-    for split in {split.source: split for split in plan.splits}.values():
+    schema = unpack_schema(plan.layout.schema)
+    declared_categories: dict[str, tuple[str, ...]] = {}
+    columns_to_read = []
+    for name in spec.sort_columns:
+        field = schema.field(name)
+        if categories := declared(field):
+            declared_categories[name] = categories
+        elif pa.types.is_dictionary(field.type) and field.type.ordered:
+            columns_to_read.append(name)
+    if not columns_to_read:
+        return declared_categories
+    return _read_categories(spec, plan, columns_to_read) | declared_categories
+
+
+def _read_categories(spec: JobSpec, plan: Plan, columns: list[str]) -> dict[str, tuple[str, ...]]:
+    """Read the dictionaries of ``columns``. One batch of a file has all its categories."""
+    categories: dict[str, tuple[str, ...]] = dict.fromkeys(columns, ())
+    reader = SplitReader(spec, plan.layout, list(categories))
+    split_by_file = {split.source: split for split in plan.splits}
+    for split in split_by_file.values():
         batch = next(reader.batches(split), None)
         if batch is None:
             continue
-        for name, before in found.items():
+        for name, earlier_categories in categories.items():
             column: Any = batch.column(name)
-            now = tuple(column.dictionary.cast(pa.string()).to_pylist())
-            if before not in ((), now):
+            file_categories = tuple(column.dictionary.cast(pa.string()).to_pylist())
+            if earlier_categories and earlier_categories != file_categories:
                 raise InputError(
                     f"{split.source}: cannot sort by column {name!r}: its categories or their "
                     "order differ between files"
                 )
-            found[name] = now
+            categories[name] = file_categories
     reader.close()
-    return found | enums
+    return categories

@@ -1,8 +1,8 @@
-"""Hot partitions: those that a skewed key makes much larger than the others.
+"""Implements ``--split-hot-keys``: finds the partitions that a skewed key makes very large.
 
-One worker receives and writes a whole partition, so a hot one delays the end of the job. It is
-therefore spread over all workers. Each writes its own files for it, with the partition number in
-their names, so readers can still locate a key.
+Normally one worker receives and writes a whole partition, so a hot partition delays the end of the
+job. The plan therefore spreads a hot partition over all workers. Each worker writes its own files,
+with the partition number in their names, so readers can still locate a key.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Final
 
 import numpy as np
 
+from laminar.batch.planner.sampling import evenly_spaced
 from laminar.batch.planner.skew import hot_share
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.sizing import PARTITIONS_MAX
@@ -23,33 +24,39 @@ SAMPLED_SPLITS: Final = 32
 """Splits to sample, evenly spaced over the input; only the keys of their first batch are read."""
 
 
-def with_spread(spec: JobSpec, plan: Plan) -> Plan:
-    """Choose the partitions that all workers write.
+def spread_hot_partitions(spec: JobSpec, plan: Plan) -> Plan:
+    """A copy of ``plan`` whose ``layout.spread`` lists the partitions that all workers write.
 
     The choice is deterministic for an input. Raises :class:`~laminar.errors.InputError`.
     """
-    counts = _sampled_rows(spec, plan)
-    fair = 1 / spec.partitions
-    limit = fair + hot_share(spec.partitions) * (1 - fair)
-    hot = np.flatnonzero(counts > limit * counts.sum()).tolist()
-    spread = tuple(hot[: (PARTITIONS_MAX - spec.partitions) // spec.workers])
-    notes = [
-        f"partition {partition} has about {counts[partition] / counts.sum():.0%} of all rows: "
-        "every worker writes a part of it"
-        for partition in spread
-    ]
+    row_counts = _sample_row_counts(spec, plan)
+    sampled_rows = row_counts.sum()
+    fair_share = 1 / spec.partitions
+    # The share of a partition that has one hot key, and its fair share of the other rows.
+    hot_partition_share = fair_share + hot_share(spec.partitions) * (1 - fair_share)
+    hot_partitions = np.flatnonzero(row_counts > hot_partition_share * sampled_rows).tolist()
+    spread_max = (PARTITIONS_MAX - spec.partitions) // spec.workers
+    spread = tuple(hot_partitions[:spread_max])
+
+    notes = list(plan.notes)
+    for partition in spread:
+        share = row_counts[partition] / sampled_rows
+        notes.append(
+            f"partition {partition} has about {share:.0%} of all rows: "
+            "every worker writes a part of it"
+        )
     layout = dataclasses.replace(plan.layout, spread=spread)
-    return dataclasses.replace(plan, layout=layout, notes=(*plan.notes, *notes))
+    return dataclasses.replace(plan, layout=layout, notes=tuple(notes))
 
 
-def _sampled_rows(spec: JobSpec, plan: Plan) -> np.ndarray[tuple[int], np.dtype[np.int64]]:
-    """Rows of each partition, in a sample."""
+def _sample_row_counts(spec: JobSpec, plan: Plan) -> np.ndarray[tuple[int], np.dtype[np.int64]]:
+    """Count the rows of each partition in a sample of the input."""
     reader = SplitReader(spec, plan.layout, spec.by)
-    hashing = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
-    counts = np.zeros(spec.partitions, np.int64)
-    for split in plan.splits[:: -(-len(plan.splits) // SAMPLED_SPLITS) or 1]:
+    partitioner = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
+    row_counts = np.zeros(spec.partitions, np.int64)
+    for split in evenly_spaced(plan.splits, SAMPLED_SPLITS):
         batch = next(reader.batches(split), None)
         if batch is not None:
-            counts += np.bincount(hashing.vnodes(batch), minlength=spec.partitions)
+            row_counts += np.bincount(partitioner.vnodes(batch), minlength=spec.partitions)
     reader.close()
-    return counts
+    return row_counts

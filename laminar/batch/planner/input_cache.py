@@ -1,4 +1,4 @@
-"""``InputCache``: the plans of inputs, from one job to the next."""
+"""Caches the plans of inputs, so that the next job need not inspect the same files again."""
 
 from __future__ import annotations
 
@@ -22,17 +22,19 @@ CACHED_INPUTS_MAX: Final = 64
 
 class _Entry(NamedTuple):
     version: object
+    """The options and the file listing for which ``value`` was computed."""
     was_cautious: bool
-    opened: Mapping[str, str]
-    """The fingerprints of the files that the value is from."""
+    fingerprints: Mapping[str, str]
+    """By name, the fingerprint of each file that was opened to compute ``value``."""
     value: Any
 
 
 @dataclass(slots=True)
 class InputCache:
-    """What was learned about inputs, for as long as their options and files stay the same."""
+    """An LRU cache whose entries are valid while an input's options and files stay the same."""
 
     _entries: dict[Hashable, _Entry] = field(default_factory=dict)
+    """The least recently used entry comes first."""
 
     def get(
         self,
@@ -42,36 +44,52 @@ class InputCache:
         cautious: bool,
         make: Callable[[], tuple[T, Sequence[FileFacts]]],
     ) -> T:
-        """The result of ``make`` for this input; a ``cautious`` one also serves otherwise.
+        """Return the cached value for ``key``, or compute it with ``make``.
 
-        ``files`` are all of its files; only those whose facts ``make`` returns are opened again.
+        ``files`` is the input's whole listing. ``make`` returns the value and the facts of the
+        files that it has opened; only those files are opened again to validate the entry.
+
+        A ``cautious`` job concludes nothing from samples, so it needs the entry of a cautious job.
+        Other jobs can use any entry.
         """
-        version = spec.inputs, spec.by, spec.reading, spec.size, files
+        version = (spec.inputs, spec.by, spec.reading, spec.size, files)
         entry = self._entries.pop(key, None)
-        is_valid = entry and entry.version == version and cautious <= entry.was_cautious
-        if not (
-            entry and is_valid and spec.reading.bad_rows is None and _are_same(entry.opened, files)
+        if (
+            entry is None
+            or entry.version != version
+            or (cautious and not entry.was_cautious)
+            or spec.reading.bad_rows is not None  # inspecting the files writes that report
+            or not _are_unchanged(entry.fingerprints, files)
         ):
-            value, facts = make()
-            opened = {it.source.name: it.fingerprint for it in facts if it.fingerprint}
-            entry = _Entry(version, cautious, opened, value)
+            new_value, facts = make()
+            entry = _Entry(version, cautious, _fingerprints(facts), new_value)
         self._entries[key] = entry
         if len(self._entries) > CACHED_INPUTS_MAX:
-            del self._entries[next(iter(self._entries))]
-        found: T = entry.value
-        return found
+            oldest_key = next(iter(self._entries))
+            del self._entries[oldest_key]
+        value: T = entry.value
+        return value
 
 
-def _are_same(fingerprints: Mapping[str, str], files: Sequence[SourceFile]) -> bool:
-    def is_same(name: str) -> bool:
+def _fingerprints(facts: Sequence[FileFacts]) -> dict[str, str]:
+    return {file.source.name: file.fingerprint for file in facts if file.fingerprint}
+
+
+def _are_unchanged(fingerprints: Mapping[str, str], listing: Sequence[SourceFile]) -> bool:
+    """Whether all files in ``fingerprints`` still have the same fingerprint."""
+
+    def is_unchanged(name: str) -> bool:
         try:
             return fingerprint(name) == without_scan(fingerprints[name])
-        except (OSError, EOFError, InputError):  # the planner explains it
+        except (OSError, EOFError, InputError):  # planning again reports the error
             return False
 
-    listed = {
-        file.name: tagged_fingerprint(file.size_bytes, file.tag) for file in files if file.tag
-    }
-    unknown = [name for name, known in fingerprints.items() if listed.get(name) != known]
-    is_local = all(map(local_path, unknown))
-    return all(map(is_same, unknown) if is_local else all_results(is_same, unknown))
+    # A file need not be opened if its size and tag in the listing confirm the fingerprint.
+    listed = {}
+    for file in listing:
+        if file.tag:
+            listed[file.name] = tagged_fingerprint(file.size_bytes, file.tag)
+    unconfirmed = [name for name in fingerprints if listed.get(name) != fingerprints[name]]
+    if all(map(local_path, unconfirmed)):
+        return all(map(is_unchanged, unconfirmed))
+    return all(all_results(is_unchanged, unconfirmed))  # concurrent requests

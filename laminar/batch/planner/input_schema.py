@@ -1,15 +1,17 @@
-"""The schema of an input: what its files have in common, in the types of the output. No I/O."""
+"""Finds the one schema in which a job reads all files of an input. No I/O.
+
+The schemas of the files are merged, checked against the job's options, and then adapted to the
+table or the files that the job appends to.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 import pyarrow as pa
 
-from laminar.batch.planner.appending import (
-    with_existing_indices,
-)
+from laminar.batch.planner.appending import with_existing_indices
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.spark_table import spark_schema
 from laminar.batch.request.spec import JobSpec
@@ -35,7 +37,7 @@ from laminar.partition.hash_partitioner import HashPartitioner
 
 
 class Stored(NamedTuple):
-    """The output that rows are added to."""
+    """The existing output that a job adds rows to. The new rows must take its column types."""
 
     table: Table | None = None
     existing: pa.Schema | None = None
@@ -45,68 +47,87 @@ class Stored(NamedTuple):
 
     @property
     def schema(self) -> pa.Schema | None:
-        """Its columns, if it has any yet."""
-        return self.existing if self.table is None else self.table.schema_for(pa.schema([]))
+        """The columns of the table or of the existing files, if there are any yet."""
+        if self.table is None:
+            return self.existing
+        return self.table.schema_for(pa.schema([]))
 
 
-class Settled(NamedTuple):
-    """Files that agree on a schema."""
+class ResolvedInput(NamedTuple):
+    """The inspected files of an input, and their common schema."""
 
     facts: list[FileFacts]
     schema: pa.Schema
-    packed: str
+    packed_schema: str
+    """``schema``, serialized for ``Layout.schema``."""
     notes: tuple[str, ...]
-    rows: RowFilter | None
+    row_filter: RowFilter | None
+    """The condition of ``--where``, bound to the schema."""
+
+    def with_notes(self, *notes: str) -> ResolvedInput:
+        """A copy with further notes for the user."""
+        return self._replace(notes=(*self.notes, *notes))
 
 
-def settle(
+def resolve_schema(
     request: PlanRequest,
     facts: Sequence[FileFacts],
-    stored: Stored,
-    closed: Sequence[SourceFile] = (),
-) -> Settled:
-    """Check that the files are compatible. ``closed`` are those that were not opened."""
-    spec, reading = request.spec, request.spec.reading
+    existing_output: Stored,
+    skipped: Sequence[SourceFile] = (),
+) -> ResolvedInput:
+    """Find the common schema of the inspected files, or raise if they are incompatible.
+
+    ``skipped`` are the files of the input that the job does not read.
+    """
+    spec = request.spec
     facts = unify(
         facts,
-        stored.schema,
-        reading.folder_types,
+        existing_output.schema,
+        spec.reading.folder_types,
         named_columns(spec),
-        closed=closed,
-        texts=stored.texts,
+        closed=skipped,
+        texts=existing_output.texts,
     )
     _check_csv_header(spec, facts)
-    _check_declared(spec, facts)
-    schema, notes = read_schema(spec, facts)
+    _check_declared_columns(spec, facts, "csv", spec.reading.csv.types)
+    _check_declared_columns(spec, facts, "json", spec.reading.json_types)
+
+    schema, notes = _merge_schemas(spec, facts)
     if _interprets_dates(spec, schema):
         schema = with_calendar(schema, julian=False)
-    if stored.table is not None:
-        changes = changed_fields(schema, schema := as_stored(schema, stored.table, spec.target))
-        notes += tuple(
-            f"column {name!r}: {change} in the table" for name, change in changes.items()
-        )
-    if stored.existing is not None:
-        schema = with_existing_indices(schema, stored.existing)
-    packed = pack_schema(schema)
-    if request.schema and unpack_schema(request.schema).names == schema.names:
-        schema = unpack_schema(packed := request.schema)
-    if reading.where is None:
-        return Settled(facts, schema, packed, notes, None)
-    unfiltered = without(schema, [column.name for column in spec.writing.derived])
-    rows = _row_filter(reading.where, unfiltered, facts)
-    return Settled(facts, schema, packed, notes + rows.notes, rows)
+    if existing_output.table is not None:
+        table_schema = as_stored(schema, existing_output.table, spec.target)
+        notes += _type_change_notes(schema, table_schema, "in the table")
+        schema = table_schema
+    if existing_output.existing is not None:
+        schema = with_existing_indices(schema, existing_output.existing)
+
+    packed_schema = pack_schema(schema)
+    if request.schema:
+        resumed_schema = unpack_schema(request.schema)
+        if resumed_schema.names == schema.names:
+            schema = resumed_schema
+            packed_schema = request.schema
+
+    row_filter = None
+    if spec.reading.where is not None:
+        derived_names = [column.name for column in spec.writing.derived]
+        row_filter = _bind_filter(spec.reading.where, without(schema, derived_names), facts)
+        notes += row_filter.notes
+    return ResolvedInput(facts, schema, packed_schema, notes, row_filter)
 
 
 def named_columns(spec: JobSpec) -> tuple[str, ...]:
-    """The columns that the job's options refer to."""
-    reading, writing = spec.reading, spec.writing
-    keys = (*spec.by, *writing.partition_by, *(key.column for key in writing.order))
-    others = (*(reading.select or ()), *columns_in(reading.where), *reading.csv.types)
-    return writing.sources((*keys, *others))
+    """The input columns that the job's options refer to."""
+    names = [*spec.by, *spec.writing.partition_by, *spec.sort_columns]
+    names.extend(spec.reading.select or ())
+    names.extend(columns_in(spec.reading.where))
+    names.extend(spec.reading.csv.types)
+    return spec.writing.sources(names)
 
 
 def columns_read(spec: JobSpec) -> tuple[str, ...] | None:
-    """The selected columns and those that the filter reads; None means all."""
+    """The input columns that the job selects or filters by; None means all columns."""
     reading = spec.reading
     if reading.select is None:
         return None
@@ -114,77 +135,109 @@ def columns_read(spec: JobSpec) -> tuple[str, ...] | None:
 
 
 def _interprets_dates(spec: JobSpec, schema: pa.Schema) -> bool:
-    """Whether the job would misread a date in Spark's legacy calendar, rather than copy it."""
-    bucketed = () if spec.hash == "laminar" else spec.by
-    names = {*spec.writing.sources((*bucketed, *spec.writing.partition_by))}
-    names.update(columns_in(spec.reading.where))
-    used = leaves(field for field in schema if field.name in names)
-    return spec.compute is not None or any(pa.types.is_temporal(it.type) for it in used)
+    """Whether the job computes with dates, and so would misread Spark's legacy calendar.
+
+    A job that only copies dates can leave them in that calendar.
+    """
+    if spec.compute is not None:
+        return True
+    keys = list(spec.writing.partition_by)
+    if spec.hash != "laminar":
+        keys.extend(spec.by)
+    names = {*spec.writing.sources(keys), *columns_in(spec.reading.where)}
+    fields = [field for field in schema if field.name in names]
+    return any(pa.types.is_temporal(leaf.type) for leaf in leaves(fields))
 
 
-def read_schema(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, tuple[str, ...]]:
-    """The schema of all columns that are read, and notes on files whose schemas differ."""
-    reading, first = spec.reading, facts[0]
+def _merge_schemas(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema, tuple[str, ...]]:
+    """The schema of the columns that are read or derived, and notes on types that change."""
+    first_file = facts[0]
+    source_name = first_file.source.name
     columns = columns_read(spec)
-    sort_by = [key.column for key in spec.writing.order]
     schema, notes = reconcile(
         facts,
         columns,
-        union_by_name=reading.union_by_name,
-        sort_by=sort_by,
+        union_by_name=spec.reading.union_by_name,
+        sort_by=spec.sort_columns,
         memory_limit_bytes=spec.memory_limit_bytes,
     )
     if columns is not None:
         missing = [column for column in columns if column not in schema.names]
-        check_columns(first.schema, missing, first.source.name)
-        check_columns(schema, columns, first.source.name)
+        check_columns(first_file.schema, missing, source_name)
+        check_columns(schema, columns, source_name)
         schema = selected(schema, columns)
-    elif reading.union_by_name:  # partition columns stay last, even if files add columns
-        folders = [name for name, _ in first.constants]
-        fields = sorted(schema, key=lambda field: field.name in folders)
+    elif spec.reading.union_by_name:  # partition columns stay last, even if files add columns
+        folder_columns = dict(first_file.constants)
+        fields = sorted(schema, key=lambda field: field.name in folder_columns)
         schema = pa.schema(fields).with_metadata(schema.metadata)
     if spec.is_spark_table:
-        changes = changed_fields(schema, schema := spark_schema(schema))
-        notes += tuple(f"column {name!r}: {change} for Spark" for name, change in changes.items())
-    schema = with_derived(schema, spec.writing.derived, first.source.name)
-    check_columns(schema, spec.by, first.source.name)
+        schema_for_spark = spark_schema(schema)
+        notes += _type_change_notes(schema, schema_for_spark, "for Spark")
+        schema = schema_for_spark
+    schema = with_derived(schema, spec.writing.derived, source_name)
+
+    check_columns(schema, spec.by, source_name)
     if spec.by:  # a broadcast input has no key
         HashPartitioner(spec.by, ["all"], 1, hash=spec.hash).check(schema)
     return schema, notes
 
 
-def _row_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> RowFilter:
+def _type_change_notes(before: pa.Schema, after: pa.Schema, purpose: str) -> tuple[str, ...]:
+    changes = changed_fields(before, after)
+    return tuple(f"column {name!r}: {change} {purpose}" for name, change in changes.items())
+
+
+def _bind_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> RowFilter:
+    """Bind ``where`` to the schema. If types were inferred, an error says how to declare them."""
     columns = columns_in(where)
     try:
         return RowFilter(where, schema, facts[0].source.name)
     except ConfigError as error:
-        if folders := [name for name, _ in facts[0].constants if name in columns]:
-            raise ConfigError(f"{error}; --folder-types sets the type of {folders[0]!r}") from error
-        if all(fact.source.format != "csv" for fact in facts):
+        for name, _ in facts[0].constants:
+            if name in columns:
+                raise ConfigError(f"{error}; --folder-types sets the type of {name!r}") from error
+        if all(file.source.format != "csv" for file in facts):
             raise
-        types = ", ".join(f"{it.name!r} is {it.type}" for it in selected(schema, columns))
+        types = [f"{field.name!r} is {field.type}" for field in selected(schema, columns)]
         raise ConfigError(
-            f"{error}; inferred from the first rows, {types}: see --csv-types"
+            f"{error}; inferred from the first rows, {', '.join(types)}: see --csv-types"
         ) from error
 
 
 def _check_csv_header(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
-    first, known = facts[0], {name for fact in facts for name in fact.schema.names}
-    missing = [name for name in spec.writing.sources(spec.by) if name not in known]
-    if missing and first.source.format == "csv" and not spec.reading.csv.names:
-        names = ", ".join(repr(name[:40]) for name in first.schema.names[:12])
-        raise InputError(
-            f"{first.source.name} has no column {missing[0]!r}; it has: {names} (if line "
-            f"{spec.reading.csv.skip_lines + 1} is not the header, use --csv-skip or --csv-names)"
-        )
-
-
-def _check_declared(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
-    for kind, types in (("csv", spec.reading.csv.types), ("json", spec.reading.json_types)):
-        files = (fact for fact in facts if types and fact.source.format == kind)
-        known = {name for fact in files for name in fact.schema.names}
-        unread = set(types) - set(columns_read(spec) or types) if kind == "json" else set()
-        for column in sorted(set(types) - known - unread):
+    """If a CSV input lacks a key column, raise an error that suggests the header is elsewhere."""
+    first_file = facts[0]
+    if first_file.source.format != "csv" or spec.reading.csv.names:
+        return
+    present_columns: set[str] = set()
+    for file in facts:
+        present_columns.update(file.schema.names)
+    for key in spec.writing.sources(spec.by):
+        if key not in present_columns:
+            header = ", ".join(repr(name[:40]) for name in first_file.schema.names[:12])
+            header_line = spec.reading.csv.skip_lines + 1
             raise InputError(
-                f"no {kind.upper()} file has a column {column!r}, which --{kind}-types names"
+                f"{first_file.source.name} has no column {key!r}; it has: {header} (if line "
+                f"{header_line} is not the header, use --csv-skip or --csv-names)"
             )
+
+
+def _check_declared_columns(
+    spec: JobSpec, facts: Sequence[FileFacts], file_format: str, types: Mapping[str, object]
+) -> None:
+    """Raise if ``--csv-types`` or ``--json-types`` names a column that no such file has."""
+    if not types:
+        return
+    missing = set(types)
+    for file in facts:
+        if file.source.format == file_format:
+            missing.difference_update(file.schema.names)
+    if file_format == "json":
+        wanted_columns = columns_read(spec)
+        if wanted_columns:  # the facts of a JSON file may lack the other columns
+            missing.intersection_update(wanted_columns)
+    if missing:
+        raise InputError(
+            f"no {file_format.upper()} file has a column {min(missing)!r}, which "
+            f"--{file_format}-types names"
+        )

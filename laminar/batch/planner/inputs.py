@@ -1,8 +1,11 @@
-"""Planning of named inputs: their files, their plans, and how they are already partitioned."""
+"""The planning steps that queries and functions share for their named inputs.
+
+These steps list the files of all inputs, and detect an input that needs no shuffle because an
+earlier job has already partitioned it by the key.
+"""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
@@ -10,9 +13,10 @@ from typing import Final, TypeAlias
 
 from laminar.batch.planner.appending import existing_schema
 from laminar.batch.planner.input_schema import Stored
-from laminar.batch.planner.overlap import check_apart
+from laminar.batch.planner.overlap import check_no_overlap
 from laminar.batch.planner.planning import Found, find_files, may_group
 from laminar.batch.planner.request import PlanRequest
+from laminar.batch.planner.sampling import evenly_spaced
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, UnsupportedKeyError
@@ -30,6 +34,7 @@ from laminar.storage.cloud.request_threads import side_by_side
 from laminar.support.task_clock import waiting_for_store
 
 Partitioning: TypeAlias = tuple[HashName, int]
+"""The hash function and the number of partitions."""
 
 SAMPLED_SPLITS: Final = 8
 
@@ -37,36 +42,46 @@ SAMPLED_SPLITS: Final = 8
 def input_files(
     spec: JobSpec, specs: Mapping[str, JobSpec], *, has_conditions: bool = False
 ) -> dict[str, Found]:
-    """List the files of each input, and refuse a job that would overwrite any of them.
+    """List the files of each input in ``specs``, and refuse a job that would overwrite one.
 
-    A job that ``has_conditions`` besides ``where`` may get groups of files for every input.
+    The listing of an input with a filter may have groups; see :func:`~.planning.find_files`. Set
+    ``has_conditions`` if the job, such as a query, may filter inputs that have no ``where``.
     """
 
-    def files_of(input_spec: JobSpec) -> Found:
-        may_skip = has_conditions or input_spec.reading.where is not None
-        return find_files(PlanRequest(input_spec), grouped=may_skip and may_group(spec))
+    def list_files(input_spec: JobSpec) -> Found:
+        may_prune = has_conditions or input_spec.reading.where is not None
+        return find_files(PlanRequest(input_spec), grouped=may_prune and may_group(spec))
 
-    # Not from the splits: files that are empty or filtered out have none.
-    listed = side_by_side(files_of, specs.values())
-    with waiting_for_store() if any(map(is_remote, spec.inputs)) else nullcontext():
-        found = dict(zip(specs, listed, strict=True))
-    every_file = [file.name for it in found.values() for file in it.files]
-    check_apart(spec, every_file)
-    for report in filter(None, (one.reading.bad_rows for one in specs.values())):
-        check_report_path(report, (*spec.inputs, *every_file))
-        check_apart(replace(spec, reading=replace(spec.reading, bad_rows=report)), ())
-    return found
+    has_remote_input = any(map(is_remote, spec.inputs))
+    with waiting_for_store() if has_remote_input else nullcontext():
+        results = side_by_side(list_files, specs.values())
+        listings = dict(zip(specs, results, strict=True))
+
+    # Check the listings and not the splits: files that are empty or filtered out have no split.
+    file_names: list[str] = []
+    for listing in listings.values():
+        file_names.extend(file.name for file in listing.files)
+    check_no_overlap(spec, file_names)
+    for input_spec in specs.values():
+        report_path = input_spec.reading.bad_rows
+        if report_path:
+            check_report_path(report_path, (*spec.inputs, *file_names))
+            reading = replace(spec.reading, bad_rows=report_path)
+            check_no_overlap(replace(spec, reading=reading), ())
+    return listings
 
 
 def output_texts(spec: JobSpec) -> frozenset[str]:
     """The text columns of the table or output that a job appends to."""
     schema = Stored(open_table(spec.target), existing_schema(spec)).schema
-    return frozenset(field.name for field in schema or () if is_text(field.type))
+    if schema is None:
+        return frozenset()
+    return frozenset(field.name for field in schema if is_text(field.type))
 
 
 @contextmanager
 def naming_input(name: str) -> Iterator[None]:
-    """Make the errors of planning name an input."""
+    """Prefix each planning error of the ``with`` block with the name of the input."""
     try:
         yield
     except (InputError, ConfigError, UnsupportedKeyError) as error:
@@ -74,24 +89,25 @@ def naming_input(name: str) -> Iterator[None]:
 
 
 def partitioning(spec: JobSpec, plan: Plan, files: Sequence[SourceFile]) -> Partitioning | None:
-    """How the input is partitioned by ``spec.by``, judging by file names and a sample of rows.
+    """Detect how an input is already partitioned by ``spec.by``; None if it does not seem to be.
 
-    Workers verify every row before they rely on it.
+    The evidence is the file names and a sample of rows, so workers verify every row before they
+    rely on the result; see :mod:`laminar.batch.worker.partitioned_input`.
     """
     if not plan.splits or any(partition_of(split.source) is None for split in plan.splits):
         return None
     if groups_in(files):  # the number of partitions is not known
         return None
-    count = 1 + max(partition_of(file.name) or 0 for file in files)
-    name = hash_of(plan.splits[0].source)
+    partition_count = 1 + max(partition_of(file.name) or 0 for file in files)
+    hash_name = hash_of(plan.splits[0].source)
     with closing(SplitReader(spec, plan.layout, spec.by)) as reader:
         try:
-            partitioner = HashPartitioner(spec.by, ["all"], count, hash=name)
+            partitioner = HashPartitioner(spec.by, ["all"], partition_count, hash=hash_name)
             partitioner.check(reader.schema)
         except (ConfigError, UnsupportedKeyError):
             return None  # that hash cannot have been applied to this key
-        for split in plan.splits[:: math.ceil(len(plan.splits) / SAMPLED_SPLITS)]:
-            batch = next(reader.batches(split), None)
-            if batch and (partitioner.vnodes(batch) != partition_of(split.source)).any():
+        for split in evenly_spaced(plan.splits, SAMPLED_SPLITS):
+            keys = next(reader.batches(split), None)
+            if keys and (partitioner.vnodes(keys) != partition_of(split.source)).any():
                 return None
-    return name, count
+    return hash_name, partition_count

@@ -1,4 +1,8 @@
-"""Warns before a run replaces rows of a table or folder of which it reads only a part."""
+"""Guards against data loss when a job replaces a table or folder but reads only a part of it.
+
+For example, a compaction that reads two of a partition's three files, and then replaces the
+partition, would drop the rows of the third file.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ from collections.abc import Container, Iterable
 from pathlib import Path
 from urllib.parse import unquote
 
-from laminar.batch.planner.overlap import resolved
+from laminar.batch.planner.overlap import canonical_path
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.commit.outputs import parts_in
@@ -16,48 +20,61 @@ from laminar.io.location import is_uri
 
 
 def replacement_notes(spec: JobSpec, inputs: Iterable[str]) -> tuple[str, ...]:
-    """A warning if ``inputs`` are some of the files that the run removes from its table, not all.
+    """A warning if the job reads some, but not all, of the files that it removes from its table.
 
-    Raises :class:`~laminar.errors.OutputError` if those cannot be removed, or are in a folder.
+    Raises :class:`~laminar.errors.OutputError` if the files cannot be removed. For a plain folder,
+    which has no earlier version to restore, that error also takes the place of the warning.
     """
     writing = spec.writing
     if not writing.replaces:
         return ()
-    names = set(map(_canonical, inputs))
+    input_files = set(map(_comparable_name, inputs))
     if writing.table is None:
-        _check_whole_folders(Path(resolved(str(spec.out))), names)
+        _check_reads_whole_folders(Path(canonical_path(str(spec.out))), input_files)
         return ()
+
     with table_errors(writing):
-        removed = [file for file in load_table(writing).live_files() if file.is_data]
-    read = {file for file in removed if _canonical(file.name) in names}
+        data_files = [file for file in load_table(writing).live_files() if file.is_data]
+    read_files = {file for file in data_files if _comparable_name(file.name) in input_files}
+    removed_files = data_files
     if writing.replace_partitions:
-        removed = in_partitions(removed, {file.partition for file in read})
-    check_removable(removed)
-    unread = sum(file.rows for file in removed if file not in read)
-    if not (read and unread):
-        return ()
-    if writing.replace_rows:
-        whole, flag = writing.table, "--replace-rows"
+        removed_files = in_partitions(data_files, {file.partition for file in read_files})
+    check_removable(removed_files)
+    unread_rows = sum(file.rows for file in removed_files if file not in read_files)
+    if read_files and unread_rows:
+        return (_unread_rows_warning(spec, unread_rows),)
+    return ()
+
+
+def _unread_rows_warning(spec: JobSpec, unread_rows: int) -> str:
+    if spec.writing.replace_rows:
+        replaced = spec.writing.table
+        flag = "--replace-rows"
         remedy = "--replace-partitions keeps the partitions that the run does not write"
     else:
-        whole, flag = f"its partitions in {writing.table}", "--replace-partitions"
+        replaced = f"its partitions in {spec.writing.table}"
+        flag = "--replace-partitions"
         remedy = "read the table itself, with --where"
-    lost = f"{flag} also removes {unread:,} row{'s' * (unread > 1)} that the run does not read"
-    return (f"warning: the input is only a part of {whole}, and {lost}: {remedy}",)
+    noun = "rows" if unread_rows > 1 else "row"
+    return (
+        f"warning: the input is only a part of {replaced}, and {flag} also removes "
+        f"{unread_rows:,} {noun} that the run does not read: {remedy}"
+    )
 
 
-def _check_whole_folders(out: Path, inputs: Container[str]) -> None:
-    """Unlike a table, a folder has no earlier version to restore."""
+def _check_reads_whole_folders(out: Path, input_files: Container[str]) -> None:
+    """Raise if the job reads only some files of a partition folder in ``out``."""
     files = [out / name for name in sorted(parts_in(out))]
-    compacted = {file.parent for file in files if str(file) in inputs}
+    read_folders = {file.parent for file in files if str(file) in input_files}
     for file in files:
-        if file.parent in compacted and str(file) not in inputs:
+        if file.parent in read_folders and str(file) not in input_files:
             raise OutputError(
                 f"--replace-partitions would delete {file}, which the run does not read: use the "
                 "whole partition folder as the input"
             )
 
 
-def _canonical(name: str) -> str:
-    found = resolved(name)
-    return unquote(found) if is_uri(found) else found
+def _comparable_name(name: str) -> str:
+    """The canonical path of a file, or its URI without percent-encoding."""
+    path = canonical_path(name)
+    return unquote(path) if is_uri(path) else path

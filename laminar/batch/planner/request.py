@@ -1,4 +1,4 @@
-"""What the planner is asked for."""
+"""``PlanRequest``: the planner's arguments, which a shuffle's coordinator sends to a worker."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from laminar.io.target import File
 
 @dataclass(frozen=True, slots=True)
 class PlanRequest:
-    """Find and inspect the inputs, and divide the work."""
+    """A job to plan, and what the plan must keep from an interrupted run that the job resumes."""
 
     spec: JobSpec
     whole_csv: bool = False
     """Infer the types of CSV columns from all rows, not from a sample."""
     place: Location = Path()
-    """Where workers write, see :mod:`.part_files`."""
+    """The folder or URI that workers write to; see :mod:`laminar.io.write.part_files`."""
     files: tuple[File, ...] = ()
-    """The finished files of the resumed run, which must still exist."""
+    """The finished files of the interrupted run, which must still exist."""
     schema: str = ""
-    """The ``Layout.schema`` of that run, which the plan must keep."""
+    """The ``Layout.schema`` of the interrupted run, which the plan must keep."""
     division: Division = ()
-    """The splits of that run."""
+    """The splits of the interrupted run."""
     rules: Rules = Rules.CURRENT
-    """The rules by which that run found files and inferred types."""
+    """The rules by which the interrupted run found files and inferred types."""
     packed_for: int = 0
-    """The number of readers that its splits were grouped for."""
+    """The number of readers that the splits of the interrupted run were grouped for."""
 
     @property
     def readers(self) -> int:

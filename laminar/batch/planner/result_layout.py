@@ -1,4 +1,8 @@
-"""The output checks of a shuffle, applied to the result of a function."""
+"""Checks that the output can store the result of a query or a function.
+
+A shuffle makes the same checks on its input schema, in :mod:`.splits`. The schema of a function's
+result may be unknown until the function has run, so these checks take the result's first batch.
+"""
 
 from __future__ import annotations
 
@@ -25,64 +29,80 @@ from laminar.io.write.writers import check_writable
 RESULT: Final = "the result"
 
 
-def result_layout(spec: JobSpec, first: pa.RecordBatch) -> tuple[Layout, tuple[str, ...]]:
-    """How results like ``first`` are stored, and notes on types that change.
+def result_layout(spec: JobSpec, first_batch: pa.RecordBatch) -> tuple[Layout, tuple[str, ...]]:
+    """Return the layout in which a result is stored, and notes on types that change.
 
-    Raises a :class:`~laminar.errors.JobError` if they do not fit the output.
+    Raises a :class:`~laminar.errors.JobError` if the result does not fit the output.
     """
-    ((name, count),) = Counter(first.schema.names).most_common(1)
+    ((name, count),) = Counter(first_batch.schema.names).most_common(1)
     if count > 1:
         raise FunctionError(f"{RESULT} has {count} columns named {name!r}: rename or drop one")
+
     writing = spec.writing
-    # Schema metadata and nullability may describe one partition only.
-    schema = pa.schema([field.with_nullable(True) for field in first.schema])
+    # Drop schema metadata and nullability, which may describe one partition only.
+    schema = pa.schema([field.with_nullable(True) for field in first_batch.schema])
     schema = with_derived(schema, writing.derived, RESULT)
-    if (table := open_table(spec.target)) is not None:
+    table = open_table(spec.target)
+    if table is not None:
         schema = as_stored(schema, table, spec.target)
-    elif (existing := existing_schema(spec)) is not None:
-        schema = pa.schema(_as_existing(field, existing) for field in schema)
-    check_columns(schema, (*writing.partition_by, *(key.column for key in writing.order)), RESULT)
+    else:
+        existing = existing_schema(spec)
+        if existing is not None:
+            schema = pa.schema(_with_existing_type(field, existing) for field in schema)
+
+    check_columns(schema, (*writing.partition_by, *spec.sort_columns), RESULT)
     check_sortable(schema, writing.order)
     check_folders(schema, writing.partition_by)
     if writing.append:
         check_appendable(spec, schema)
+
     categories = {}
-    for key in writing.order:
-        if getattr(schema.field(key.column).type, "ordered", False):
-            column: Any = first.column(key.column)
-            categories[key.column] = column.dictionary.cast(pa.string()).to_pylist()
+    for sort_column in spec.sort_columns:
+        is_ordered_categorical = getattr(schema.field(sort_column).type, "ordered", False)
+        if is_ordered_categorical:
+            column: Any = first_batch.column(sort_column)
+            categories[sort_column] = column.dictionary.cast(pa.string()).to_pylist()
+
     notes = check_result_types(spec, schema)
     if table is None:
         notes += name_notes(schema, writing.partition_by)
     else:
         notes += untyped_notes(schema)
-    return Layout(pack_schema(schema), (), 0.0, categories=categories), notes
+    layout = Layout(
+        pack_schema(schema), dictionary_columns=(), row_bytes=0.0, categories=categories
+    )
+    return layout, notes
 
 
-def _as_existing(field: pa.Field[Any], existing: pa.Schema) -> pa.Field[Any]:
-    """With the type of the files that it is appended to, if its values may fit that."""
+def _with_existing_type(field: pa.Field[Any], existing: pa.Schema) -> pa.Field[Any]:
+    """Give ``field`` its type in the ``existing`` files, if its values may fit that type."""
     position = existing.get_field_index(field.name)
-    fits = position >= 0 and may_fit(field.type, existing.types[position])
-    return field.with_type(existing.types[position]) if fits else field
+    if position >= 0 and may_fit(field.type, existing.types[position]):
+        return field.with_type(existing.types[position])
+    return field
 
 
 def check_result_types(spec: JobSpec, schema: pa.Schema) -> tuple[str, ...]:
-    """Notes on types that the output format changes.
+    """Check that the output format can store ``schema``; return notes on types that it changes.
 
-    Raises :class:`~laminar.errors.OutputError`, which names a column that it cannot store.
+    Raises :class:`~laminar.errors.OutputError`, which names a column that cannot be stored.
     """
     try:
         return check_writable(schema, (), spec.output_format, spec.codec)
     except OutputError:
-        for field in schema:
-            try:
-                check_writable(pa.schema([field]), (), spec.output_format, "none")
-            except OutputError as error:
-                remedy = "cast it to another type"
-                if any(pa.types.is_interval(leaf.type) for leaf in leaves([field])):
-                    remedy = "convert the interval to seconds, in DuckDB with epoch()"
-                raise OutputError(
-                    f"column {field.name!r} of {RESULT} is {field.type}, which cannot be written "
-                    f"as {spec.output_format}: {remedy}"
-                ) from error
+        for field in schema:  # find the column to blame
+            _check_column_type(spec, field)
         raise
+
+
+def _check_column_type(spec: JobSpec, field: pa.Field[Any]) -> None:
+    try:
+        check_writable(pa.schema([field]), (), spec.output_format, "none")
+    except OutputError as error:
+        remedy = "cast it to another type"
+        if any(pa.types.is_interval(leaf.type) for leaf in leaves([field])):
+            remedy = "convert the interval to seconds, in DuckDB with epoch()"
+        raise OutputError(
+            f"column {field.name!r} of {RESULT} is {field.type}, which cannot be written "
+            f"as {spec.output_format}: {remedy}"
+        ) from error

@@ -25,17 +25,21 @@ def skew_notes(samples: Iterable[tuple[int, Mapping[str, int]]], spec: JobSpec) 
 
     ``samples`` has each worker's sample size and the counts of its most frequent keys.
     """
-    total = 0
-    counts: Counter[str] = Counter()
-    for rows, keys in samples:
-        total += rows
-        counts.update(keys)
-    for key, count in counts.most_common():
-        if spec.partitions > 1 and count >= max(SAMPLED_MIN, hot_share(spec.partitions) * total):
-            note = f"about {count / total:.0%} of all rows have {key}"
-            if spec.workers > 1 and not spec.writing.split_hot_keys:
-                note += (
-                    ", and one worker wrote them all: --split-hot-keys spreads them over all "
-                    "workers"
-                )
-            yield note
+    sampled_rows = 0
+    key_counts: Counter[str] = Counter()
+    for worker_rows, worker_counts in samples:
+        sampled_rows += worker_rows
+        key_counts.update(worker_counts)
+    if spec.partitions == 1:
+        return
+
+    hot_count_min = max(SAMPLED_MIN, hot_share(spec.partitions) * sampled_rows)
+    for key, count in key_counts.most_common():
+        if count < hot_count_min:
+            break
+        note = f"about {count / sampled_rows:.0%} of all rows have {key}"
+        if spec.workers > 1 and not spec.writing.split_hot_keys:
+            note += (
+                ", and one worker wrote them all: --split-hot-keys spreads them over all workers"
+            )
+        yield note

@@ -1,12 +1,20 @@
-"""A bucketed output as a Spark table: the types Spark reads, and ``CREATE TABLE``."""
+"""Makes the output of ``--hash spark`` usable as a bucketed table in Spark.
+
+The planner converts the types that Spark cannot read, and writes a statement for the user to run::
+
+    CREATE TABLE `orders` (`id` BIGINT, `ts` TIMESTAMP_LTZ)
+    USING parquet
+    CLUSTERED BY (`id`)
+    INTO 16 BUCKETS
+    LOCATION 'file:/data/orders'
+"""
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Mapping
 from dataclasses import replace
-from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
@@ -26,7 +34,7 @@ from laminar.io.write.column_names import collisions
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
 from laminar.storage.cloud.azure_account import DOMAIN, azure_place
 
-_TYPES: Final[dict[str, tuple[pa.DataType, ...]]] = {
+_ARROW_TYPES_BY_SQL_TYPE: Final[dict[str, tuple[pa.DataType, ...]]] = {
     "BOOLEAN": (pa.bool_(),),
     "TINYINT": (pa.int8(),),
     "SMALLINT": (pa.int16(), pa.uint8()),
@@ -42,20 +50,26 @@ _TYPES: Final[dict[str, tuple[pa.DataType, ...]]] = {
     "INTERVAL DAY TO SECOND": (pa.duration("us"),),
 }
 _HADOOP_SCHEMES: Final = {"s3": "s3a", "gcs": "gs"}
+_GLOB_CHARACTERS: Final = frozenset("{}[]*?\\")
 
 
 def spark_schema(schema: pa.Schema) -> pa.Schema:
-    """``schema`` with microseconds where Spark cannot read the unit. Reading checks each value."""
-    fields = [field.with_type(_readable(field.type)) for field in schema]
+    """A copy of ``schema`` with microseconds for each time unit that Spark cannot read.
+
+    The reader checks each value when it converts the rows.
+    """
+    fields = [field.with_type(_with_readable_unit(field.type)) for field in schema]
     return pa.schema(fields).with_metadata(schema.metadata)
 
 
-def _readable(kind: Any) -> Any:
-    if pat.is_timestamp(kind) and kind.unit == "ns":
-        return pa.timestamp("us", kind.tz)
-    if pat.is_time(kind):
+def _with_readable_unit(data_type: Any) -> Any:
+    if pat.is_timestamp(data_type) and data_type.unit == "ns":
+        return pa.timestamp("us", data_type.tz)
+    if pat.is_time(data_type):
         return pa.time64("us")
-    return pa.duration("us") if pat.is_duration(kind) else kind
+    if pat.is_duration(data_type):
+        return pa.duration("us")
+    return data_type
 
 
 def with_create_table(spec: JobSpec, plan: Plan) -> Plan:
@@ -64,108 +78,142 @@ def with_create_table(spec: JobSpec, plan: Plan) -> Plan:
     Raises :class:`~laminar.errors.UnsupportedKeyError` if Spark cannot read a key.
     """
     schema = selected(unpack_schema(plan.layout.schema), spec.reading.select)
-    folders = spec.writing.partition_by
-    types, notes = {}, list(order_notes(spec))
-    alike: dict[str, list[pa.Field[Any]]] = {}
+    notes = list(order_notes(spec))
+    sql_types, column_notes = _declare_columns(spec, schema)
+    notes += column_notes
+
+    location = _hadoop_location(spec.out)
+    folder_name = location.rpartition("/")[2]
+    table_name = _quote(re.sub(r"\W", "_", folder_name, flags=re.ASCII))
+    columns = ", ".join(f"{_quote(name)} {sql_type}" for name, sql_type in sql_types.items())
+    lines = [f"CREATE TABLE {table_name} ({columns})", "USING parquet"]
+    if _GLOB_CHARACTERS.intersection(location):
+        lines.append("OPTIONS (__globPaths__ 'false')")
+    if spec.writing.partition_by:
+        lines.append(f"PARTITIONED BY ({_quote(*spec.writing.partition_by)})")
+        notes.append(
+            f"after CREATE TABLE, run MSCK REPAIR TABLE {table_name} to register the folders"
+        )
+    lines.append(f"CLUSTERED BY ({_quote(*spec.by)})")
+    if sorted_by := _sorted_by_columns(spec, plan, sql_types):
+        lines.append(f"SORTED BY ({_quote(*sorted_by)})")
+    lines.append(f"INTO {spec.partitions} BUCKETS")
+    # The brace is escaped too, because Spark substitutes ${…} even in literals.
+    escaped_location = re.sub(r"['\\{]", r"\\\g<0>", location)
+    lines.append(f"LOCATION '{escaped_location}'")
+
+    unique_notes = dict.fromkeys(notes)
+    return replace(plan, create_table="\n".join(lines), notes=(*plan.notes, *unique_notes))
+
+
+def _declare_columns(spec: JobSpec, schema: pa.Schema) -> tuple[dict[str, str], list[str]]:
+    """The SQL type of each column to declare, and notes on the columns that Spark may misread.
+
+    Such a column is omitted, unless the table is bucketed or partitioned by it.
+    """
+    keys = (*spec.by, *spec.writing.partition_by)
+    lowercase_keys = set(map(str.lower, keys))
+    fields_by_lowercase_name: dict[str, list[pa.Field[Any]]] = {}
     for field in schema:
-        alike.setdefault(field.name.lower(), []).append(field)
-    required = {name.lower() for name in (*spec.by, *folders)}
+        fields_by_lowercase_name.setdefault(field.name.lower(), []).append(field)
+
+    sql_types = {}
+    notes = []
     for field in schema:
-        faults = dict(_name_faults(alike[field.name.lower()]))
-        if faults and field.name.lower() not in required:
-            notes.append(f"CREATE TABLE omits column {field.name!r}: {'; '.join(faults.values())}")
+        problems = _name_problems(fields_by_lowercase_name[field.name.lower()])
+        if problems and field.name.lower() not in lowercase_keys:
+            reasons = "; ".join(problems.values())
+            notes.append(f"CREATE TABLE omits column {field.name!r}: {reasons}")
             continue
-        notes += (f"warning: {fault}: {remedy}" for remedy, fault in faults.items())
+        for remedy, problem in problems.items():
+            notes.append(f"warning: {problem}: {remedy}")
         try:
-            types[field.name] = _sql_type(field.type)
+            sql_types[field.name] = _sql_type(field.type)
         except UnsupportedKeyError as error:
-            if field.name in (*spec.by, *folders):
+            if field.name in keys:
                 raise UnsupportedKeyError(f"column {field.name!r}: {error}: cast it") from None
             notes.append(f"CREATE TABLE omits column {field.name!r}: {error}")
-    # SORTED BY means ascending by value, nulls first, and in the files of earlier runs too.
-    order = takewhile(
-        lambda key: (
-            key.nulls_first
-            and not key.descending
-            and key.column in types.keys() - plan.layout.categories.keys()
-        ),
-        (key for key in spec.writing.order if key.column not in folders),
-    )
-    sorted_by = () if spec.writing.append else [key.column for key in order]
-    place = _location(spec.out)
-    name = _quoted(re.sub(r"\W", "_", place.rpartition("/")[2], flags=re.ASCII))
-    columns = ", ".join(f"{_quoted(column)} {kind}" for column, kind in types.items())
-    literal = re.sub(r"['\\{]", r"\\\g<0>", place)  # Spark substitutes ${…} even in literals
-    lines = [
-        f"CREATE TABLE {name} ({columns})",
-        "USING parquet",
-        "OPTIONS (__globPaths__ 'false')" if set(place) & set("{}[]*?\\") else "",
-        f"PARTITIONED BY ({_quoted(*folders)})" if folders else "",
-        f"CLUSTERED BY ({_quoted(*spec.by)})",
-        f"SORTED BY ({_quoted(*sorted_by)})" if sorted_by else "",
-        f"INTO {spec.partitions} BUCKETS",
-        f"LOCATION '{literal}'",
-    ]
-    if folders:
-        notes.append(f"after CREATE TABLE, run MSCK REPAIR TABLE {name} to register the folders")
-    return replace(
-        plan,
-        create_table="\n".join(filter(None, lines)),
-        notes=(*plan.notes, *dict.fromkeys(notes)),
-    )
+    return sql_types, notes
 
 
-def _name_faults(alike: list[pa.Field[Any]]) -> Iterator[tuple[str, str]]:
-    """Why Spark may misread the columns of one name, in any case: pairs of remedy and fault."""
-    for path, _ in walk(alike):
-        if re.search(r"\$\{.*\}", path[-1], re.DOTALL):  # even in backticks, which have no escape
+def _sorted_by_columns(spec: JobSpec, plan: Plan, sql_types: Mapping[str, str]) -> list[str]:
+    """The leading sort columns that ``SORTED BY`` can declare.
+
+    The clause promises ascending order by value, nulls first, in the files of earlier runs too.
+    """
+    if spec.writing.append:
+        return []
+    columns = []
+    for key in spec.writing.order:
+        if key.column in spec.writing.partition_by:
+            continue  # constant within a file
+        if key.descending or not key.nulls_first:
+            break
+        if key.column not in sql_types or key.column in plan.layout.categories:
+            break
+        columns.append(key.column)
+    return columns
+
+
+def _name_problems(fields: list[pa.Field[Any]]) -> dict[str, str]:
+    """Why Spark may misread ``fields``, whose names differ only in case: a problem per remedy."""
+    problems = {}
+    for path, _ in walk(fields):
+        name = path[-1]
+        if re.search(r"\$\{.*\}", name, re.DOTALL):  # even in backticks, which have no escape
             # The scan gets its schema through Hadoop, which substitutes despite the setting.
             remedy = (
                 "rename it, or set spark.sql.variable.substitute=false and leave that variable "
                 "undefined; otherwise Spark reads the column as null"
             )
-            yield remedy, f"Spark would substitute a variable in {path[-1]!r}"
-    for first, second in collisions(alike):
-        yield (
-            "rename it, or set spark.sql.caseSensitive=true",
-            f"Spark cannot tell {first!r} from {second!r}",
-        )
+            problems[remedy] = f"Spark would substitute a variable in {name!r}"
+    for first, second in collisions(fields):
+        remedy = "rename it, or set spark.sql.caseSensitive=true"
+        problems[remedy] = f"Spark cannot tell {first!r} from {second!r}"
+    return problems
 
 
-def _location(out: Path | str) -> str:
+def _hadoop_location(out: Path | str) -> str:
+    """The output folder as Hadoop spells it, without credentials."""
     if isinstance(out, Path):
         return f"file:{os.path.abspath(out)}"
     scheme, _, path = display_name(out).partition("://")
-    scheme, path = scheme.lower(), unquote(path).rstrip("/")  # a Hadoop path is not encoded
-    if scheme == "az" and not (place := azure_place(out)).endpoint:  # Hadoop lacks the scheme
-        return f"abfss://{place.container}@{place.account}.dfs{DOMAIN}/{place.path}"
+    scheme = scheme.lower()
+    path = unquote(path).rstrip("/")  # a Hadoop path is not encoded
+    if scheme == "az":  # Hadoop lacks this scheme
+        azure = azure_place(out)
+        if not azure.endpoint:
+            return f"abfss://{azure.container}@{azure.account}.dfs{DOMAIN}/{azure.path}"
     return f"{_HADOOP_SCHEMES.get(scheme, scheme)}://{path}"
 
 
-def _quoted(*names: str) -> str:
+def _quote(*names: str) -> str:
+    """Quote identifiers with backticks, and join them with commas."""
     return ", ".join(f"`{name.replace('`', '``')}`" for name in names)
 
 
-def _sql_type(kind: Any) -> str:
-    for name, kinds in _TYPES.items():
-        if kind in kinds:
+def _sql_type(data_type: Any) -> str:
+    """Spark's name for an Arrow type. Raises ``UnsupportedKeyError`` if Spark cannot read it."""
+    for name, arrow_types in _ARROW_TYPES_BY_SQL_TYPE.items():
+        if data_type in arrow_types:
             return name
-    if isinstance(kind, pa.BaseExtensionType) and kind != pa.uuid():
-        return _sql_type(kind.storage_type)
-    if is_variant(kind):
+    if isinstance(data_type, pa.BaseExtensionType) and data_type != pa.uuid():
+        return _sql_type(data_type.storage_type)
+    if is_variant(data_type):
         return "VARIANT"
-    if pat.is_dictionary(kind):
-        return _sql_type(kind.value_type)
-    if pat.is_fixed_size_binary(kind):
+    if pat.is_dictionary(data_type):
+        return _sql_type(data_type.value_type)
+    if pat.is_fixed_size_binary(data_type):
         return "BINARY"
-    if pat.is_decimal(kind) and kind.precision <= DECIMAL_DIGITS_MAX:
-        return f"DECIMAL({kind.precision},{kind.scale})"
-    if pat.is_timestamp(kind) and kind.unit != "ns":
-        return "TIMESTAMP_LTZ" if kind.tz else "TIMESTAMP_NTZ"
-    if pat.is_struct(kind):
-        return f"STRUCT<{', '.join(f'{_quoted(it.name)}: {_sql_type(it.type)}' for it in kind)}>"
-    if pat.is_map(kind):
-        return f"MAP<{_sql_type(kind.key_type)}, {_sql_type(kind.item_type)}>"
-    if hasattr(kind, "value_field"):
-        return f"ARRAY<{_sql_type(kind.value_type)}>"
-    raise UnsupportedKeyError(f"Spark cannot read {kind}")
+    if pat.is_decimal(data_type) and data_type.precision <= DECIMAL_DIGITS_MAX:
+        return f"DECIMAL({data_type.precision},{data_type.scale})"
+    if pat.is_timestamp(data_type) and data_type.unit != "ns":
+        return "TIMESTAMP_LTZ" if data_type.tz else "TIMESTAMP_NTZ"
+    if pat.is_struct(data_type):
+        members = [f"{_quote(field.name)}: {_sql_type(field.type)}" for field in data_type]
+        return f"STRUCT<{', '.join(members)}>"
+    if pat.is_map(data_type):
+        return f"MAP<{_sql_type(data_type.key_type)}, {_sql_type(data_type.item_type)}>"
+    if hasattr(data_type, "value_field"):
+        return f"ARRAY<{_sql_type(data_type.value_type)}>"
+    raise UnsupportedKeyError(f"Spark cannot read {data_type}")

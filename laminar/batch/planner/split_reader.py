@@ -18,7 +18,12 @@ from laminar.support.task_clock import timed
 
 
 class SplitReader:
-    """Reads ``columns``, by default the selected ones, in the physical schema."""
+    """A file ``Reader`` that also computes derived columns, such as ``date(ts) as day``.
+
+    ``columns`` defaults to the job's selected columns. Batches have the *physical* ``schema``, with
+    the dictionaries and short decimals of ``layout``. ``scratch`` and ``long_records`` are passed
+    to the ``Reader``.
+    """
 
     def __init__(
         self,
@@ -29,29 +34,31 @@ class SplitReader:
         long_records: AbstractContextManager[object] = nullcontext(),  # noqa: B008 - stateless
     ) -> None:
         columns = columns or spec.reading.select
-        logical = unpack_schema(layout.schema)
+        logical_schema = unpack_schema(layout.schema)
         self.schema = physical_schema(
-            selected(logical, columns), layout.dictionary_columns, layout.decimal_columns
+            selected(logical_schema, columns), layout.dictionary_columns, layout.decimal_columns
         )
-        self._derived = [one for one in spec.writing.derived if one.name in self.schema.names]
-        stored = without(logical, [one.name for one in spec.writing.derived])
+        derived = spec.writing.derived
+        self._derived = [column for column in derived if column.name in self.schema.names]
+        source_schema = without(logical_schema, [column.name for column in derived])
+        source_columns = spec.writing.sources(columns) if columns else columns
         self._reader = Reader(
-            stored,
-            physical_schema(stored, layout.dictionary_columns, layout.decimal_columns),
+            source_schema,
+            physical_schema(source_schema, layout.dictionary_columns, layout.decimal_columns),
             layout.row_bytes,
-            spec.budget(layout, len(logical)),
+            spec.budget(layout, len(logical_schema)),
             scratch,
-            columns and spec.writing.sources(columns),
+            source_columns,
             spec.reading,
             long_records,
         )
 
     def read_ahead(self, splits: Sequence[Split]) -> ReadAhead:
-        """See :meth:`Reader.read_ahead`."""
+        """Start to download remote ``splits``; pass the result to :meth:`batches` as ``ahead``."""
         return self._reader.read_ahead(splits)
 
     def batches(self, *splits: Split, ahead: ReadAhead | None = None) -> Iterator[pa.RecordBatch]:
-        """See :meth:`Reader.batches`."""
+        """Yield the rows of ``splits`` that match the job's filter; see :meth:`Reader.batches`."""
         for batch in timed("reading", self._reader.batches(*splits, ahead=ahead)):
             yield derive(batch, self._derived, self.schema)
 

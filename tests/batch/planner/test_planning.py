@@ -8,15 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.batch.planner.input_schema import Stored, settle
-from laminar.batch.planner.planning import (
-    SPLIT_BYTES_MAX,
-    SPLITS_TOGETHER,
-    arrange,
-    divided,
-    make_plan,
-)
+from laminar.batch.planner.input_schema import Stored, resolve_schema
+from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
+from laminar.batch.planner.splits import SPLIT_BYTES_MAX, SPLITS_TOGETHER, build_plan, make_splits
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyError
 from laminar.io.input_options import InputOptions
@@ -30,7 +25,7 @@ SCHEMA = pa.schema([("id", pa.int64()), ("text", pa.string())])
 
 def divide(job, files):
     request = PlanRequest(job)
-    return divided(request, settle(request, files, Stored()), Stored())
+    return build_plan(request, resolve_schema(request, files, Stored()), Stored())
 
 
 def facts(sizes, name="a.parquet", schema=SCHEMA, low=()):
@@ -50,7 +45,7 @@ def spec(*inputs, **changes):
 )
 def test_splits_hold_every_piece_once_in_order(files, workers):
     given_facts = [facts(sizes, f"{i}.parquet") for i, sizes in enumerate(files)]
-    splits = list(arrange(given_facts, workers))
+    splits = list(make_splits(given_facts, workers))
     pieces = [(split.source, piece) for split in splits for piece in split.pieces]
     assert pieces == [(f.source.name, p.index) for f in given_facts for p in f.pieces]
     total = sum(split.size_bytes for split in splits)
@@ -65,11 +60,11 @@ def test_splits_hold_every_piece_once_in_order(files, workers):
 def test_the_plan_of_a_large_input_stays_small():
     """The driver holds all splits: 100 TB in pieces of 64 MiB would be 1.6 million."""
     files = [facts([128 << 20] * 80, f"{i}.parquet") for i in range(100)]
-    assert len(list(arrange(files, 4))) <= 4 * SPLITS_PER_READER * SPLITS_TOGETHER * 2
+    assert len(list(make_splits(files, 4))) <= 4 * SPLITS_PER_READER * SPLITS_TOGETHER * 2
 
 
 def test_one_big_file_occupies_all_workers():
-    assert len(list(arrange([facts([1 << 20] * 48)], 4))) >= 4 * 8
+    assert len(list(make_splits([facts([1 << 20] * 48)], 4))) >= 4 * 8
 
 
 def test_the_plan_totals_files_rows_and_bytes():

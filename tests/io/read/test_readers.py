@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from laminar.arrow.codec import size_of
-from laminar.batch.planner.planning import arrange
+from laminar.batch.planner.splits import make_splits
 from laminar.batch.worker.process_memory import rss_bytes
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io.memory_budget import MIB, Budget, divide
@@ -35,7 +35,7 @@ def read(path, *, dictionary_columns=(), budget=SMALL, logical=None):
     logical = logical or facts.schema
     physical = physical_schema(logical, dictionary_columns)
     reader = Reader(logical, physical, facts.row_bytes, budget)
-    batches = [batch for split in arrange([facts], 2) for batch in reader.batches(split)]
+    batches = [batch for split in make_splits([facts], 2) for batch in reader.batches(split)]
     reader.close()
     assert all(batch.schema.equals(physical) for batch in batches)
     return pa.Table.from_batches(batches, schema=physical), batches
@@ -84,7 +84,7 @@ def test_a_record_batch_larger_than_memory_is_read_in_windows(tmp_path):
     facts = inspect(find_sources([str(path)])[0])
     reader = Reader(facts.schema, facts.schema, facts.row_bytes, divide(64 * MIB, 2))
     before, peak, read_rows = rss_bytes(), 0, 0
-    for split in arrange([facts], 2):
+    for split in make_splits([facts], 2):
         for window in reader.batches(split):
             read_rows += int(window["id"][0].as_py() == read_rows) * window.num_rows
             window["day"].sum()
@@ -168,7 +168,7 @@ def test_a_file_is_the_same_under_another_inode(orders, write, tmp_path, suffix)
     facts = inspect(find_sources([str(path)])[0])
     shutil.copy2(path.rename(tmp_path / "old"), path)
     with closing(Reader(facts.schema, facts.schema, facts.row_bytes, SMALL)) as reader:
-        batches = [batch for split in arrange([facts], 1) for batch in reader.batches(split)]
+        batches = [batch for split in make_splits([facts], 1) for batch in reader.batches(split)]
     assert sum(map(len, batches)) == len(orders)
 
 
@@ -183,7 +183,7 @@ def test_a_file_that_changes_after_planning_is_an_input_error(
     for name in (str(path), f"file://{path}"):
         facts = inspect(find_sources([name])[0])
         reader = Reader(facts.schema, facts.schema, facts.row_bytes, SMALL)
-        batches = reader.batches(next(iter(arrange([facts], 1))))
+        batches = reader.batches(next(iter(make_splits([facts], 1))))
         for _ in range(batches_before):
             next(batches)
         data = path.read_bytes()
@@ -200,4 +200,4 @@ def test_a_deleted_file_is_an_input_error(orders, write, tmp_path):
     path.unlink()
     reader = Reader(facts.schema, facts.schema, facts.row_bytes, SMALL)
     with pytest.raises(InputError, match="No such file"):
-        list(reader.batches(next(iter(arrange([facts], 1)))))
+        list(reader.batches(next(iter(make_splits([facts], 1)))))
