@@ -1,4 +1,9 @@
-"""The entry point of a worker: ``python -m laminar.batch NODE THREADS LIMIT CLUSTER MODULES``."""
+"""The entry point of a worker: ``python -m laminar.batch NODE THREADS LIMIT CLUSTER MODULES``.
+
+``LIMIT`` is the memory limit in bytes. ``MODULES`` names the modules that the tasks will need,
+separated by spaces. An allocator reads its settings when its library is loaded, so this module
+imports the worker only after it has made those settings.
+"""
 
 import gc
 import os
@@ -10,11 +15,14 @@ from laminar.batch.worker.allocators import PURGE_DELAY_MS, SMALL_LIMIT_BYTES, k
 from laminar.batch.worker.without_pandas import PandasHider
 
 WITHOUT_PANDAS = "-pandas"
-"""Among the modules: import the later ones without pandas."""
+"""A marker in a list of modules: pandas is hidden while the modules after it are imported."""
 
 
 def load(*modules: str) -> Callable[[], None]:
-    """Import the worker and ``modules``, and return the worker's entry point."""
+    """Import the worker and ``modules``, and return the worker's entry point.
+
+    A host can call this once, and then fork several workers.
+    """
     keep_freed_pages()
     _import_all(["laminar.batch.worker.process", *modules])
     return _main

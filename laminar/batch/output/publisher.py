@@ -1,4 +1,14 @@
-"""Makes the files of a job visible, or hands them to the caller."""
+"""Commits the files of a job to its output, or leaves them in a folder for the caller.
+
+A task may have several attempts, of which the scheduler chooses one. On a file system, the chosen
+attempt's files move twice::
+
+    STAGING/.attempts/part-…   every attempt writes here, with file names of its own
+    STAGING/part-…             TaskOutput.publish moves the chosen files out
+    OUT/part-…                 publish commits the staging folder
+
+``laminar shuffle`` uses only the last step.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +18,6 @@ import shutil
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -25,18 +34,20 @@ from laminar.io.target import File
 from laminar.support.durable import sync_folder
 
 ATTEMPTS: Final = ".attempts"
+"""The subfolder of the staging folder that attempts write to."""
 
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """What the commit adds to the summary of a job."""
+    """The outcome of a commit, for the summary of the job."""
 
     notes: tuple[str, ...] = ()
     removal: Removal | None = None
+    """The existing data that the commit has replaced."""
     table: str | None = None
 
     def added_to(self, summary: Summary) -> Summary:
-        """``summary`` with it."""
+        """A copy of ``summary`` that includes the commit's notes and what it has replaced."""
         summary = replace(summary, notes=(*summary.notes, *self.notes))
         return with_removal(summary, self.removal, self.table)
 
@@ -44,23 +55,31 @@ class Published:
 def publish(
     spec: JobSpec, output: Output, table: Table | None, files: Collection[File], schema: str
 ) -> Published:
-    """Publish the output, and add it to its table. Raises :class:`~laminar.errors.OutputError`."""
+    """Make ``files`` visible in the output, and add them to ``table`` if there is one.
+
+    ``schema`` is the packed schema of the files, or empty if the job had no result. Raises
+    :class:`~laminar.errors.OutputError`.
+    """
     notes = output.publish(files)
     if table is None:
-        return Published((*notes, *_empty_folder_notes(files)), output.removal)
-    removal = add_output(table, spec.target, files, schema) if schema else output.removal
+        return Published((*notes, *_empty_value_notes(files)), output.removal)
+    if not schema:
+        return Published(notes, output.removal, spec.writing.table)
+    removal = add_output(table, spec.target, files, schema)
     return Published(notes, removal, spec.writing.table)
 
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """Where the attempts of a job's last stage write."""
+    """Where the attempts of a job's last stage write. The driver sends it to the workers."""
 
     spec: JobSpec
     place: Path | str
+    """The attempts folder, or a URI in object storage."""
     run_id: str
     is_private: bool
-    """The files are for the caller, so a worker that does not share ``place`` sends them."""
+    """Whether the files are a result for the caller. A worker that cannot write to ``place`` then
+    sends its files to the driver."""
 
 
 class TaskOutput:
@@ -69,105 +88,160 @@ class TaskOutput:
     Invariant: only the files of the chosen attempts become visible, even if others are still
     writing. Attempts write to a subfolder, which is removed once the chosen files have left it. In
     a bucket, only the driver completes an upload.
+
+    ``output`` is None if the result is returned to the caller.
     """
 
-    def __init__(self, spec: JobSpec, output: Output | None, table: Table | None, run: str) -> None:
-        self._spec, self._output, self._table = spec, output, table
-        self.place = place = output.place if output else Path(spec.out)
-        attempts = place / ATTEMPTS if isinstance(place, Path) else place
-        self.destination = Destination(spec, attempts, run, output is None)
-        self._kept: set[str] | None = None if output and output.resumed else set()
-        """The files that the manifest names; None until an earlier run's have been taken over."""
+    def __init__(
+        self, spec: JobSpec, output: Output | None, table: Table | None, run_id: str
+    ) -> None:
+        self._spec = spec
+        self._output = output
+        self._table = table
+        self.place = output.place if output else Path(spec.out)
+        """The staging folder, or a URI in object storage."""
+        attempts = self.place
+        if isinstance(attempts, Path):
+            attempts /= ATTEMPTS
+        self.destination = Destination(spec, attempts, run_id, is_private=output is None)
+        self._saved_names: set[str] | None = set()
+        """The files that the manifest names. In a resumed run, None until :meth:`take_over`."""
+        if output and output.resumed:
+            self._saved_names = None
 
     def saved(self) -> bytes | None:
-        """The manifest of the run that this one resumes, if any."""
-        return self._output.saved() if self._output and self._output.resumed else None
+        """Read the manifest of the interrupted run; None if this run does not resume one."""
+        if self._output and self._output.resumed:
+            return self._output.saved()
+        return None
 
     def take_over(self, files: Sequence[File]) -> list[File]:
-        """Keep these files of the earlier run, and delete its others; returns the lost ones."""
+        """Keep these ``files`` of the interrupted run, and delete its other files.
+
+        Returns the files that should have been kept, but are lost.
+        """
         from laminar.io.write.part_files import part_files  # loads Arrow
 
-        self._kept, attempts = {file.name for file in files}, self.destination.place
+        self._saved_names = {file.name for file in files}
+        attempts = self.destination.place
         if not isinstance(attempts, Path):
             return part_files(attempts).lost(files)
-        with _writing(attempts):
-            for name in self._kept:  # the run may have been killed while it published
-                if (attempts.parent / name).exists():
-                    (attempts / name).parent.mkdir(parents=True, exist_ok=True)
-                    os.rename(attempts.parent / name, attempts / name)
-            for path in attempts.parent.iterdir():
-                if path.name not in (ATTEMPTS, MANIFEST):
-                    (shutil.rmtree if path.is_dir() else os.unlink)(path)
-            self.tidy()
+        with _output_errors(attempts):
+            _undo_partial_publish(attempts, self._saved_names)
+            self.delete_unsaved_files()
             return part_files(attempts).lost(files)
 
     def save(self, manifest: bytes, files: Iterable[File]) -> None:
-        """Replace the manifest. ``files`` then outlast a failure."""
-        if self._output is not None:
-            self._kept = {*(self._kept or ()), *(file.name for file in files)}
-            self._output.save(manifest)
+        """Replace the manifest. From now on, ``files`` are kept if the job fails."""
+        if self._output is None:
+            return
+        saved_names = {file.name for file in files}
+        saved_names.update(self._saved_names or ())
+        self._saved_names = saved_names
+        self._output.save(manifest)
 
-    def tidy(self) -> None:
-        """Delete the files of attempts, except those that a later run can use."""
-        if isinstance(attempts := self.destination.place, Path) and self._kept is not None:
-            with suppress(OSError):  # the next run deletes what is left
-                for name in set(files_in(attempts)) - self._kept:
-                    (attempts / name).unlink(missing_ok=True)
+    def delete_unsaved_files(self) -> None:
+        """Delete the files of attempts, except the files that a resumed run can use."""
+        attempts = self.destination.place
+        if not isinstance(attempts, Path) or self._saved_names is None:
+            return
+        with suppress(OSError):  # the next run deletes what is left
+            for name in set(files_in(attempts)) - self._saved_names:
+                (attempts / name).unlink(missing_ok=True)
 
     def publish(self, files: Collection[File], schema: str) -> Published:
-        """Raises :class:`~laminar.errors.OutputError`."""
+        """Commit the ``files`` of the chosen attempts, and discard all other files.
+
+        Raises :class:`~laminar.errors.OutputError`.
+        """
         if isinstance(self.place, Path):
-            with _writing(self.place):
-                self._choose(self.place, files)
+            with _output_errors(self.place):
+                _move_out_of_attempts(self.place, files)
+                self.discard_attempts()
         if self._output is None:
             return Published()
         return publish(self._spec, self._output, self._table, files, schema)
 
-    def _choose(self, place: Path, files: Iterable[File]) -> None:
-        folders: set[Path] = set()
-        for file in files:
-            (place / file.name).parent.mkdir(parents=True, exist_ok=True)
-            os.rename(place / ATTEMPTS / file.name, place / file.name)
-            folders.update(Path(file.name).parents[:-1])
-        for folder in folders:
-            sync_folder(place / folder)
-        self.discard_attempts()
-
     def discard_attempts(self) -> None:
-        """After the rename, no attempt can add a file."""
-        if isinstance(attempts := self.destination.place, Path) and attempts.exists():
-            shutil.rmtree(attempts.rename(attempts.with_name(f"{ATTEMPTS}-ended")))
+        """Delete the attempts folder, even if attempts are still writing to it."""
+        attempts = self.destination.place
+        if isinstance(attempts, Path) and attempts.exists():
+            # The rename is a fence: afterwards, no attempt can add a file.
+            fenced_folder = attempts.rename(attempts.with_name(f"{ATTEMPTS}-ended"))
+            shutil.rmtree(fenced_folder)
 
 
 @contextmanager
 def task_output(spec: JobSpec, *, writes_files: bool) -> Iterator[TaskOutput]:
-    """Unless the job ``writes_files``, ``spec.out`` is an empty temporary folder.
+    """Open the output of a job, and clean up after its attempts on exit.
 
-    Raises :class:`~laminar.errors.OutputError`.
+    Unless the job ``writes_files``, its result is for the caller, and ``spec.out`` is an empty
+    temporary folder. Raises :class:`~laminar.errors.OutputError`.
     """
     run_id = secrets.token_hex(4)
     with ExitStack() as stack:
         table = open_table(spec.target)
-        output = stack.enter_context(open_output(spec.target, run_id)) if writes_files else None
-        result = TaskOutput(spec, output, table, run_id)
-        if isinstance(place := result.destination.place, Path):
-            with _writing(place):
-                place.mkdir(exist_ok=True)
-            stack.callback(result.tidy if writes_files else partial(shutil.rmtree, place, True))
-        yield result
+        output = None
+        if writes_files:
+            output = stack.enter_context(open_output(spec.target, run_id))
+        job_output = TaskOutput(spec, output, table, run_id)
+        attempts = job_output.destination.place
+        if isinstance(attempts, Path):
+            with _output_errors(attempts):
+                attempts.mkdir(exist_ok=True)
+            if writes_files:
+                stack.callback(job_output.delete_unsaved_files)
+            else:
+                stack.callback(shutil.rmtree, attempts, ignore_errors=True)
+        yield job_output
+
+
+def _move_out_of_attempts(staging: Path, files: Iterable[File]) -> None:
+    subfolders: set[Path] = set()
+    for file in files:
+        _move_file(staging / ATTEMPTS / file.name, staging / file.name)
+        subfolders.update(Path(file.name).parents[:-1])  # the last parent is "."
+    for subfolder in subfolders:
+        sync_folder(staging / subfolder)
+
+
+def _undo_partial_publish(attempts: Path, saved_names: Iterable[str]) -> None:
+    """Restore the staging folder of a run that may have been killed while it published."""
+    staging = attempts.parent
+    for name in saved_names:
+        if (staging / name).exists():
+            _move_file(staging / name, attempts / name)
+    for path in staging.iterdir():
+        if path.name in (ATTEMPTS, MANIFEST):
+            continue
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            os.unlink(path)
+
+
+def _move_file(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    os.rename(source, target)
 
 
 @contextmanager
-def _writing(place: Path) -> Iterator[None]:
+def _output_errors(folder: Path) -> Iterator[None]:
+    """Convert an ``OSError`` to an ``OutputError`` that names the file, or else ``folder``."""
     try:
         yield
     except OSError as error:
-        what = display_name(error.filename or place)
-        raise OutputError(f"cannot write {what}: {error.strerror}") from error
+        path = display_name(error.filename or folder)
+        raise OutputError(f"cannot write {path}: {error.strerror}") from error
 
 
-def _empty_folder_notes(files: Iterable[File]) -> list[str]:
-    folders = {folder for file in files for folder in file.name.split("/") if folder.endswith("=")}
+def _empty_value_notes(files: Iterable[File]) -> list[str]:
+    """A note for each partition folder with an empty value, such as ``city=/``."""
+    folders = set()
+    for file in files:
+        for folder in file.name.split("/"):
+            if folder.endswith("="):
+                folders.add(folder)
     return [
         f"Spark cannot read the folder {folder}/, whose value is empty text: "
         "--csv-null '' reads empty CSV fields as null, and --where can exclude such rows"

@@ -1,4 +1,4 @@
-"""The files of a job's last stage, and the reader of those that are for the caller."""
+"""Describes the files of a job's last stage, and streams them to a caller who gave no ``out``."""
 
 from __future__ import annotations
 
@@ -17,39 +17,45 @@ from laminar.io.target import File
 
 @dataclass(frozen=True, slots=True)
 class TaskFiles:
-    """What a task of the last stage has written."""
+    """The files that a task of the last stage has written for one partition."""
 
     files: tuple[File, ...] = ()
     schema: str = ""
-    """The packed schema; empty if it had no result at all."""
+    """The packed schema; empty if the task had no result at all."""
     columns: tuple[str, ...] = ()
     """The name and type of each column."""
     notes: tuple[str, ...] = ()
 
     @property
     def rows(self) -> int:
-        """Those of all its files."""
+        """The total number of rows in the files."""
         return sum(file.rows for file in self.files)
 
 
-def read_result(folder: Path, kept: ExitStack) -> pa.RecordBatchReader:
-    """Stream the files in ``folder``; ``kept`` is closed when the reader ends or is dropped."""
+def read_result(folder: Path, cleanup: ExitStack) -> pa.RecordBatchReader:
+    """Stream the Arrow files in ``folder``, in the order of their partitions.
+
+    If there are files, the reader takes over the callbacks of ``cleanup``, and runs them when it
+    ends or is dropped.
+    """
     paths = sorted(map(str, folder.glob("part-*")), key=natural_key)
     if not paths:
         return no_result()
 
     def schema_then_batches() -> Iterator[Any]:
-        with kept.pop_all():
+        with cleanup.pop_all():
             for path in paths:
                 with pa.OSFile(path, "rb") as file:
-                    rows = _schema_then_batches(file, is_stream=path.endswith(".arrows"))
-                    schema = next(rows)
+                    contents = _read_ipc(file, is_stream=path.endswith(".arrows"))
+                    file_schema = next(contents)
                     if path == paths[0]:
-                        yield schema
-                    yield from rows
+                        yield file_schema
+                    yield from contents
 
-    items = schema_then_batches()
-    return tracked_reader(next(items), items)
+    # Taking the schema starts the generator, so it cleans up even if no batch is ever read.
+    batches = schema_then_batches()
+    schema = next(batches)
+    return tracked_reader(schema, batches)
 
 
 def no_result() -> pa.RecordBatchReader:
@@ -57,7 +63,8 @@ def no_result() -> pa.RecordBatchReader:
     return pa.RecordBatchReader.from_batches(pa.schema([]), [])
 
 
-def _schema_then_batches(file: pa.NativeFile, *, is_stream: bool) -> Iterator[Any]:
+def _read_ipc(file: pa.NativeFile, *, is_stream: bool) -> Iterator[Any]:
+    """Yield the schema of an Arrow IPC stream or file, and then its batches."""
     if is_stream:
         with pa.ipc.open_stream(file) as stream:
             yield stream.schema

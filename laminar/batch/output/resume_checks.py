@@ -66,18 +66,22 @@ OPTIONS: Final = {
 An option that a manifest lacks had its default value.
 """
 
-_LOCATIONS: Final = ("--table", "--bad-rows")
+_URI_OPTIONS: Final = ("--table", "--bad-rows")
 
 
 def with_checksum(stored: object) -> bytes:
-    """A checksum line, followed by JSON."""
+    """Serialize a manifest as a checksum line, followed by JSON."""
     body = json.dumps(msgspec.to_builtins(stored)).encode()
     return _digest(body) + b"\n" + body
 
 
 @contextmanager
 def checked_json(text: bytes, path: str) -> Iterator[Any]:
-    """The content of :func:`with_checksum`. If the block cannot convert it, it is damaged too."""
+    """Verify and parse a manifest that :func:`with_checksum` has serialized, and yield its JSON.
+
+    Raises :class:`~laminar.errors.ResumeError` if the checksum is wrong, or if the ``with`` block
+    fails to convert the JSON. The error names ``path``.
+    """
     damaged = ResumeError(f"cannot resume: {path} is damaged: {RESTART_REMEDY}")
     digest, _, body = text.partition(b"\n")
     if digest != _digest(body):
@@ -91,13 +95,16 @@ def checked_json(text: bytes, path: str) -> Iterator[Any]:
 
 
 def option_values(spec: JobSpec, options: Iterable[str]) -> dict[str, Any]:
-    """Some of :data:`OPTIONS`, as they are stored."""
+    """The values in ``spec`` of some keys of :data:`OPTIONS`, as a manifest stores them."""
     values = without_credentials(stored_values(spec, OPTIONS))
     return {option: values[option] for option in options}
 
 
 def check_same(before: Mapping[str, Any], now: Mapping[str, Any], owner: str = "") -> None:
-    """Raise :class:`~laminar.errors.ResumeError` if an option has changed."""
+    """Raise :class:`~laminar.errors.ResumeError` if an option has changed.
+
+    ``owner`` follows the option's name in the message, such as ``" of input 'orders'"``.
+    """
     for option, value in now.items():
         if before.get(option) != value:
             raise ResumeError(
@@ -106,16 +113,24 @@ def check_same(before: Mapping[str, Any], now: Mapping[str, Any], owner: str = "
             )
 
 
-def stored_values(of: object, attributes: Mapping[str, str]) -> dict[str, Any]:
-    """Attributes by their identifiers, as they are after a round trip through JSON."""
-    values = {key: attrgetter(name)(of) for key, name in attributes.items()}
-    return dict(json.loads(json.dumps(msgspec.to_builtins(values))))
+def stored_values(source: object, attributes: Mapping[str, str]) -> dict[str, Any]:
+    """Read attributes of ``source``; ``attributes`` maps each key of the result to a dotted path.
+
+    The values make a round trip through JSON, so they compare equal to the values of a manifest.
+    """
+    values = {key: attrgetter(path)(source) for key, path in attributes.items()}
+    text = json.dumps(msgspec.to_builtins(values))
+    return dict(json.loads(text))
 
 
 def without_credentials(options: dict[str, Any]) -> dict[str, Any]:
-    """``options`` without the credentials of those that are URIs."""
-    places = {key: without_secrets(it) for key in _LOCATIONS if (it := options.get(key))}
-    return options | places | {"INPUT": list(map(without_secrets, options["INPUT"]))}
+    """A copy of ``options`` in which no URI has credentials."""
+    redacted = options.copy()
+    for option in _URI_OPTIONS:
+        if options.get(option):
+            redacted[option] = without_secrets(options[option])
+    redacted["INPUT"] = list(map(without_secrets, options["INPUT"]))
+    return redacted
 
 
 def fingerprints_of(plan: Plan) -> dict[str, str]:
@@ -124,7 +139,7 @@ def fingerprints_of(plan: Plan) -> dict[str, str]:
 
 
 def changed_files(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[str]:
-    """The differences between two results of :func:`fingerprints_of`."""
+    """Yield a message for each file that differs between two results of :func:`fingerprints_of`."""
     for source, fingerprint in now.items():
         if source not in before:
             yield f"{source} was added to the inputs"
@@ -137,7 +152,9 @@ def changed_files(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator
 def _format_value(value: object) -> str:
     if value in (None, [], {}):
         return "not given"
-    return ",".join(map(str, value)) if isinstance(value, list) else str(value)
+    if isinstance(value, list):
+        return ",".join(map(str, value))
+    return str(value)
 
 
 def _digest(body: bytes) -> bytes:

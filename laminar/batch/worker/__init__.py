@@ -1,1 +1,25 @@
-"""The worker process, which runs the tasks of one job after another."""
+"""The worker process, which runs the tasks of one job after another.
+
+Running tasks:
+
+- ``process``: the main loop, and the threads that report progress and release memory.
+- ``executor``: executes the driver's commands, and runs attempts in thread pools.
+- ``attempt``: the interface through which a task reads its inputs and writes its output.
+- ``calls``: the stacks and results of calls of a user's function.
+- ``merging``: the task that merges the outputs of a large stage.
+- ``partitioned_input``: verifies an input that is read without a shuffle.
+- ``results``, ``result_writer``: write the files of the last stage.
+
+Statistics:
+
+- ``heavy_hitters``: the most frequent keys.
+- ``partition_rows``: the row count of each partition.
+- ``process_memory``: the resident memory of the process.
+
+Setting up the process:
+
+- ``allocators``: settings for jemalloc and mimalloc.
+- ``environment``: checks of the output and spill folders.
+- ``user_code``: the driver's modules and log levels.
+- ``without_pandas``: a faster start, without importing pandas.
+"""

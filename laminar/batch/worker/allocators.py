@@ -1,4 +1,7 @@
-"""Settings of allocators, which a worker makes before it imports their libraries."""
+"""Settings for Arrow's jemalloc and DataFusion's mimalloc.
+
+Both allocators read environment variables, which a worker sets before it imports their libraries.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +11,11 @@ from typing import Final
 from laminar.hosting import arrow_build
 
 KEEP_FREED_PAGES: Final = "dirty_decay_ms:-1"
-"""Row groups are freed and collected in cycles. jemalloc would unmap their pages under the GIL,
-only to fault them in again. A worker near its limit releases them itself."""
+"""The option that keeps jemalloc from returning freed pages to the system.
+
+A worker fills and frees row groups in cycles. By default, jemalloc would unmap their pages under
+the GIL, only to fault them in again. A worker near its memory limit releases the pages itself.
+"""
 
 RELEASES_PAGES_SINCE: Final = 27
 """In earlier versions of pyarrow, ``release_unused`` has no effect on jemalloc."""
@@ -27,5 +33,7 @@ def keep_freed_pages() -> None:
     """Configure jemalloc, unless the worker could never release the pages that it keeps."""
     if arrow_build.major_version() < RELEASES_PAGES_SINCE:
         return
-    given = os.environ.get("JE_ARROW_MALLOC_CONF")
-    os.environ["JE_ARROW_MALLOC_CONF"] = ",".join(filter(None, [KEEP_FREED_PAGES, given]))
+    options = KEEP_FREED_PAGES
+    if inherited_options := os.environ.get("JE_ARROW_MALLOC_CONF"):
+        options += f",{inherited_options}"  # a later option overrides an earlier one
+    os.environ["JE_ARROW_MALLOC_CONF"] = options

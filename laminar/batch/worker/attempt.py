@@ -1,4 +1,13 @@
-"""``Attempt``: what the code of a task uses to read its inputs and to write its output."""
+"""The interface between a worker and the code of a task, like Spark's ``TaskContext``.
+
+Each stage has a ``Work`` object, whose ``run`` method receives an ``Attempt``. Through the attempt,
+the task reads the outputs of earlier stages, writes its own output, and notices a cancellation.
+State has three lifetimes:
+
+- ``attempt.worker``, the ``Resources``, lasts as long as the worker process;
+- ``attempt.job``, the ``JobState``, is shared by the tasks of one job on this worker;
+- the ``Attempt`` itself belongs to one run of one task.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +41,7 @@ from laminar.batch.protocol import (
 )
 from laminar.batch.report.stage_record import KeySample
 from laminar.batch.scheduling.stages import Input
-from laminar.batch.worker.calls import Call, FinishedCalls, is_raised_by_user, stack_of
+from laminar.batch.worker.calls import Call, FinishedCalls, format_user_stack, is_raised_by_user
 from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.errors import ClosedError, OutputLostError
 from laminar.shuffle.retained.handle import Layout, Partitions, ShuffleOutput
@@ -46,10 +55,13 @@ if TYPE_CHECKING:  # the driver imports this module, and has no node
 T = TypeVar("T")
 
 LONG_CALL_S: Final = 1.0
+"""A call of a user's function that has run this long is reported to the driver, with its stack."""
+
 SAMPLED_EVERY: Final = 101
+"""To find hot keys, a task samples one in this many of the rows that it writes."""
 
 Flush: TypeAlias = Callable[[], Output]
-"""Waits until the files of a task are durable. Meanwhile, its thread runs the next task."""
+"""A function that waits until a task's files are durable, while the next task gets the thread."""
 
 
 class Work(Protocol):
@@ -68,139 +80,114 @@ class Prefetching(Work, Protocol):
 
 @dataclass(slots=True)
 class Resources:
-    """What a worker keeps from one job to the next."""
+    """The node, folder and cached objects that a worker keeps from one job to the next."""
 
     node: BlockingNode
     make_folder: Callable[[str | None], Path]
-    """Returns its temporary folder, which the first call creates in the given place."""
+    """Returns the worker's temporary folder, which the first call creates in the given place."""
     send: Callable[[FromWorker], None]
+    """Sends a message to the driver."""
     peers: set[str] = field(default_factory=set)
     """The nodes that are alive, including this one."""
     memory_releases: dict[Hashable, Callable[[], None]] = field(default_factory=dict)
-    """Called when the process exceeds its memory limit."""
+    """Functions that free memory, which are called when the process exceeds its memory limit."""
     spill_dirs: Callable[[], list[Path]] = list
     """Returns the usable folders of the current job's ``--spill-dir``. Raises ``SpillError``."""
-    _kept: dict[Hashable, Any] = field(default_factory=dict)
+    _singletons: dict[Hashable, Any] = field(default_factory=dict)
     _lock: Lock = field(default_factory=Lock)
 
     def folder(self) -> Path:
         """The worker's temporary folder, which not every job needs. Raises ``SpillError``."""
-        chosen = self.spill_dirs()
-        return self.make_folder(str(chosen[0]) if chosen else None)
+        spill_dirs = self.spill_dirs()
+        parent = str(spill_dirs[0]) if spill_dirs else None
+        return self.make_folder(parent)
 
     def kept(self, key: Hashable, make: Callable[[], T]) -> T:
-        """The worker's only object for ``key``."""
+        """Return the worker's singleton for ``key``, which ``make`` creates on first use."""
         with self._lock:
-            if key not in self._kept:
-                self._kept[key] = make()
-            found: T = self._kept[key]
-            return found
+            if key not in self._singletons:
+                self._singletons[key] = make()
+            singleton: T = self._singletons[key]
+            return singleton
 
 
 @dataclass(slots=True, eq=False)
 class JobState:
-    """What a worker has of one job."""
+    """The state that the tasks of one job share on a worker."""
 
     number: int
     settings: JobSettings
     buffers: Callable[[], BufferPool]
-    """Returns the same pool each time. Raises :class:`~laminar.errors.SpillError`."""
+    """Returns the job's one buffer pool. Raises :class:`~laminar.errors.SpillError`."""
     stages: dict[int, DefineStage] = field(default_factory=dict)
     plans: dict[tuple[int, int], Any] = field(default_factory=dict)
+    """The data of each ``DefinePlan`` message, by stage and plan number."""
     inputs: dict[tuple[Input, bool], Inputs] = field(default_factory=dict)
-    """By source, and by whether the handles are whole."""
+    """The latest ``Inputs`` messages, by their ``source`` and ``is_whole``."""
     shared: dict[Hashable, Any] = field(default_factory=dict)
-    """What its tasks have in common beyond their stage."""
+    """Objects that tasks store for the job's other tasks, under keys of their choice."""
     on_end: list[Callable[[], None]] = field(default_factory=list)
-    """Called when the job and all its attempts have ended."""
+    """Functions to call when the job and all its attempts have ended."""
     totals: Counter[str] = field(default_factory=Counter)
-    """By the names of ``WorkerProgress``."""
+    """The job's row and byte counters, by their field names in ``WorkerProgress``."""
     lock: Lock = field(default_factory=Lock)
 
 
 class Attempt:
-    """One run of a task, in one thread. Others only cancel it, and report on it."""
+    """One run of a task, in one thread. Other threads only cancel the attempt, and report on it."""
 
-    def __init__(self, order: RunTask, job: JobState, worker: Resources) -> None:
-        self.number, self.task, self.job, self.worker = order.attempt, order.task, job, worker
-        self.stage = job.stages[order.task.stage]
-        self.plan: Any = None if order.plan is None else job.plans[order.task.stage, order.plan]
-        self.inputs = {
-            portion: job.inputs[portion.source, share is None]
-            for portion, share in order.shares.items()
-        }
-        self._shares = order.shares
+    def __init__(self, command: RunTask, job: JobState, worker: Resources) -> None:
+        self.number = command.attempt
+        self.task = command.task
+        self.job = job
+        self.worker = worker
+        self.stage = job.stages[command.task.stage]
+        self.plan: Any = None
+        if command.plan is not None:
+            self.plan = job.plans[command.task.stage, command.plan]
+        self.clock = TaskClock()
+        self.cleanup = ExitStack()
+        """Closes the attempt's downloads when the attempt leaves its task thread."""
         self.is_cancelled = False
-        self.lost: OutputLostError | None = None
+
+        self.inputs: dict[Portion, Inputs] = {}
+        for portion, share in command.shares.items():
+            is_whole = share is None
+            self.inputs[portion] = job.inputs[portion.source, is_whole]
+        self.lost_input: OutputLostError | None = None
         """Why a read has failed; the task's code may have replaced or ignored that error."""
-        self.written: ShuffleOutput | None = None
-        self._reads: dict[pa.RecordBatchReader, Sequence[ShuffleOutput]] = {}
-        self.clock, self.kept = TaskClock(), ExitStack()
-        """``kept`` is closed when the attempt leaves its thread."""
-        self.sample: KeySample | None = None
-        self.call: Call | None = None
-        self.calls, self.finished_calls = 0, FinishedCalls()
-        self.raised_by: RunningCall | None = None
-        self._earlier = order.finished or {}
-        self._started: dict[Hashable, Any] = {}
-        self._announcing = Lock()
+        self._shares = command.shares
+        self._open_reads: dict[pa.RecordBatchReader, Sequence[ShuffleOutput]] = {}
+        self._downloads: dict[Hashable, Any] = {}
+
+        self.written_output: ShuffleOutput | None = None
+        """The task's retained output, which the executor drops if the attempt then fails."""
+        self.key_sample: KeySample | None = None
+
+        self.call_count = 0
+        self.finished_calls = FinishedCalls()
+        self.failed_call: RunningCall | None = None
+        """The call in which the user's code has raised an exception."""
+        self._current_call: Call | None = None
+        self._earlier_results = command.finished or {}
+        self._call_lock = Lock()
+
+    # Reading inputs
 
     def started(self, key: Hashable, start: Callable[[], AbstractContextManager[T]]) -> T:
-        """The download for ``key``, which :meth:`Prefetching.prefetch` may have started."""
-        if key not in self._started:
-            self._started[key] = self.kept.enter_context(start())
-        found: T = self._started[key]
-        return found
-
-    @contextmanager
-    def calling(self, partition: int | None = None) -> Iterator[None]:
-        """The block is one call of the user's code, which the driver may retry or end."""
-        self.calls += 1
-        self._set_call(Call(partition, get_ident(), self.clock.times.computing))
-        try:
-            yield
-        except Exception as error:
-            self.raised_by = RunningCall(partition) if is_raised_by_user(error) else None
-            raise
-        finally:
-            self._set_call(None)
-
-    def _set_call(self, call: Call | None) -> None:
-        with self._announcing:
-            self.call = call
-            if self.job.settings.call_timeout_s is not None:
-                self.worker.send(Calling(self.number, call and RunningCall(call.partition)))
-
-    def report_call(self, rss_bytes: int) -> None:
-        """Tell the driver where the current call is, unless that is of no interest yet."""
-        settings = self.job.settings
-        is_watched = settings.call_timeout_s is not None or rss_bytes > settings.excessive_bytes
-        with self._announcing:
-            if (call := self.call) is not None:
-                seconds = self.clock.times.computing - call.computed_s
-                if is_watched or (settings.code is not None and seconds >= LONG_CALL_S):
-                    running = RunningCall(call.partition, seconds, stack_of(call))
-                    self.worker.send(Calling(self.number, running, rss_bytes))
-
-    def earlier_results(self) -> dict[int, Any]:
-        """By partition, the results of the calls that other attempts have made on the same rows."""
-        earlier = self._earlier.items()
-        return {key: result.value for key, result in earlier if result.inputs == self._digests}
-
-    def report_results(self) -> None:
-        """Wait until the finished calls are durable, and hand their results to the driver."""
-        if durable := self.finished_calls.flush():
-            results = {key: CallResult(value, self._digests) for key, value in durable.items()}
-            self.worker.send(CallsFinished(self.number, results))
-
-    @property
-    def _digests(self) -> tuple[bytes, ...]:
-        return tuple(inputs.digest for inputs in self.inputs.values())
+        """Start the download for ``key``, or return the one that ``prefetch`` has started."""
+        if key not in self._downloads:
+            self._downloads[key] = self.cleanup.enter_context(start())
+        download: T = self._downloads[key]
+        return download
 
     def outputs(self, portion: Portion) -> Sequence[ShuffleOutput]:
-        """The handles that describe just ``portion``, for the outputs that have rows in it."""
-        share, handles = self._shares[portion], self.inputs[portion].outputs
-        return handles if share is None else handles_of(share, handles)
+        """Handles for the upstream outputs that have rows in ``portion``, limited to those rows."""
+        share = self._shares[portion]
+        handles = self.inputs[portion].outputs
+        if share is None:  # the task reads the whole input
+            return handles
+        return handles_of(share, handles)
 
     def read(
         self,
@@ -208,7 +195,7 @@ class Attempt:
         partitions: Partitions | None = None,
         rows: range = ALL_ROWS,
     ) -> Iterator[pa.RecordBatch]:
-        """Read ``partitions``, by default all, in batches that are not empty.
+        """Fetch ``partitions`` of ``outputs``, by default all, in batches that are not empty.
 
         ``rows`` limits the read to the rows at these positions.
         """
@@ -216,96 +203,172 @@ class Attempt:
             return
         options = ReadOptions.of(outputs, partitions)._replace(rows=rows)
         with self.worker.node._read(options) as reader:
-            self._reads[reader] = outputs
+            self._open_reads[reader] = outputs
             try:
-                self.lose()
+                self.fail_reads_from_lost_peers()  # a peer may have left before this read
                 yield from filter(len, self.checked(timed("fetching", reader)))
             except OutputLostError as error:
-                self.lost = self.lost or OutputLostError(str(error), outputs=error.outputs)
+                self._record_loss(OutputLostError(str(error), outputs=error.outputs))
                 raise
             finally:
-                del self._reads[reader]
+                del self._open_reads[reader]
+
+    def fail_reads_from_lost_peers(self) -> None:
+        """Fail the reads from nodes that are gone, which would otherwise wait for a timeout."""
+        for reader, outputs in self._open_reads.copy().items():
+            lost = [output for output in outputs if output.node not in self.worker.peers]
+            if lost:
+                self._record_loss(OutputLostError(f"{lost[0].node} is gone", outputs=lost))
+                reader.close()
+
+    def _record_loss(self, error: OutputLostError) -> None:
+        if self.lost_input is None:
+            self.lost_input = error
+
+    # Writing the output
 
     def write(
         self, batches: Iterable[pa.RecordBatch], hints: WriteHints, **placement: Any
     ) -> ShuffleOutput:
-        """Keep the task's output; ``placement`` are options of ``write_shuffle``."""
+        """Partition ``batches``, and keep them on this worker as the task's output.
+
+        ``placement`` has options of ``write_shuffle``, such as ``by`` and ``partitions``.
+        """
         batches = timed("computing", batches)
         if self.job.settings.samples_keys and placement.get("partitions", 1) > 1:
-            batches = self._sampled(batches, placement.get("by", ()), placement["schema"])
+            batches = self._sample_keys(batches, placement.get("by", ()), placement["schema"])
         if self.stage.ranging is not None:
-            key = RangedRows, self.task.stage
+            # The output will be merged, so its rows are sorted only into ranges of partitions.
+            key = (RangedRows, self.task.stage)
             if key not in self.job.shared:
                 self.job.shared[key] = RangedRows(self.stage.ranging, placement)
-            ranged: RangedRows = self.job.shared[key]
-            batches, placement = map(ranged.numbered, batches), ranged.placement
+            ranged_rows: RangedRows = self.job.shared[key]
+            batches = map(ranged_rows.numbered, batches)
+            placement = ranged_rows.placement
             hints = hints._replace(neighbours=1)
         name = f"stage {abs(self.task.stage)}"
         options = WriteOptions(memory_limit=self.job.buffers(), hints=hints, **placement)
         with in_phase("writing"):
-            self.written = self.worker.node._retained.write_blocking(
+            self.written_output = self.worker.node._retained.write_blocking(
                 name, self.checked(batches), options
             )
-        return self.written
+        return self.written_output
 
-    def _sampled(
+    def _sample_keys(
         self, batches: Iterable[pa.RecordBatch], by: Sequence[int | str], schema: pa.Schema
     ) -> Iterator[pa.RecordBatch]:
+        """Pass ``batches`` through, and store their most frequent keys in ``key_sample``."""
         names = [schema.field(key).name for key in by]
-        keys = HeavyHitters(by, SAMPLED_EVERY, names)
+        heavy_hitters = HeavyHitters(by, SAMPLED_EVERY, names)
         for batch in batches:
-            keys.add(batch)
+            heavy_hitters.add(batch)
             yield batch
-            del batch
-        self.sample = KeySample(keys.rows, keys.top())
+            del batch  # free it before the next one is computed
+        self.key_sample = KeySample(heavy_hitters.rows, heavy_hitters.top())
 
     def write_steps(
         self, steps: Iterable[Step], schema: pa.Schema, partitions: int, selected: range
     ) -> ShuffleOutput:
-        """Keep the task's output, whose steps have ascending partitions within ``selected``."""
-        name, options = f"stage {self.task.stage}", WriteOptions(memory_limit=self.job.buffers())
+        """Keep rows whose partitions are already known as the task's output, as a merge does.
+
+        The ``steps`` must have ascending partitions, within the ``selected`` range.
+        """
+        name = f"stage {self.task.stage}"
+        options = WriteOptions(memory_limit=self.job.buffers())
         layout = Layout(name, partitions, schema.serialize().to_pybytes(), (), ())
         with (
             in_phase("writing"),
-            self.worker.node._retained.writing_blocking(name, options) as output,
+            self.worker.node._retained.writing_blocking(name, options) as writer,
         ):
             for step in self.checked(steps):
-                output.add_run(schema, step)
-            numbers = narrowed(np.arange(selected.start, selected.stop))
-            self.written = output.finish(schema, layout, selected=numbers)
-        return self.written
+                writer.add_run(schema, step)
+            partition_numbers = narrowed(np.arange(selected.start, selected.stop))
+            self.written_output = writer.finish(schema, layout, selected=partition_numbers)
+        return self.written_output
 
-    def checked(self, batches: Iterable[T]) -> Iterator[T]:
-        """``batches``, between which the attempt can be cancelled."""
-        self.check()
-        for batch in batches:
-            self.check()
-            yield batch
-            del batch
+    # Calling the user's code
 
-    def check(self) -> None:
-        """Raise if the attempt is of no further use."""
-        if self.is_cancelled or self.lost:
-            raise ClosedError("this attempt of the task was cancelled, or has lost an input")
+    @contextmanager
+    def calling(self, partition: int | None = None) -> Iterator[None]:
+        """Mark the block as one call of the user's code, which the driver may retry or time out."""
+        self.call_count += 1
+        self._set_current_call(Call(partition, get_ident(), self.clock.times.computing))
+        try:
+            yield
+        except Exception as error:
+            self.failed_call = RunningCall(partition) if is_raised_by_user(error) else None
+            raise
+        finally:
+            self._set_current_call(None)
+
+    def _set_current_call(self, call: Call | None) -> None:
+        with self._call_lock:
+            self._current_call = call
+            if self.job.settings.call_timeout_s is not None:  # the driver enforces the timeout
+                running_call = None if call is None else RunningCall(call.partition)
+                self.worker.send(Calling(self.number, running_call))
+
+    def report_call(self, rss_bytes: int) -> None:
+        """Send the current call's duration and stack to the driver, if the call needs watching."""
+        settings = self.job.settings
+        has_timeout = settings.call_timeout_s is not None
+        uses_excessive_memory = rss_bytes > settings.excessive_bytes
+        with self._call_lock:
+            call = self._current_call
+            if call is None:
+                return
+            seconds = self.clock.times.computing - call.computing_s_at_start
+            is_long = settings.code is not None and seconds >= LONG_CALL_S
+            if has_timeout or uses_excessive_memory or is_long:
+                running_call = RunningCall(call.partition, seconds, format_user_stack(call))
+                self.worker.send(Calling(self.number, running_call, rss_bytes))
+
+    def earlier_results(self) -> dict[int, Any]:
+        """The results, by partition, of calls that earlier attempts made on the same input rows."""
+        reusable = {}
+        for partition, result in self._earlier_results.items():
+            if result.inputs == self._input_digests:
+                reusable[partition] = result.value
+        return reusable
+
+    def report_results(self) -> None:
+        """Wait until the results of the finished calls are durable, and send them to the driver."""
+        results = {}
+        for partition, value in self.finished_calls.flush().items():
+            results[partition] = CallResult(value, self._input_digests)
+        if results:
+            self.worker.send(CallsFinished(self.number, results))
+
+    @property
+    def _input_digests(self) -> tuple[bytes, ...]:
+        return tuple(inputs.digest for inputs in self.inputs.values())
+
+    # Progress and cancellation
 
     def count(self, **totals: int) -> None:
-        """Add to the fields of the worker's progress."""
+        """Add to counters of the worker's progress, as in ``count(rows_read=100)``."""
         with self.job.lock:
             self.job.totals.update(totals)
 
     def warn(self, text: str) -> None:
-        """Show a warning now, and in the summary."""
+        """Show a warning to the user now, and again in the job's summary."""
         self.worker.send(Notice(self.job.number, text))
 
     def cancel(self) -> None:
-        """Stop at the next batch."""
+        """Make the task stop at its next batch, and close its open reads."""
         self.is_cancelled = True
-        for reader in self._reads.copy():
+        for reader in self._open_reads.copy():
             reader.close()
 
-    def lose(self) -> None:
-        """Fail the reads from nodes that are gone, which would otherwise wait for a timeout."""
-        for reader, outputs in self._reads.copy().items():
-            if gone := [output for output in outputs if output.node not in self.worker.peers]:
-                self.lost = self.lost or OutputLostError(f"{gone[0].node} is gone", outputs=gone)
-                reader.close()
+    def check(self) -> None:
+        """Raise ``ClosedError`` if the attempt was cancelled, or has lost an input."""
+        if self.is_cancelled or self.lost_input:
+            raise ClosedError("this attempt of the task was cancelled, or has lost an input")
+
+    def checked(self, batches: Iterable[T]) -> Iterator[T]:
+        """Pass ``batches`` through, and :meth:`check` for cancellation before each batch."""
+        self.check()
+        for batch in batches:
+            self.check()
+            yield batch
+            del batch  # free it before the next one is computed

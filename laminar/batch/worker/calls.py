@@ -1,4 +1,8 @@
-"""What a worker tells about the calls of a task: where one is now, and which have finished."""
+"""Tracks the calls of a user's function within a task, which may call it for several partitions.
+
+The driver shows the stack of a call that is slow or hangs. It also collects the results of finished
+calls, so that a retry of the task need not repeat them.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,9 @@ from typing import Any, Final, NamedTuple, TypeVar
 E = TypeVar("E", bound=Exception)
 
 FRAMES_MAX: Final = 12
-_OWN_MODULES: Final = ("laminar.", "concurrent.futures.", "contextlib")
+"""A longer stack is shown without the frames in its middle."""
+
+_RUNTIME_MODULES: Final = ("laminar.", "concurrent.futures.", "contextlib", "threading")
 
 
 class Call(NamedTuple):
@@ -21,8 +27,8 @@ class Call(NamedTuple):
 
     partition: int | None
     """None if the call is the whole task."""
-    thread: int
-    computed_s: float
+    thread_id: int
+    computing_s_at_start: float
     """The task's computing time at the start of the call."""
 
 
@@ -37,70 +43,92 @@ def is_raised_by_user(error: BaseException) -> bool:
     return "_is_raised_by_user" in vars(error)
 
 
-def stack_of(call: Call) -> str:
-    """The user's frames. An engine may run them in a thread that Python did not start."""
-    frames = sys._current_frames()
-    foreign = (frame for frame in frames.values() if _is_foreign(frame))
-    for frame in (frames.get(call.thread), *foreign):
-        stack = list(traceback.walk_stack(frame))[::-1] if frame else []
-        first = next((at for at, (outer, _) in enumerate(stack) if _is_users(outer)), None)
-        if first is not None:
-            shown = stack[first:]
-            del shown[FRAMES_MAX // 2 : -FRAMES_MAX // 2]
-            return "".join(traceback.StackSummary.extract(iter(shown)).format()).rstrip()
+def format_user_stack(call: Call) -> str:
+    """Format the stack of a running call from the user's outermost frame; empty if there is none.
+
+    An engine may run the user's code in a thread that Python did not start, so such threads are
+    searched after the call's own thread.
+    """
+    frame_by_thread = sys._current_frames()
+    native_frames = list(filter(_is_in_native_thread, frame_by_thread.values()))
+    for innermost_frame in (frame_by_thread.get(call.thread_id), *native_frames):
+        if innermost_frame is None:
+            continue
+        stack = _user_stack(innermost_frame)
+        if stack:
+            frames_per_end = FRAMES_MAX // 2
+            del stack[frames_per_end:-frames_per_end]
+            lines = traceback.StackSummary.extract(iter(stack)).format()
+            return "".join(lines).rstrip()
     return ""
 
 
-def _module(frame: FrameType) -> str:
+def _user_stack(innermost_frame: FrameType) -> list[tuple[FrameType, int]]:
+    """The frames and line numbers of a thread, from the user's outermost frame inwards."""
+    stack = list(traceback.walk_stack(innermost_frame))
+    stack.reverse()
+    for depth, (frame, _) in enumerate(stack):
+        if not _module_name(frame).startswith((*_RUNTIME_MODULES, "datafusion.")):
+            return stack[depth:]
+    return []
+
+
+def _is_in_native_thread(innermost_frame: FrameType) -> bool:
+    """Whether a stack has no frame of the modules with which a worker starts its threads."""
+    for frame, _ in traceback.walk_stack(innermost_frame):
+        if _module_name(frame).startswith(_RUNTIME_MODULES):
+            return False
+    return True
+
+
+def _module_name(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__", ""))
-
-
-def _is_users(frame: FrameType) -> bool:
-    return not _module(frame).startswith((*_OWN_MODULES, "threading", "datafusion."))
-
-
-def _is_foreign(frame: FrameType) -> bool:
-    modules = (_module(outer) for outer, _ in traceback.walk_stack(frame))
-    return not any(module.startswith((*_OWN_MODULES, "threading")) for module in modules)
 
 
 class FinishedCalls:
     """The results of a task's calls, which become durable in the background. Thread-safe."""
 
     def __init__(self) -> None:
-        self._pending: dict[int, Callable[[], Any]] = {}
-        self._durable: dict[int, Any] = {}
-        self._oldest_at: float | None = None
-        self._error: Exception | None = None
-        self._flushing = threading.Lock()
+        self._pending_flushes: dict[int, Callable[[], Any]] = {}
+        self._durable_results: dict[int, Any] = {}
+        self._pending_since: float | None = None
+        self._first_error: Exception | None = None
+        self._flush_lock = threading.Lock()
 
     def add(self, partition: int, flush: Callable[[], Any]) -> None:
-        """``flush`` waits until the result is durable, and returns it."""
-        self._pending[partition] = flush
-        self._oldest_at = self._oldest_at or time.monotonic()
+        """Record a finished call. ``flush`` waits until its result is durable, and returns it."""
+        self._pending_flushes[partition] = flush
+        self._pending_since = self._pending_since or time.monotonic()
 
-    def is_due(self, age_s: float) -> bool:
-        """Whether a result has waited that long for :meth:`flush`; true once for each."""
-        if self._oldest_at is None or time.monotonic() - self._oldest_at < age_s:
+    def claim_flush(self, age_s: float) -> bool:
+        """Whether the caller should start a :meth:`flush`, because a result has waited ``age_s``.
+
+        A true answer resets the timer, so that the same result does not start a second flush.
+        """
+        if self._pending_since is None or time.monotonic() - self._pending_since < age_s:
             return False
-        self._oldest_at = None
+        self._pending_since = None
         return True
 
     def flush(self) -> dict[int, Any]:
-        """The results that this call has made durable. An error is kept for :meth:`results`."""
-        new = {}
-        with self._flushing:
+        """Wait until the pending results are durable, and return them by partition.
+
+        An error is not raised here, but kept for :meth:`results`.
+        """
+        new_results = {}
+        with self._flush_lock:
             try:
-                for partition in list(self._pending):
-                    new[partition] = self._pending.pop(partition)()
+                for partition in list(self._pending_flushes):
+                    flush_partition = self._pending_flushes.pop(partition)
+                    new_results[partition] = flush_partition()
             except Exception as error:  # noqa: BLE001 - raised by results
-                self._error = self._error or error
-            self._durable |= new
-        return new
+                self._first_error = self._first_error or error
+            self._durable_results |= new_results
+        return new_results
 
     def results(self, partitions: Iterable[int]) -> list[Any]:
-        """Wait until these are durable."""
+        """Wait until all results are durable, and return the results of ``partitions``."""
         self.flush()
-        if self._error is not None:
-            raise self._error
-        return [self._durable[partition] for partition in partitions]
+        if self._first_error is not None:
+            raise self._first_error
+        return [self._durable_results[partition] for partition in partitions]

@@ -1,4 +1,4 @@
-"""What the worker processes of all batch jobs have in common."""
+"""Limits, folder checks and the exit routine, for the workers of tasks and of a shuffle alike."""
 
 from __future__ import annotations
 
@@ -17,30 +17,36 @@ FRAME_BYTES_MAX = 2**31 - 1
 """The maximum frame size. A row must fit in one frame, and can be as large as Arrow allows."""
 
 HEAP_BLOCK_BYTES = 8 << 20
-"""Once it has freed a block of this size, glibc reuses smaller ones instead of unmapping them: see
-M_MMAP_THRESHOLD in mallopt(3). That saves the page faults of numpy's temporary arrays."""
+"""A worker allocates and frees a block of this size when it starts.
+
+glibc then reuses smaller blocks instead of unmapping them: see M_MMAP_THRESHOLD in mallopt(3). That
+saves the page faults of numpy's temporary arrays.
+"""
 
 
 def check_shared(folder: Path) -> None:
     """Raise :class:`~laminar.errors.OutputError` unless this machine has the job's output folder.
 
-    The coordinator has just created it under a unique name, so finding it proves it is shared.
+    The driver has just created ``folder`` under a unique name, so a worker that finds the folder
+    shares its file system.
     """
     if not os.access(folder, os.W_OK):
-        outside = next(it for it in folder.parents if not it.name.startswith("."))
+        # Name a folder that the user knows, not a hidden staging folder.
+        visible_parent = next(path for path in folder.parents if not path.name.startswith("."))
         raise OutputError(
-            f"the worker on {platform.node()} cannot write to {outside}: workers on several "
+            f"the worker on {platform.node()} cannot write to {visible_parent}: workers on several "
             "machines require a shared output folder"
         )
 
 
 def usable_spill_dirs(folders: Sequence[str], warn: Callable[[str], object]) -> list[Path]:
-    """The user's ``folders`` that can hold a file; missing ones are created.
+    """Return the user's ``folders`` that can hold a file, after creating the missing ones.
 
-    Each process starts with another folder, to spread what needs a single one. Raises
-    :class:`~laminar.errors.SpillError` if there are folders, but none is usable.
+    The list is rotated by the process id, to spread the files of code that uses only the first
+    folder. Raises :class:`~laminar.errors.SpillError` if there are folders, but none is usable.
     """
-    usable, failures = [], []
+    usable = []
+    failures = []
     for folder in map(Path, folders):
         try:
             with suppress(FileExistsError):  # for a file, the next line has the clearer error

@@ -1,4 +1,14 @@
-"""Executes the driver's commands: runs attempts in threads, and keeps their outputs."""
+"""Executes the driver's commands on a worker: runs attempts in threads, and keeps their outputs.
+
+An attempt has up to three steps, each on another thread:
+
+1. The thread that receives ``RunTask`` starts the task's downloads.
+2. A task thread runs the stage's ``Work``.
+3. If the work returns a ``Flush``, a flush thread waits until its files are durable, while the
+   task thread runs the next task.
+
+Every attempt ends with one message to the driver, ``Finished`` or ``Failed``.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +23,7 @@ from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 from threading import Event, Lock
-from typing import Final
+from typing import Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 
@@ -36,29 +46,44 @@ from laminar.support.error_groups import root_cause
 from laminar.support.task_clock import in_phase
 
 RESULTS_AGE_S: Final = 0.25
-"""Most tasks end sooner, and need no message for the results of their first calls."""
+"""A running task reports the result of a finished call after this time. Most tasks end sooner, and
+need no such message."""
 
-NO_SPACE: Final = ("No space left on device", "Disk quota exceeded")
+DISK_FULL_TEXTS: Final = ("No space left on device", "Disk quota exceeded")
+"""The system's texts for ENOSPC and EDQUOT. An engine's error may have the text, but no errno."""
+
+_Step: TypeAlias = Callable[[], Output | Flush]
+
+
+class _Traffic(NamedTuple):
+    """The bytes that a worker has sent to its peers."""
+
+    bytes_sent: int
+    bytes_unencoded: int
 
 
 class _Job:
-    """A job on this worker, which outlasts its end until its attempts and copies have stopped."""
+    """The executor's record of a job, which owns the job's buffers.
 
-    def __init__(self, order: protocol.BeginJob, worker: Resources, sent: tuple[int, int]) -> None:
-        self.state = JobState(order.job, order.settings, self._buffers)
-        self.sent_before = sent
-        self.users = 1
-        self._settings, self._worker = order.settings, worker
-        self._pool: BufferPool | None = None
-        self._spills_reported = 0
+    The record is reference counted, because attempts and copies may still run after ``EndJob``.
+    """
+
+    def __init__(self, command: protocol.BeginJob, worker: Resources, traffic: _Traffic) -> None:
+        self.state = JobState(command.job, command.settings, self._buffer_pool)
+        self.traffic_at_start = traffic
         self.partition_rows = PartitionRows()
+        self._settings = command.settings
+        self._worker = worker
+        self._references = 1  # released by EndJob
+        self._pool: BufferPool | None = None
+        self._reported_spill_bytes = 0
 
         def warn(text: str) -> None:
-            worker.send(protocol.Notice(order.job, text))
+            worker.send(protocol.Notice(command.job, text))
 
-        worker.spill_dirs = cache(partial(usable_spill_dirs, order.settings.spill_dirs, warn))
+        worker.spill_dirs = cache(partial(usable_spill_dirs, command.settings.spill_dirs, warn))
 
-    def _buffers(self) -> BufferPool:
+    def _buffer_pool(self) -> BufferPool:
         with self.state.lock:
             if self._pool is None:
                 folders = self._worker.spill_dirs() or self._default_spill_dir()
@@ -66,24 +91,36 @@ class _Job:
             return self._pool
 
     def _default_spill_dir(self) -> Path:
-        wanted = self._settings.spill_dir
-        return wanted if wanted and os.access(wanted, os.W_OK) else self._worker.folder()
+        preferred = self._settings.spill_dir
+        if preferred and os.access(preferred, os.W_OK):
+            return preferred
+        return self._worker.folder()
 
-    def count_partitions(self, attempt: Attempt, output: Output) -> None:
+    def count_partition_rows(self, attempt: Attempt, output: Output) -> None:
+        """Count an output's rows for the progress. An output by ranges counts once it is merged."""
         if self._settings.reports_partitions and output.handle and attempt.stage.ranging is None:
             with self.state.lock:
                 self.partition_rows.add(output.handle)
 
-    def new_spills(self) -> int:
+    def take_spilled_bytes(self) -> int:
+        """The bytes that the job's buffers have spilled since the previous call."""
         with self.state.lock:
-            before = self._spills_reported
-            self._spills_reported = self._pool.spilled_bytes if self._pool else 0
-            return self._spills_reported - before
+            if self._pool is None:
+                return 0
+            new_bytes = self._pool.spilled_bytes - self._reported_spill_bytes
+            self._reported_spill_bytes += new_bytes
+            return new_bytes
 
-    def add_users(self, count: int) -> None:
+    def retain(self) -> None:
+        """Keep the job's resources until a matching :meth:`release`."""
         with self.state.lock:
-            self.users += count
-            if self.users:
+            self._references += 1
+
+    def release(self) -> None:
+        """Drop a reference, and free the job's resources if it was the last one."""
+        with self.state.lock:
+            self._references -= 1
+            if self._references:
                 return
         for close in self.state.on_end:
             close()
@@ -96,41 +133,79 @@ class _Job:
 
 
 class Executor:
-    """One thread calls :meth:`handle`. ``on_bug`` gets the errors of the executor's own threads."""
+    """Runs the tasks of one job at a time, in a pool of ``threads`` threads.
+
+    Only one thread may call :meth:`handle`. The error of a task is reported to the driver, whereas
+    ``on_bug`` gets any error of the executor's own code in its threads.
+    """
 
     def __init__(
         self, worker: Resources, threads: int, on_bug: Callable[[BaseException], None]
     ) -> None:
         self.is_busy = Event()
-        """Set while it has a job."""
-        self._worker, self._node, self._on_bug = worker, worker.node, on_bug
-        self._store = worker.node._retained.store
-        self._threads = ThreadPoolExecutor(threads, "task")
-        # A function may keep an object that is bound to its thread, such as a connection.
-        self._function_thread = ThreadPoolExecutor(1, "function") if threads > 1 else self._threads
-        self._flushers = ThreadPoolExecutor(FLUSHES_MAX, "flush")
-        self._copiers = ThreadPoolExecutor(COPIES_MAX, "copy")
+        """Set while the executor has a job."""
+        self._worker = worker
+        self._node = worker.node
+        self._on_bug = on_bug
+        self._output_store = worker.node._retained.store
+        self._task_threads = ThreadPoolExecutor(threads, "task")
+        # A user's function always gets the same thread, because it may keep an object that is
+        # bound to its thread, such as a connection.
+        self._function_thread = self._task_threads
+        if threads > 1:
+            self._function_thread = ThreadPoolExecutor(1, "function")
+        self._flush_threads = ThreadPoolExecutor(FLUSHES_MAX, "flush")
+        self._copy_threads = ThreadPoolExecutor(COPIES_MAX, "copy")
         self._job: _Job | None = None
         self._attempts: dict[int, Attempt] = {}
-        self._reporting = Lock()
+        """The unfinished attempts by number. Other threads remove entries, so loops use a copy."""
+        self._report_lock = Lock()
         worker.peers.add(worker.node.id)
 
     def handle(self, command: protocol.ToWorker) -> None:
-        """Execute a command, or start to."""
+        """Execute a command of the driver. A task or a copy continues in the background."""
         match command:
             case protocol.Peers():
-                self._change_peers(command)
+                self._update_peers(command)
             case protocol.BeginJob():
-                self._begin(command)
+                self._begin_job(command)
             case protocol.CancelTask(number):
                 if attempt := self._attempts.get(number):
                     attempt.cancel()
             case protocol.DropOutput(output):
-                self._store.drop(output._location.id)
+                self._output_store.drop(output._location.id)
             case _ if self._job is not None:
-                self._handle_in(self._job, command)
+                self._handle_job_command(self._job, command)
 
-    def _handle_in(self, job: _Job, command: protocol.ToWorker) -> None:
+    def report(self, *, is_last: bool = False) -> None:
+        """Send the progress of the current job, or a heartbeat if there is none. Thread-safe."""
+        with self._report_lock:
+            job = self._job
+            if job is None:
+                self._worker.send(Report())
+                return
+            # The last report must have the partition counts, however recently they were sent.
+            now = math.inf if is_last else time.monotonic()
+            self._worker.send(Report(job.state.number, self._progress(job, now), is_last))
+            if is_last:
+                self._job = None
+            else:
+                self._report_calls(job)
+
+    def warn(self, text: str) -> None:
+        """Pass a warning to the user of the current job. Thread-safe."""
+        if job := self._job:
+            self._worker.send(protocol.Notice(job.state.number, text))
+
+    def close(self) -> None:
+        """End the current job, and wait for the threads."""
+        self.handle(protocol.EndJob())
+        self._task_threads.shutdown()
+        self._function_thread.shutdown()
+        self._flush_threads.shutdown()
+        self._copy_threads.shutdown()
+
+    def _handle_job_command(self, job: _Job, command: protocol.ToWorker) -> None:
         match command:
             case protocol.DefineStage(stage):
                 job.state.stages[stage] = command
@@ -138,190 +213,187 @@ class Executor:
                 job.state.plans[stage, number] = plan
             case protocol.Inputs(source, is_whole):
                 job.state.inputs[source, is_whole] = command
-            case protocol.RunTask(number):
-                attempt = self._attempts[number] = Attempt(command, job.state, self._worker)
-                threads = self._function_thread if attempt.stage.keeps_thread else self._threads
-                self._start(
-                    threads, job, self._step, attempt, _first_step(attempt, command.argument)
-                )
+            case protocol.RunTask():
+                self._start_attempt(job, command)
             case protocol.CopyOutput():
-                self._start(self._copiers, job, self._copy, command)
+                self._submit(self._copy_threads, job, partial(self._copy_output, job, command))
             case protocol.EndJob():
-                self._end(job)
+                self._end_job(job)
 
-    def close(self) -> None:
-        """End the current job, and wait for the threads."""
-        self.handle(protocol.EndJob())
-        self._threads.shutdown()
-        self._function_thread.shutdown()
-        self._flushers.shutdown()
-        self._copiers.shutdown()
-
-    def warn(self, text: str) -> None:
-        """Pass a warning to the current job, from any thread."""
-        if job := self._job:
-            self._worker.send(protocol.Notice(job.state.number, text))
-
-    def _change_peers(self, command: protocol.Peers) -> None:
-        arrived = {peer: addr for peer, addr in command.addresses.items() if addr is not None}
+    def _update_peers(self, command: protocol.Peers) -> None:
+        joined = {peer: addr for peer, addr in command.addresses.items() if addr is not None}
+        left = command.addresses.keys() - joined.keys()
 
         async def register(node: Node) -> None:
-            for peer in arrived.keys() - {node.id}:
-                node.sender.register_peer(peer, arrived[peer])
+            for peer in joined.keys() - {node.id}:
+                node.sender.register_peer(peer, joined[peer])
 
         self._node.call(register)
-        self._worker.peers -= command.addresses.keys() - arrived.keys()
-        self._worker.peers |= arrived.keys()
+        self._worker.peers -= left
+        self._worker.peers |= joined.keys()
         for attempt in self._attempts.copy().values():
-            attempt.lose()
+            attempt.fail_reads_from_lost_peers()
 
-    def _begin(self, command: protocol.BeginJob) -> None:
-        with suppress(OSError):  # this machine does not have it, so relative paths fail by name
+    def _begin_job(self, command: protocol.BeginJob) -> None:
+        # If this machine lacks the driver's folder, a relative path fails later, with its name.
+        with suppress(OSError):
             os.chdir(command.folder)
         if command.settings.code is not None:
             command.settings.code.install()
-        self._job = _Job(command, self._worker, self._sent())
+        self._job = _Job(command, self._worker, self._traffic())
         self.is_busy.set()
 
-    def _end(self, job: _Job) -> None:
+    def _end_job(self, job: _Job) -> None:
         for attempt in self._attempts.copy().values():
             attempt.cancel()
         self.report(is_last=True)
         self.is_busy.clear()
-        self._store.drop_all(self._store.named(None))
-        job.add_users(-1)
+        self._output_store.drop_all(self._output_store.named(None))
+        job.release()
 
-    def _start(
-        self, threads: ThreadPoolExecutor, job: _Job, run: Callable[..., None], *arguments: object
-    ) -> None:
-        def ended(future: Future[None]) -> None:
+    def _submit(self, threads: ThreadPoolExecutor, job: _Job, function: Callable[[], None]) -> None:
+        """Run ``function`` in one of ``threads``, and keep the job's resources until it returns."""
+
+        def run() -> None:
+            function()
+            job.release()
+
+        def report_bug(future: Future[None]) -> None:
             if error := future.exception():
                 self._on_bug(error)
 
-        def use() -> None:
-            run(job, *arguments)
-            job.add_users(-1)
+        job.retain()
+        threads.submit(run).add_done_callback(report_bug)
 
-        job.add_users(1)
-        threads.submit(use).add_done_callback(ended)
+    def _start_attempt(self, job: _Job, command: protocol.RunTask) -> None:
+        attempt = Attempt(command, job.state, self._worker)
+        self._attempts[attempt.number] = attempt
+        threads = self._function_thread if attempt.stage.keeps_thread else self._task_threads
+        run_work = _prepare_work(attempt, command.argument)
+        self._submit(threads, job, partial(self._run_step, job, attempt, run_work))
 
-    def _step(self, job: _Job, attempt: Attempt, step: Callable[[], Output | Flush]) -> None:
+    def _run_step(self, job: _Job, attempt: Attempt, step: _Step) -> None:
+        """Run an attempt's work or its flush. Unless a flush follows, report the attempt's end."""
         message: Finished | Failed
         try:
             with attempt.clock.running("writing"), no_retries_once(lambda: attempt.is_cancelled):
-                output = step()
-            attempt.check()  # its code may have ignored the error of a read
-            if not isinstance(output, Output):
+                result = step()
+            attempt.check()  # the task's code may have ignored the error of a read
+            if not isinstance(result, Output):
                 self._worker.send(Flushing(attempt.number))
-                self._start(self._flushers, job, self._step, attempt, output)
+                flush = partial(self._run_step, job, attempt, result)
+                self._submit(self._flush_threads, job, flush)
                 return
-            job.count_partitions(attempt, output)
-            spilled = output.spilled_bytes + job.new_spills()
-            output, times = replace(output, spilled_bytes=spilled), attempt.clock.times
-            message = Finished(attempt.number, output, times, attempt.calls, attempt.sample)
+            job.count_partition_rows(attempt, result)
+            output = replace(result, spilled_bytes=result.spilled_bytes + job.take_spilled_bytes())
+            message = Finished(
+                attempt.number, output, attempt.clock.times, attempt.call_count, attempt.key_sample
+            )
         except Exception as error:  # noqa: BLE001 - reported to the driver
-            message = _failure(attempt, root_cause(error))
-            if attempt.written is not None:
-                self._node.drop_output(attempt.written)
+            message = _failure_message(attempt, root_cause(error))
+            if attempt.written_output is not None:
+                self._node.drop_output(attempt.written_output)
             if not attempt.is_cancelled:
-                attempt.report_results()
-        attempt.cancel()  # closes the reads that its code has left open
+                attempt.report_results()  # a retry need not repeat the finished calls
+        attempt.cancel()  # closes the reads that the task's code has left open
         del self._attempts[attempt.number]
         self._worker.send(message)
 
-    def _copy(self, job: _Job, command: protocol.CopyOutput) -> None:
+    def _copy_output(self, job: _Job, command: protocol.CopyOutput) -> None:
         try:
             copy = self._node.copy_output(command.output, memory_limit=job.state.buffers())
         except LaminarError:  # the original stays, and is computed again if it is lost
             copy = None
         self._worker.send(Copied(command.copy, copy))
 
-    def _sent(self) -> tuple[int, int]:
-        async def totals(node: Node) -> tuple[int, int]:
+    def _traffic(self) -> _Traffic:
+        async def sum_links(node: Node) -> _Traffic:
             links = node.sender.statistics().peers.values()
-            return sum(it.bytes_sent for it in links), sum(it.bytes_unencoded for it in links)
-
-        return self._node.call(totals)
-
-    def report(self, *, is_last: bool = False) -> None:
-        """Send the totals of the current job, from any thread."""
-        with self._reporting:
-            job, now = self._job, math.inf if is_last else time.monotonic()
-            self._worker.send(
-                Report(job.state.number, self._progress(job, now), is_last) if job else Report()
+            return _Traffic(
+                bytes_sent=sum(link.bytes_sent for link in links),
+                bytes_unencoded=sum(link.bytes_unencoded for link in links),
             )
-            if is_last:
-                self._job = None
-            elif job is not None:
-                self._report_calls(job)
+
+        return self._node.call(sum_links)
 
     def _report_calls(self, job: _Job) -> None:
         for attempt in self._attempts.copy().values():
             attempt.report_call(rss_bytes())
-            if attempt.finished_calls.is_due(RESULTS_AGE_S):
-                self._start(self._flushers, job, lambda _, due: due.report_results(), attempt)
+            if attempt.finished_calls.claim_flush(RESULTS_AGE_S):
+                self._submit(self._flush_threads, job, attempt.report_results)
 
     def _progress(self, job: _Job, now: float) -> WorkerProgress:
-        sent, unencoded = (
-            max(0, a - b) for a, b in zip(self._sent(), job.sent_before, strict=True)
-        )
-        running = len(self._attempts)
+        traffic = self._traffic()
+        at_start = job.traffic_at_start
+        state = _describe_load(len(self._attempts))
         with job.state.lock:
             totals = job.state.totals
             return WorkerProgress(
-                state=f"{running} task{'s' * (running > 1)}" if running else "idle",
+                state=state,
                 rows_read=totals["rows_read"],
                 bytes_read=totals["bytes_read"],
                 bytes_held=totals["bytes_held"],
                 rows_written=totals["rows_written"],
-                bytes_sent=sent,
-                bytes_unencoded=unencoded,
+                bytes_sent=max(0, traffic.bytes_sent - at_start.bytes_sent),
+                bytes_unencoded=max(0, traffic.bytes_unencoded - at_start.bytes_unencoded),
                 rss_bytes=rss_bytes(),
                 peak_rss_bytes=peak_rss_bytes(),
                 partition_rows=job.partition_rows.report(now, len(self._worker.peers)),
             )
 
 
-def _first_step(attempt: Attempt, argument: object) -> Callable[[], Output | Flush]:
-    """Start the downloads of a task now, and return what runs it once it has a thread."""
-    failure = None
+def _describe_load(running_tasks: int) -> str:
+    if running_tasks == 0:
+        return "idle"
+    if running_tasks == 1:
+        return "1 task"
+    return f"{running_tasks} tasks"
+
+
+def _prepare_work(attempt: Attempt, argument: object) -> _Step:
+    """Start the downloads of a task now, and return the step that runs the task in its thread."""
+    prefetch_error = None
     try:
         if attempt.stage.prefetches:
             with no_retries_once(lambda: attempt.is_cancelled):
                 attempt.stage.work.prefetch(attempt, argument)
-    except Exception as error:  # noqa: BLE001 - raised by the step
-        failure = error
+    except Exception as error:  # noqa: BLE001 - raised by run_work
+        prefetch_error = error
 
-    def step() -> Output | Flush:
-        with attempt.kept, in_phase("computing"):
-            if failure is not None:
-                raise failure
+    def run_work() -> Output | Flush:
+        with attempt.cleanup, in_phase("computing"):
+            if prefetch_error is not None:
+                raise prefetch_error
             result: Output | Flush = attempt.stage.work.run(attempt, argument)
         return result
 
-    return step
+    return run_work
 
 
-def _failure(attempt: Attempt, error: BaseException) -> Failed:
+def _failure_message(attempt: Attempt, error: BaseException) -> Failed:
+    """Classify the error of an attempt, so that the driver can decide whether to retry the task."""
     failed = partial(Failed, attempt.number)
-    if attempt.lost is not None:
-        return failed("WorkerError", str(attempt.lost), tuple(attempt.lost.outputs))
-    if attempt.raised_by is not None and not _is_disk_full(error):
-        return failed(type(error).__name__, str(error), raised_by=attempt.raised_by)
+    if attempt.lost_input is not None:
+        return failed("WorkerError", str(attempt.lost_input), tuple(attempt.lost_input.outputs))
+    if attempt.failed_call is not None and not is_disk_full(error):
+        return failed(type(error).__name__, str(error), raised_by=attempt.failed_call)
     if isinstance(error, LaminarError) or attempt.is_cancelled:
-        return failed(type(error).__name__, str(error), is_disk_full=_is_disk_full(error))
+        return failed(type(error).__name__, str(error), is_disk_full=is_disk_full(error))
     if isinstance(error, MemoryError):
         return failed("WorkerError", f"{OUT_OF_MEMORY}: {str(error) or 'allocation failed'}")
     if isinstance(error, pa.ArrowException | ArithmeticError | UnicodeError):
         return failed("InputError", f"cannot process the input: {reason(error)}")
     if isinstance(error, OSError):
-        return failed("WorkerError", f"a worker failed: {error}", is_disk_full=_is_disk_full(error))
+        return failed("WorkerError", f"a worker failed: {error}", is_disk_full=is_disk_full(error))
     traceback.print_exception(error)  # a bug: the traceback is the only report
     return failed("WorkerError", f"a worker failed: {error!r}")
 
 
-def _is_disk_full(error: BaseException) -> bool:
-    """Whether this worker's own disk is at fault; that of the output is the same for all."""
-    texts = f"{error} {error.__cause__}"
-    is_full = any(text in texts for text in NO_SPACE) and not isinstance(error, OutputError)
-    return is_full or isinstance(error, SpillError)
+def is_disk_full(error: BaseException) -> bool:
+    """Whether this worker's own disk has caused ``error``, so another worker may succeed."""
+    if isinstance(error, SpillError):
+        return True
+    if isinstance(error, OutputError):  # all workers share the output's disk
+        return False
+    messages = f"{error} {error.__cause__}"
+    return any(text in messages for text in DISK_FULL_TEXTS)

@@ -1,4 +1,8 @@
-"""The task that merges a band of a bundle; see :mod:`laminar.batch.exchange.merge_plan`."""
+"""The merge task, which combines many small outputs of a large stage into one.
+
+The task reads a *band* of partition ranges from the outputs of a *bundle* of tasks, and sorts the
+rows by partition. :mod:`laminar.batch.exchange.merge_plan` has a diagram.
+"""
 
 from __future__ import annotations
 
@@ -21,36 +25,42 @@ from laminar.shuffle.retained.handle import ShuffleOutput
 
 @dataclass(frozen=True, slots=True)
 class MergeWork:
-    """See :class:`~laminar.batch.worker.attempt.Work`."""
+    """The :class:`~laminar.batch.worker.attempt.Work` of merge tasks."""
 
     ranging: Ranging
     window_bytes: int
+    """The size of the rows that are sorted in memory at once."""
 
     def run(self, attempt: Attempt, argument: tuple[Input, range]) -> Output:
-        """Equal inputs give equal rows, so the digest of the inputs is that of the output."""
+        """Merge one band of one bundle."""
         bundle, band = argument
         portion = Portion(bundle, band)
         inputs = attempt.inputs[portion]
-        numbered = inputs.outputs[0].schema
+        # The last column of the inputs is each row's partition, which the output does not need.
+        input_schema = inputs.outputs[0].schema
+        output_schema = input_schema.remove(len(input_schema) - 1)
         handle = attempt.write_steps(
-            self._steps(attempt, attempt.outputs(portion), Concatenator(numbered)),
-            numbered.remove(len(numbered) - 1),
+            self._read_steps(attempt, attempt.outputs(portion), Concatenator(input_schema)),
+            output_schema,
             self.ranging.partitions,
             self.ranging.partitions_of(band),
         )
+        # Equal inputs give equal rows, so the digest of the inputs also identifies the output.
         return Output(handle.rows, handle.size_bytes, handle, inputs.digest)
 
-    def _steps(
+    def _read_steps(
         self, attempt: Attempt, sources: Sequence[ShuffleOutput], concatenator: Concatenator
     ) -> Iterator[Step]:
+        """Read a few ranges at a time, and yield their batches with the partition of each row."""
         if not sources:
             return
-        ranges = sources[0]._of(None)[0].tolist()
-        sizes = np.array([source._sizes for source in sources], np.int64).sum(axis=0)
-        last_column = len(concatenator.schema) - 1
-        for window in windows(sizes, self.window_bytes):
+        range_numbers, _, _ = sources[0]._of(None)
+        ranges = range_numbers.tolist()
+        range_bytes = np.array([source._sizes for source in sources], np.int64).sum(axis=0)
+        partition_column = len(concatenator.schema) - 1
+        for window in windows(range_bytes, self.window_bytes):
             batches = attempt.read(sources, ranges[window.start : window.stop])
             for group in bounded(batches, concatenator, self.window_bytes):
-                numbers = np.concatenate(list(map(numbers_of, group)))
-                group[:] = [batch.remove_column(last_column) for batch in group]
-                yield Step(group, numbers)
+                row_partitions = np.concatenate(list(map(numbers_of, group)))
+                group[:] = [batch.remove_column(partition_column) for batch in group]
+                yield Step(group, row_partitions)

@@ -1,4 +1,4 @@
-"""The rows that a worker has written to each partition, for the progress of its job."""
+"""Counts the rows that a worker has written to each partition, for the job's progress reports."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from laminar.batch.summary import packed
 from laminar.shuffle.retained.handle import ShuffleOutput
 
 COUNTS_PER_S_MAX: Final = 200_000
-"""All workers together report no more counts, so that the driver's load does not grow with them."""
+"""The rate limit for all workers together, so that more workers do not add to the driver's load."""
 
 
 class PartitionRows:
-    """Not thread-safe."""
+    """A row count per partition, which is reported at a limited rate. Not thread-safe."""
 
     def __init__(self) -> None:
         self._rows: Numbers = np.empty(0, np.int64)
@@ -36,6 +36,8 @@ class PartitionRows:
         interval_s = workers * len(self._rows) / COUNTS_PER_S_MAX
         if self._is_reported or now < self._reported_at + interval_s:
             return ""
-        self._is_reported, self._reported_at = True, now
-        (filled,) = self._rows.nonzero()
-        return packed(dict(zip(filled.tolist(), self._rows[filled].tolist(), strict=True)))
+        self._is_reported = True
+        self._reported_at = now
+        partitions = np.flatnonzero(self._rows)
+        row_counts = self._rows[partitions]
+        return packed(dict(zip(partitions.tolist(), row_counts.tolist(), strict=True)))

@@ -16,16 +16,24 @@ from laminar.partition.hash_partitioner import HashPartitioner
 
 
 def verified_keys(
-    name: str, spec: JobSpec, layout: Layout, splits: Iterable[Split], by: HashPartitioner
+    input_name: str,
+    spec: JobSpec,
+    layout: Layout,
+    splits: Iterable[Split],
+    partitioner: HashPartitioner,
 ) -> Iterator[pa.RecordBatch]:
-    """The keys. Raises :class:`~laminar.errors.PartitioningError` if one is misplaced."""
-    with closing(SplitReader(spec, layout, list(map(str, by.columns)))) as reader:
+    """Yield the key columns of ``splits``, checking that each key hashes to its file's partition.
+
+    Raises :class:`~laminar.errors.PartitioningError` if a key is in the wrong file.
+    """
+    key_columns = list(map(str, partitioner.columns))
+    with closing(SplitReader(spec, layout, key_columns)) as reader:
         for split in splits:
             partition = partition_of(split.source)
             for keys in reader.batches(split):
-                if (by.vnodes(keys) != partition).any():
+                if (partitioner.vnodes(keys) != partition).any():
                     raise PartitioningError(
-                        f"input {name!r} has keys of other partitions in the files of partition "
-                        f"{partition}, so it must be shuffled"
+                        f"input {input_name!r} has keys of other partitions in the files of "
+                        f"partition {partition}, so it must be shuffled"
                     )
                 yield keys

@@ -10,12 +10,14 @@ _STATUS = Path("/proc/self/status")
 
 
 def rss_bytes() -> int:
-    """Resident memory now. Workers poll it, and ``statm`` is the cheapest to read."""
+    """The current resident set size of this process; the peak, on systems other than Linux."""
     try:
+        # Workers poll this function, and statm is the cheapest file to read.
         with open("/proc/self/statm", "rb", buffering=0) as file:
-            return int(file.read(128).split()[1]) * resource.getpagesize()
-    except FileNotFoundError:  # not Linux
-        return _peak()
+            resident_pages = int(file.read(128).split()[1])
+    except FileNotFoundError:
+        return _rusage_peak_bytes()
+    return resident_pages * resource.getpagesize()
 
 
 def peak_rss_bytes() -> int:
@@ -24,18 +26,23 @@ def peak_rss_bytes() -> int:
     Linux's ``ru_maxrss`` includes the parent's usage when it started this process, so the
     high-water mark of the address space is preferred.
     """
-    return _status("VmHWM:") or _peak()
+    return _high_water_mark_bytes() or _rusage_peak_bytes()
 
 
-def _status(key: str) -> int:
+def _high_water_mark_bytes() -> int:
+    """Linux's ``VmHWM``, or 0 if it is not available."""
     try:
         lines = _STATUS.read_text(encoding="ascii").splitlines()
-    except FileNotFoundError:  # not Linux
+    except FileNotFoundError:
         return 0
-    found = next((line for line in lines if line.startswith(key)), None)
-    return int(found.split()[1]) << 10 if found else 0
+    for line in lines:
+        if line.startswith("VmHWM:"):
+            size_kib = int(line.split()[1])
+            return size_kib * 1024
+    return 0
 
 
-def _peak() -> int:
+def _rusage_peak_bytes() -> int:
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return peak if sys.platform == "darwin" else peak << 10
+    unit_bytes = 1 if sys.platform == "darwin" else 1024
+    return peak * unit_bytes

@@ -1,4 +1,8 @@
-"""Writes the results of tasks, whose schema may be unknown until they have run."""
+"""Encodes the results of tasks as Parquet or Arrow files, one row group at a time.
+
+The schema of a result may be unknown until its task has run. The first batch with a new schema
+therefore decides the layout, which later results with that schema reuse.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ from laminar.io.write.writers import (
 ROW_GROUP_BYTES_MAX: Final = 32 * MIB
 
 OWN_ENCODING_ROWS: Final = 1 << 16
-"""A result with so many rows chooses its own dictionary columns."""
+"""A result whose first row group has at least this many rows chooses its own dictionary columns."""
 
 
 class ResultWriter:
@@ -46,124 +50,164 @@ class ResultWriter:
         self._spec = spec
         self._files = files
         self._budget = budget
-        self._group_bytes = min(ROW_GROUP_BYTES_MAX, budget.holding_bytes // 4)
+        self._row_group_bytes = min(ROW_GROUP_BYTES_MAX, budget.holding_bytes // 4)
         self._layouts: dict[tuple[str, ...], tuple[Layout, tuple[str, ...]]] = {}
-        self._held_schemas = cache(_held_schemas)
+        """By the names and types of a result's columns: its layout, and the notes for the user."""
+        self._physical_schemas = cache(_physical_schemas)
         self._encodings: dict[str, tuple[int, Encoding]] = {}
         """By packed schema: the rows of the sample that chose the encoding, and that encoding."""
 
     def write(
-        self, partition: int, run_id: str, batches: Iterator[pa.RecordBatch]
+        self, partition: int, attempt_id: str, batches: Iterator[pa.RecordBatch]
     ) -> Callable[[], TaskFiles]:
-        """Write the batches of one partition; the result waits until its files are durable."""
-        first = next((batch for batch in batches if batch.num_columns), None)
-        if first is None:
-            return TaskFiles
-        spec, budget, columns = self._spec, self._budget, _columns(first.schema)
+        """Write the batches of one partition to files that have ``attempt_id`` in their names.
+
+        Returns a function that waits until the files are durable, and then describes them.
+        """
+        first_batch = next((batch for batch in batches if batch.num_columns), None)
+        if first_batch is None:
+            return TaskFiles  # called without arguments, it describes no files
+        columns = _describe_columns(first_batch.schema)
         if columns not in self._layouts:
             try:
-                self._layouts[columns] = result_layout(spec, first)
+                self._layouts[columns] = result_layout(self._spec, first_batch)
             except JobError as error:
-                if first.num_rows:
+                if first_batch.num_rows:
                     raise
-                # Its types may be guesses. The note is shown if no other result is written.
+                # The types of an empty result may be guesses, so they do not fail the job. The
+                # note is shown if no other result is written.
                 return partial(TaskFiles, notes=(f"an empty result was not written: {error}",))
         layout, notes = self._layouts[columns]
-        groups = self._row_groups(partition, chain([first], batches), first.schema, layout)
-        del first
-        group: pa.Table | None = next(groups)
-        encoding = self._encoding(layout, group)
-        name = part_name(partition, run_id, spec.output_format)
-        limits = WriterBudget(budget.footers_bytes, budget.holding_bytes, budget.holding_bytes)
-        output = PartitionOutput(self._files, name, encoding, limits, spec.writing)
-        while group:
-            if spec.writing.arranges:
-                output.write(group.combine_chunks())  # each batch becomes a sorted run
-            else:
-                output.write(group, last=True)
-            del group
-            group = next(groups, None)
-        written = {partition: output.close()}
-        return lambda: TaskFiles(durable_files(self._files, written), layout.schema, columns, notes)
 
-    def _encoding(self, layout: Layout, group: pa.Table | None) -> Encoding:
-        """Choosing costs as much as writing a small file, so small files share a choice."""
-        rows = min(SAMPLE_ROWS, len(group or ()))
-        sampled_rows, encoding = self._encodings.get(layout.schema, (0, None))
-        if encoding is None or rows > 2 * sampled_rows or len(group or ()) >= OWN_ENCODING_ROWS:
-            dictionaries = dictionary_columns(group.slice(0, rows)) if group else ()
-            encoding = replace(encoding_of(self._spec, layout), dictionaries=dictionaries)
-            self._encodings[layout.schema] = rows, encoding
+        row_groups = self._collect_row_groups(
+            partition, chain([first_batch], batches), first_batch.schema, layout
+        )
+        del first_batch
+        file_name = part_name(partition, attempt_id, self._spec.output_format)
+        written_files = self._write_row_groups(file_name, row_groups, layout)
+
+        def flush() -> TaskFiles:
+            files = durable_files(self._files, {partition: written_files})
+            return TaskFiles(files, layout.schema, columns, notes)
+
+        return flush
+
+    def _write_row_groups(
+        self, file_name: str, row_groups: Iterator[pa.Table], layout: Layout
+    ) -> Sequence[Written]:
+        row_group: pa.Table | None = next(row_groups)
+        encoding = self._choose_encoding(layout, row_group)
+        budget = self._budget
+        limits = WriterBudget(budget.footers_bytes, budget.holding_bytes, budget.holding_bytes)
+        output = PartitionOutput(self._files, file_name, encoding, limits, self._spec.writing)
+        while row_group:
+            if self._spec.writing.arranges:
+                output.write(row_group.combine_chunks())  # each batch becomes a sorted run
+            else:
+                output.write(row_group, last=True)
+            del row_group  # free it before the next one is computed
+            row_group = next(row_groups, None)
+        return output.close()
+
+    def _choose_encoding(self, layout: Layout, row_group: pa.Table | None) -> Encoding:
+        """Choose the dictionary columns of a result from a sample of its first row group.
+
+        Choosing costs as much as writing a small file. A small result therefore reuses the previous
+        choice, unless it offers a sample of more than twice the size.
+        """
+        rows = 0 if row_group is None else row_group.num_rows
+        sample_rows = min(SAMPLE_ROWS, rows)
+        if rows < OWN_ENCODING_ROWS and layout.schema in self._encodings:
+            previous_sample_rows, previous_encoding = self._encodings[layout.schema]
+            if sample_rows <= 2 * previous_sample_rows:
+                return previous_encoding
+        dictionaries = dictionary_columns(row_group.slice(0, sample_rows)) if row_group else ()
+        encoding = replace(encoding_of(self._spec, layout), dictionaries=dictionaries)
+        self._encodings[layout.schema] = (sample_rows, encoding)
         return encoding
 
-    def _row_groups(
-        self, partition: int, batches: Iterator[pa.RecordBatch], first: pa.Schema, layout: Layout
+    def _collect_row_groups(
+        self,
+        partition: int,
+        batches: Iterator[pa.RecordBatch],
+        first_schema: pa.Schema,
+        layout: Layout,
     ) -> Iterator[pa.Table]:
-        """Only the last row group can be empty."""
+        """Convert ``batches`` to the output's types, and yield them as row groups.
+
+        There is at least one row group, and only the last one can be empty.
+        """
         derived = self._spec.writing.derived
-        physical, stored = self._held_schemas(
-            layout.schema, tuple(column.name for column in derived)
-        )
-        held: list[pa.RecordBatch] = []
-        size = 0
+        derived_names = tuple(column.name for column in derived)
+        schema, schema_without_derived = self._physical_schemas(layout.schema, derived_names)
+        pending: list[pa.RecordBatch] = []
+        pending_bytes = 0
         for batch in filter(len, batches):
-            if not _has_columns_of(batch.schema, first):
+            if not _has_same_columns(batch.schema, first_schema):
                 raise FunctionError(
-                    f"the result of partition {partition} has different schemas: first "
-                    f"{', '.join(_columns(first))}, then {', '.join(_columns(batch.schema))}"
+                    f"the result of partition {partition} has different schemas: "
+                    f"first {', '.join(_describe_columns(first_schema))}, "
+                    f"then {', '.join(_describe_columns(batch.schema))}"
                 )
             try:
-                held.append(derive(conform(batch, stored), derived, physical))
+                pending.append(derive(conform(batch, schema_without_derived), derived, schema))
             except pa.ArrowException as error:
                 raise OutputError(f"the result of partition {partition}: {error}") from error
-            size += size_of(held[-1])
-            if size >= self._group_bytes and size >= self._group_bytes_min(physical):
-                yield pa.Table.from_batches(held)
-                held, size = [], 0
-        yield pa.Table.from_batches(held, physical)
+            pending_bytes += size_of(pending[-1])
+            if self._fills_row_group(pending_bytes, schema):
+                yield pa.Table.from_batches(pending)
+                pending = []
+                pending_bytes = 0
+        yield pa.Table.from_batches(pending, schema)
 
-    def _group_bytes_min(self, schema: pa.Schema) -> int:
-        """With thousands of columns, the footer of small row groups outgrows their rows."""
-        return min(self._budget.holding_bytes, COLUMN_CHUNK_BYTES_MIN * leaf_count(schema))
+    def _fills_row_group(self, size_bytes: int, schema: pa.Schema) -> bool:
+        if size_bytes < self._row_group_bytes:
+            return False
+        # With thousands of columns, the footer of small row groups would outgrow their rows.
+        bytes_for_columns = COLUMN_CHUNK_BYTES_MIN * leaf_count(schema)
+        return size_bytes >= min(self._budget.holding_bytes, bytes_for_columns)
 
 
-def _held_schemas(packed: str, derived: tuple[str, ...]) -> tuple[pa.Schema, pa.Schema]:
+def _physical_schemas(packed: str, derived: tuple[str, ...]) -> tuple[pa.Schema, pa.Schema]:
     """The physical schema of a result, with and without its ``derived`` columns."""
     physical = physical_schema(unpack_schema(packed), ())
     return physical, without(physical, derived)
 
 
-def _has_columns_of(schema: pa.Schema, other: pa.Schema) -> bool:
+def _has_same_columns(schema: pa.Schema, other: pa.Schema) -> bool:
+    """Whether two schemas have the same names and types; nullability may differ."""
     return schema.equals(other) or (schema.names, schema.types) == (other.names, other.types)
 
 
 def encoding_of(spec: JobSpec, layout: Layout) -> Encoding:
-    """How a job writes rows of this layout."""
-    logical = selected(unpack_schema(layout.schema), spec.reading.select)
-    kept = file_schema(logical, spec.writing.partition_by)
+    """The schema, format, codec and sort order of the files that a job writes for ``layout``."""
+    output_schema = selected(unpack_schema(layout.schema), spec.reading.select)
+    schema = file_schema(output_schema, spec.writing.partition_by)
+    order = []
+    for key in spec.writing.order:
+        if key.column in schema.names:  # a partition column is not stored in the files
+            categories = tuple(layout.categories.get(key.column, ()))
+            order.append(key._replace(categories=categories))
     return Encoding(
-        kept,
-        physical_schema(kept, layout.dictionary_columns, layout.decimal_columns),
+        schema,
+        physical_schema(schema, layout.dictionary_columns, layout.decimal_columns),
         spec.output_format,
         spec.codec,
         for_table=spec.writing.table is not None,
-        order=tuple(
-            key._replace(categories=tuple(layout.categories.get(key.column, ())))
-            for key in spec.writing.order
-            if key.column in kept.names
-        ),
+        order=tuple(order),
     )
 
 
 def durable_files(files: PartFiles, written: Mapping[int, Sequence[Written]]) -> tuple[File, ...]:
-    """Wait until the files that were written, by partition, are durable."""
-    receipts = files.receipts([file.name for group in written.values() for file in group])
-    return tuple(
-        File(name, partition, rows, size, receipts[name])
-        for partition, group in written.items()
-        for name, rows, size in group
-    )
+    """Wait until the ``written`` files of each partition are durable, and describe them."""
+    names = [file.name for file in chain.from_iterable(written.values())]
+    receipts = files.receipts(names)
+    durable = []
+    for partition, partition_files in written.items():
+        for name, rows, size_bytes in partition_files:
+            durable.append(File(name, partition, rows, size_bytes, receipts[name]))
+    return tuple(durable)
 
 
-def _columns(schema: pa.Schema) -> tuple[str, ...]:
+def _describe_columns(schema: pa.Schema) -> tuple[str, ...]:
     return tuple(f"{field.name!r} ({field.type})" for field in schema)

@@ -1,4 +1,8 @@
-"""The output of a task of the last stage: files in the job's destination."""
+"""Writes the output of a task of the last stage, as files in the job's ``Destination``.
+
+A result for the caller belongs in the driver's temporary folder. A worker that does not share that
+folder writes to one of its own, and sends the files to the driver as ``FilePiece`` messages.
+"""
 
 from __future__ import annotations
 
@@ -22,51 +26,61 @@ from laminar.io.target import File
 from laminar.support.task_clock import in_phase, timed
 
 PIECE_BYTES: Final = 45 << 10
+"""The maximum size of the data in a ``FilePiece``."""
 
 
 def write_files(
     attempt: Attempt,
-    to: Destination,
+    destination: Destination,
     budget: Budget,
     partition: int,
     batches: Iterator[pa.RecordBatch],
 ) -> Callable[[], TaskFiles]:
-    """Write ``batches`` with the job's output options; the result waits until they are durable."""
+    """Write the ``batches`` of one partition with the job's output options.
+
+    Returns a function that waits until the files are durable, and then describes them.
+    """
     # Most queries return their rows, and need not import the writers.
     from laminar.batch.worker.result_writer import ResultWriter
     from laminar.io.write.part_files import part_files
 
-    with in_phase("writing"), _place(attempt, to) as place:
+    with in_phase("writing"), _writable_folder(attempt, destination) as folder:
+        writes_directly = folder == destination.place
         with attempt.job.lock:
-            if (writer := attempt.job.shared.get(place)) is None:
-                writer = ResultWriter(
-                    to.spec, part_files(place, attempt.worker.spill_dirs()), budget
-                )
-            if place == to.place:
-                attempt.job.shared[place] = writer
-        name = f"{to.run_id}{attempt.number:x}"
-        flush = writer.write(partition, name, attempt.checked(timed("computing", batches)))
-        if place == to.place:
+            writer = attempt.job.shared.get(folder)
+            if writer is None:
+                files = part_files(folder, attempt.worker.spill_dirs())
+                writer = ResultWriter(destination.spec, files, budget)
+            if writes_directly:
+                attempt.job.shared[folder] = writer
+        attempt_id = f"{destination.run_id}{attempt.number:x}"
+        flush = writer.write(partition, attempt_id, attempt.checked(timed("computing", batches)))
+        if writes_directly:
             return flush
-        written = flush()  # before its folder is deleted
-    return lambda: written
+        task_files = flush()  # before the temporary folder is sent and deleted
+    return lambda: task_files
 
 
 def write_stream(
-    attempt: Attempt, to: Destination, schema: pa.Schema, batches: Iterator[pa.RecordBatch]
+    attempt: Attempt, destination: Destination, schema: pa.Schema, batches: Iterator[pa.RecordBatch]
 ) -> TaskFiles:
-    """Write ``batches`` for the caller as they are: an IPC stream can have any schema."""
-    name, rows = f"part-{attempt.task.task:05}-{attempt.number:x}.arrows", 0
-    with in_phase("writing"), _place(attempt, to) as place:
+    """Write ``batches`` for the caller, unconverted: an Arrow IPC stream can have any schema."""
+    partition = attempt.task.task
+    name = f"part-{partition:05}-{attempt.number:x}.arrows"
+    rows = 0
+    with in_phase("writing"), _writable_folder(attempt, destination) as folder:
         try:
-            with pa.OSFile(f"{place}/{name}", "wb") as file, pa.ipc.new_stream(file, schema) as out:
+            with (
+                pa.OSFile(f"{folder}/{name}", "wb") as file,
+                pa.ipc.new_stream(file, schema) as writer,
+            ):
                 for batch in attempt.checked(timed("computing", batches)):
-                    out.write_batch(batch)
+                    writer.write_batch(batch)
                     rows += len(batch)
-                size = file.tell()
+                size_bytes = file.tell()
         except OSError as error:
-            raise cannot_keep(place, error) from error
-    return TaskFiles((File(name, attempt.task.task, rows, size, ""),))
+            raise cannot_keep(folder, error) from error
+    return TaskFiles(files=(File(name, partition, rows, size_bytes, ""),))
 
 
 def cannot_keep(place: Path | str, error: OSError) -> OutputError:
@@ -77,24 +91,35 @@ def cannot_keep(place: Path | str, error: OSError) -> OutputError:
     )
 
 
-def durable_output(attempt: Attempt, written: list[TaskFiles]) -> Output:
-    """The output of a task, whose value is the files of each of its partitions."""
-    files = [file for result in written for file in result.files]
-    rows = sum(file.rows for file in files)
+def durable_output(attempt: Attempt, results: list[TaskFiles]) -> Output:
+    """Make a task's ``Output`` from the files of its partitions, and count the rows as written."""
+    rows = 0
+    size_bytes = 0
+    for result in results:
+        for file in result.files:
+            rows += file.rows
+            size_bytes += file.size_bytes
     attempt.count(rows_written=rows)
-    return Output(rows, sum(file.size_bytes for file in files), value=written)
+    return Output(rows, size_bytes, value=results)
 
 
 @contextmanager
-def _place(attempt: Attempt, to: Destination) -> Iterator[Path | str]:
-    if not to.is_private or os.access(to.place, os.W_OK):
-        if isinstance(to.place, Path):
-            check_shared(to.place)
-        yield to.place
-        return
-    with TemporaryDirectory(dir=attempt.worker.folder()) as folder:
-        yield Path(folder)
-        for path in Path(folder).iterdir():
-            with path.open("rb") as file:
-                for data in attempt.checked(iter(lambda: file.read(PIECE_BYTES), b"")):
-                    attempt.worker.send(FilePiece(attempt.job.number, path.name, data))
+def _writable_folder(attempt: Attempt, destination: Destination) -> Iterator[Path | str]:
+    """Yield the destination itself, or a temporary folder that is sent to the driver on exit."""
+    if destination.is_private and not os.access(destination.place, os.W_OK):
+        with TemporaryDirectory(dir=attempt.worker.folder()) as folder:
+            yield Path(folder)
+            for path in Path(folder).iterdir():
+                _send_to_driver(attempt, path)
+    else:
+        if isinstance(destination.place, Path):
+            check_shared(destination.place)
+        yield destination.place
+
+
+def _send_to_driver(attempt: Attempt, path: Path) -> None:
+    with path.open("rb") as file:
+        attempt.check()
+        while data := file.read(PIECE_BYTES):
+            attempt.check()
+            attempt.worker.send(FilePiece(attempt.job.number, path.name, data))

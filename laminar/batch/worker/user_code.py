@@ -1,4 +1,4 @@
-"""What a worker needs to run the user's functions as the driver would."""
+"""Copies the driver's Python environment to a worker, so that a user's function runs alike."""
 
 from __future__ import annotations
 
@@ -22,12 +22,14 @@ class UserCode:
 
     @classmethod
     def of_this_process(cls, *, is_remote: bool) -> UserCode:
-        """As they are now."""
-        return cls(tuple(map(str, sys.path)), pack_modules() if is_remote else "", log_levels())
+        """Capture the driver's current environment. Only remote workers need its modules."""
+        path = tuple(map(str, sys.path))
+        modules = pack_modules() if is_remote else ""
+        return cls(path, modules, log_levels())
 
     def install(self) -> None:
-        """Apply them in a worker."""
+        """Apply the driver's environment to this worker process."""
         install_modules(self.modules)
         set_log_levels(self.log_levels)
-        sys.path[:] = dict.fromkeys([*self.path, *sys.path])
+        sys.path[:] = dict.fromkeys([*self.path, *sys.path])  # without duplicates
         reveal_pandas()
