@@ -177,7 +177,7 @@ test-wheel: $(VENV)/dev/.ready $(VENV)/wheel/.installed
 test-clusters: $(VENV)/clusters/.ready
 	$(VENV)/clusters/bin/python -m benchmarks.namespace \
 	    $(VENV)/clusters/bin/python -m pytest -m "skipif and not (nightly or interop)" \
-	    tests/hosting $(PYTEST_ARGS)
+	    tests/hosting tests/dependencies/test_dask_index.py $(PYTEST_ARGS)
 
 test-tpc: $(VENV)/dev/.ready $(VENV)/tpc/.installed
 	TPC_PYTHON=$(abspath $(VENV))/tpc/bin/python $(DEV)/$(PYTEST) -m tpc tests/query $(PYTEST_ARGS)
