@@ -57,7 +57,7 @@ from laminar.query.statements import Statement, all_of, analyzed_script, checked
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
     from laminar.batch.report.server import DashboardServer
-    from laminar.context.sql_call import SqlCall
+    from laminar.context.statement_runner import SqlCall
 
 
 @keywords.explains(keywords.WorkerKeywords, keywords.ReadKeywords)
@@ -215,7 +215,7 @@ class Context:
         It also runs ``CREATE`` and ``DROP`` of tables and views, and ``SHOW TABLES``. A call
         without a query returns a reader without columns.
         """
-        from laminar.context.sql_call import SqlCall
+        from laminar.context.statement_runner import SqlCall
         from laminar.query.job import SqlJob
 
         left = dict[str, Any](options)
@@ -407,7 +407,7 @@ class Context:
         monitor: Monitor,
     ) -> SqlCall:
         """A call on the context's own tables, with default options and without a result."""
-        from laminar.context.sql_call import SqlCall
+        from laminar.context.statement_runner import SqlCall
         from laminar.query.job import SqlJob
 
         runner = self._runner
