@@ -12,7 +12,7 @@ from laminar.shuffle.retained import messages
 from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
 from laminar.shuffle.retained.messages import PartRequest, Reassembler, Request, trailer
 from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
-from laminar.shuffle.retained.output import RowWriter
+from laminar.shuffle.retained.row_writer import RowWriter
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire import control

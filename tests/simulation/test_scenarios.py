@@ -110,17 +110,17 @@ BUGS = {
     ),
     "a silent holder is not probed": (
         fetches.run_seed,
-        (Fetcher._probe, "self._send(peer, None)", "pass"),
+        (Fetcher._check_holders, "self._send_probe(peer)", "pass"),
         {"hang", "leak"},
     ),
     "a loss names the outputs of other holders": (
         fetches.run_seed,
-        (Fetcher._lose, " if it.node == error.peer", ""),
+        (Fetcher._mark_holder_lost, "if output.node == error.peer", "if True"),
         {"reporting"},
     ),
     "a read ends when its last part is requested": (
         fetches.run_seed,
-        (Fetcher.take_nowait, "if plan.done", "if plan._next is None"),
+        (Fetcher.take_nowait, "if plan.done", "if plan._next_part is None"),
         {"loss", "reporting"},
     ),
     "a flush waits for the internal channels": (

@@ -1,4 +1,7 @@
-"""The two ends of an internal channel, whose frames have bytes instead of batches."""
+"""Sends and receives frames on the internal channels, which carry bytes instead of batches.
+
+The fetcher sends its requests on one such channel, and the server its responses on another.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from laminar.wire.frames import VERSION_INTERNAL
 
 
 def channel_to(sender: ShuffleSender, peer: NodeId, name: str) -> tuple[Link, OutboundChannel]:
-    """Open the channel. The link waits for an address that this node has yet to learn."""
+    """Open the channel ``name`` to ``peer``. If the peer's address is unknown, the link waits."""
     link = sender._links.get(peer) or sender._start_link(peer)
     session = link.session
     if session.state is State.OPEN and session.scheduler.version < VERSION_INTERNAL:
@@ -23,13 +26,13 @@ def channel_to(sender: ShuffleSender, peer: NodeId, name: str) -> tuple[Link, Ou
 
 
 def schedule(link: Link, channel: OutboundChannel) -> None:
-    """Have the frames sent that were pushed to ``channel``."""
+    """Wake the link's writer to send the frames that were pushed to ``channel``."""
     link.session.scheduler.add(channel)
     link.wake_writer()
 
 
 async def next_frame(inbox: Inbox) -> Arrived:
-    """Wait for a frame of any peer. It is not consumed yet."""
+    """Wait for a frame from any peer. The caller consumes the frame with ``take_bytes``."""
     while True:
         if inbox.slice.over():
             await inbox.slice.renew()
@@ -38,5 +41,6 @@ async def next_frame(inbox: Inbox) -> Arrived:
         item = inbox.fetch()
         if isinstance(item, Arrived):
             return item
-        if item is None:  # a loss notice needs no action: the fetcher's probes find what is missing
+        # A loss notice is skipped, because the fetcher's probes find the missing requests.
+        if item is None:
             await inbox.wait()

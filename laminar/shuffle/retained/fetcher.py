@@ -1,10 +1,11 @@
-"""The fetcher: requests the parts of all reads of a node, and notices holders that are gone.
+"""The fetch client: requests the parts of all reads of a node, and detects lost holders.
 
-Invariant: every request is answered, sent again, or fails its read. Responses have their memory
-reserved and are consumed at once, so a stalled reader delays no other.
+Invariant: every request is answered, resent, or fails its read. The memory of a response is
+reserved in advance and its frames are consumed on arrival, so a stalled reader delays no other.
 
-A holder answers in order. While it is silent it gets empty requests: the answer to one shows which
-earlier requests were lost with a session, and one that cannot be delivered makes the link time out.
+A holder answers requests in order. While a holder is silent, the fetcher sends it *probes*, which
+are empty requests. If a probe is answered, all earlier unanswered requests were lost with a session
+and are resent. If a probe cannot be delivered, the link times out and the holder counts as lost.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ from laminar.shuffle.retained.messages import (
     decode_response,
     encode_request,
 )
-from laminar.shuffle.retained.read_plan import Delivery, Part, ReadPlan, part_size, requests_of
+from laminar.shuffle.retained.parts import Part, group_into_requests, part_size
+from laminar.shuffle.retained.read_plan import Delivery, ReadPlan, output_lost_error
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
@@ -43,21 +45,21 @@ from laminar.wire.frames import Body
 
 _log = logging.getLogger(__name__)
 
-GONE_MAX: Final = 16384
-"""How many nodes are remembered as dead."""
+DEAD_NODES_MAX: Final = 16384
+"""The number of dead or departed nodes that the fetcher remembers."""
 
-SURVEY_S: Final = 0.5
-"""How long a failed read waits to learn which of its other outputs are lost."""
+LOSS_CHECK_TIMEOUT_S: Final = 0.5
+"""How long a read with a lost output waits to learn which of its other outputs are lost."""
 
 
 class Read:
-    """A read in progress."""
+    """A read in progress: its plan, its error, and the signal that wakes its consumer."""
 
     def __init__(self, plan: ReadPlan) -> None:
         self.plan = plan
         self.failure: LaminarError | None = None
         self.on_progress: Callable[[], object] | None = None
-        """Called once by :meth:`wake`, for a consumer that has no task on the event loop."""
+        """A one-shot callback of :meth:`wake`, for a consumer without a task on the event loop."""
         self._progress: anyio.Event | None = None
 
     @property
@@ -66,8 +68,9 @@ class Read:
         return self.failure is None and not self.plan.lost
 
     def wake(self) -> None:
-        """Wake the consumer."""
-        if (callback := self.on_progress) is not None:
+        """Notify the consumer that rows may have arrived, or that the read has failed."""
+        callback = self.on_progress
+        if callback is not None:
             self.on_progress = None
             callback()
         if self._progress is not None:
@@ -75,65 +78,104 @@ class Read:
             self._progress = None
 
     async def wait(self) -> None:
-        """Wait for :meth:`wake`."""
-        self._progress = self._progress or anyio.Event()
+        """Wait for the next call of :meth:`wake`."""
+        if self._progress is None:
+            self._progress = anyio.Event()
         await self._progress.wait()
 
     def fail(self, error: LaminarError) -> None:
-        """End the read; every later call raises its first error."""
-        self.failure = self.failure or error
+        """End the read. The consumer gets the first error at every later call."""
+        if self.failure is None:
+            self.failure = error
         self.plan.release()
         self.wake()
 
 
-class _Pending(NamedTuple):
+class _PendingRequest(NamedTuple):
+    """A request that was sent and is not yet answered."""
+
     read: Read
     parts: list[Part]
 
+    def resolve(self, response: Message) -> None:
+        """Pass the answer for each part to the read. Raises ``ProtocolError``."""
+        block_bytes_max = max(part.output._location.largest_bytes for part in self.parts)
+        selections = decode_response(response, block_bytes_max)
+        if len(selections) != len(self.parts):
+            raise ProtocolError("fetch", f"{len(selections)} answers for {len(self.parts)} parts")
+        for part, selection in zip(self.parts, selections, strict=True):
+            self.read.plan.resolve(part, selection)
+        self.read.wake()
+
 
 class _Holder:
-    """A peer with unanswered requests."""
+    """The fetcher's state for a peer that has unanswered requests."""
 
     def __init__(self) -> None:
-        self.pending: dict[int, _Pending] = {}
+        self.pending: dict[int, _PendingRequest] = {}
+        """The unanswered requests by number, ascending. Probes are not recorded."""
         self.last_number = 0
+        """The number of the latest request or probe."""
         self.reassembler = Reassembler()
         self.silent_ticks = 0
 
-    def bytes_max(self, number: int) -> int:
-        """The largest response to request ``number``; 0 if it is of no use."""
-        if (found := self.pending.get(number)) is None:
-            is_probe = next(iter(self.pending)) < number <= self.last_number
-            return PART_DESCRIPTION_BYTES_MAX * is_probe
-        return sum(
-            it.request.bytes_max
-            + 2 * it.output._location.largest_bytes
-            + PART_DESCRIPTION_BYTES_MAX
-            for it in found.parts
-        )
+    def response_bytes_max(self, number: int) -> int:
+        """Return the size limit of the response to request ``number``; 0 if it is unwanted."""
+        request = self.pending.get(number)
+        if request is None:
+            oldest_number = next(iter(self.pending))
+            is_probe = oldest_number < number <= self.last_number
+            return PART_DESCRIPTION_BYTES_MAX if is_probe else 0
+        limit = 0
+        for part in request.parts:
+            # An answer may exceed the requested size by one block and its header.
+            excess_bytes = 2 * part.output._location.largest_bytes
+            limit += part.request.bytes_max + excess_bytes + PART_DESCRIPTION_BYTES_MAX
+        return limit
+
+    def pending_before(self, number: int) -> list[int]:
+        """Return the numbers of the unanswered requests that were sent before ``number``."""
+        return list(takewhile(lambda pending_number: pending_number < number, self.pending))
+
+    def latest_incarnation(self) -> int:
+        """Return the peer's highest incarnation among the handles of the unanswered requests."""
+        incarnations = []
+        for request in self.pending.values():
+            for part in request.parts:
+                incarnations.append(part.output._location.incarnation)
+        return max(incarnations)
 
 
 class Fetcher:
-    """Responses arrive in ``inbox``. No other process may number its requests from ``first``."""
+    """Fetches the rows of all reads of one node, within a shared prefetch budget.
 
-    def __init__(self, store: OutputStore, sender: ShuffleSender, inbox: Inbox, first: int) -> None:
-        self.fetched_bytes = self.failed_reads = 0
-        self._store, self._sender, self._inbox = store, sender, inbox
-        self._numbers = count(first)
+    Local outputs come from ``store``. Other requests leave through ``sender``, and their responses
+    arrive in ``inbox``. Request numbers start at ``first_number``, which no other process may use.
+    """
+
+    def __init__(
+        self, store: OutputStore, sender: ShuffleSender, inbox: Inbox, first_number: int
+    ) -> None:
+        self.fetched_bytes = 0
+        self.failed_reads = 0
+        self._store = store
+        self._sender = sender
+        self._inbox = inbox
+        self._request_numbers = count(first_number)
         self._budget_bytes = NetworkMemory.of(sender.config).prefetch_bytes
-        self._ahead_bytes = self._budget_bytes // 2
-        """What one read may prefetch."""
+        self._bytes_per_read = self._budget_bytes // 2
         self._reads: WeakSet[Read] = WeakSet()
-        """Weak, so that a reader that is abandoned returns its share of the budget."""
+        """The active reads. The set is weak, so that an abandoned reader returns its budget."""
         self._holders: dict[NodeId, _Holder] = {}
         self._members: set[NodeId] = set()
-        self._gone: dict[NodeId, int] = {}
+        self._dead_incarnations: dict[NodeId, int] = {}
+        """The last incarnation of each node that has died or left, oldest entry first."""
         self._closed = False
-        sender.closed_by_peer[FETCH_CHANNEL] = self._lose
-        sender._loss_callbacks[FETCH_CHANNEL] = self._on_loss
-        sender._reverse_loss_callbacks[BLOCKS_CHANNEL] = self._lose
+        sender.closed_by_peer[FETCH_CHANNEL] = self._mark_holder_lost
+        sender._loss_callbacks[FETCH_CHANNEL] = self._on_requests_lost
+        sender._reverse_loss_callbacks[BLOCKS_CHANNEL] = self._mark_holder_lost
 
-    # -- the readers' side -----------------------------------------------------------------
+    # -- calls of readers ------------------------------------------------------------------
 
     def prepare(
         self, outputs: Sequence[ShuffleOutput], wanted: Numbers | None, rows: range
@@ -142,13 +184,15 @@ class Fetcher:
         if self._closed:
             raise self._closed_error()
         sender = self._sender
-        holders = {output.node for output in outputs} - {sender.local_id}
-        if new := sum(holder not in sender._links for holder in holders):
-            reserve_descriptors(2 * new * sender._uses_sockets, f"reading from {new:,} more nodes")
-        return Read(ReadPlan(outputs, wanted, self._ahead_bytes, rows))
+        peers = {output.node for output in outputs} - {sender.local_id}
+        new_peers = [peer for peer in peers if peer not in sender._links]
+        if new_peers:
+            sockets = 2 * len(new_peers) if sender._uses_sockets else 0
+            reserve_descriptors(sockets, f"reading from {len(new_peers):,} more nodes")
+        return Read(ReadPlan(outputs, wanted, self._bytes_per_read, rows))
 
     def start(self, read: Read) -> None:
-        """Begin to prefetch."""
+        """Start prefetching for ``read``."""
         if self._closed:
             read.fail(self._closed_error())
         else:
@@ -156,150 +200,175 @@ class Fetcher:
             self._prefetch(read)
 
     async def take(self, read: Read) -> list[Delivery]:
-        """The next rows; none at the end. Cancelling it loses nothing."""
-        while (taken := self.take_nowait(read)) is None:
+        """Wait for the next rows; the list is empty at the end. Cancellation loses no rows."""
+        while (deliveries := self.take_nowait(read)) is None:
             if read.failure is not None:
-                raise copy(read.failure)  # or it would keep the caller's frames
-            await (self._fail_lost(read) if read.plan.lost else read.wait())
-        return taken
+                # The stored error must not get a traceback, which would keep the caller's frames.
+                raise copy(read.failure)
+            if read.plan.lost:
+                await self._fail_with_all_losses(read)
+            else:
+                await read.wait()
+        return deliveries
 
     def take_nowait(self, read: Read) -> list[Delivery] | None:
-        """The next rows, none at the end; ``None`` if :meth:`take` would wait or raise."""
+        """Return the next rows like :meth:`take`, or ``None`` where that would wait or raise."""
         plan = read.plan
         while read.is_sound:
-            taken = plan.take()
+            deliveries = plan.take()
             if plan.done:
                 self._reads.discard(read)
-                return taken
-            if taken:
+                return deliveries
+            if deliveries:
                 self._prefetch(read)
-                return taken
-            if not plan.is_idle:
+                return deliveries
+            if not plan.needs_request:
                 break
-            self._request(read, plan.to_request(0, needed=True))
+            # The consumer is waiting, so its next part is requested even beyond the budget.
+            self._request_parts(read, plan.to_request(0, at_least_one=True))
             self._prefetch(read)
         return None
 
-    def end(self, read: Read, error: LaminarError) -> None:
-        """Fail ``read``, and return its share of the budget."""
+    def abort(self, read: Read, error: LaminarError) -> None:
+        """Fail ``read``, and release its share of the budget."""
         self._reads.discard(read)
         read.fail(error)
 
-    async def _fail_lost(self, read: Read) -> None:
-        """Name all lost outputs, so that the engine need not find them one attempt at a time."""
-        checks = read.plan.checks()
-        self._request(read, checks)
-        with anyio.move_on_after(SURVEY_S):
+    async def _fail_with_all_losses(self, read: Read) -> None:
+        """Ask which other outputs are lost, so the engine need not find them attempt by attempt."""
+        checks = read.plan.existence_checks()
+        self._request_parts(read, checks)
+        with anyio.move_on_after(LOSS_CHECK_TIMEOUT_S):
             while checks and read.failure is None:
                 if checks[-1].selection is None:
                     await read.wait()
                 else:
                     checks.pop()
         self.failed_reads += 1
-        self.end(read, read.plan.error())
+        self.abort(read, output_lost_error(read.plan.outputs, read.plan.lost))
+
+    # -- requests --------------------------------------------------------------------------
 
     def _prefetch(self, read: Read) -> None:
-        used = sum(each.plan.reserved_bytes for each in self._reads)
-        self._request(read, read.plan.to_request(self._budget_bytes - used))
+        reserved_bytes = sum(active.plan.reserved_bytes for active in self._reads)
+        self._request_parts(read, read.plan.to_request(self._budget_bytes - reserved_bytes))
 
-    def _request(self, read: Read, parts: list[Part]) -> None:
-        remote = []
+    def _request_parts(self, read: Read, parts: list[Part]) -> None:
+        """Answer the parts of this node and of dead nodes at once, and send the others."""
+        remote_parts = []
         for part in parts:
-            if part.output.node == self._sender.local_id:
+            node = part.output.node
+            if node == self._sender.local_id:
                 read.plan.resolve(part, self._store.select(part.request))
-            elif self._is_gone(part.output):
-                read.plan.resolve(part, Selection(0, [], True, _gone(part.output.node)))
+            elif self._has_dead_holder(part.output):
+                reason = f"{node} has died or left, or is no member of this cluster"
+                read.plan.resolve(part, Selection.of_lost_output(reason))
             else:
-                remote.append(part)
-        for group in requests_of(remote, part_size(self._ahead_bytes)):
-            self._send(group[0].output.node, _Pending(read, group))
+                remote_parts.append(part)
+        for group in group_into_requests(remote_parts, part_size(self._bytes_per_read)):
+            self._send(group[0].output.node, _PendingRequest(read, group))
         read.wake()
 
-    def _send(self, peer: NodeId, pending: _Pending | None) -> None:
-        """Send a request, or without ``pending`` a probe."""
+    def _send_probe(self, peer: NodeId) -> None:
+        self._send(peer, None)
+
+    def _send(self, peer: NodeId, pending: _PendingRequest | None) -> None:
         holder = self._holders.setdefault(peer, _Holder())
-        number = holder.last_number = next(self._numbers)
+        number = next(self._request_numbers)
+        holder.last_number = number
+        part_requests = []
         if pending is not None:
             holder.pending[number] = pending
+            part_requests = [part.request for part in pending.parts]
         try:
             link, channel = channel_to(self._sender, peer, FETCH_CHANNEL)
         except RemoteError as error:
-            self._lose(error)
-        except LaminarError as error:  # this node's fault, so recomputing would not help
-            for read, _ in self._holders.pop(peer).pending.values():
-                read.fail(error)
+            self._mark_holder_lost(error)
+        except LaminarError as error:
+            # The fault is on this node, so recomputing the outputs would not help.
+            for request in self._holders.pop(peer).pending.values():
+                request.read.fail(error)
         else:
             frame_bytes = 2 * self._sender.config.piece_bytes
-            request = Request([it.request for it in pending.parts] if pending else [], frame_bytes)
-            for body in encode_request(number, request, frame_bytes):
+            for body in encode_request(number, Request(part_requests, frame_bytes), frame_bytes):
                 channel.push_bytes([body], len(body), None)
             schedule(link, channel)
 
+    def _resend(self, peer: NodeId, numbers: list[int]) -> None:
+        """Resend the requests whose reads have not failed, and forget a holder that has none."""
+        holder = self._holders[peer]
+        requests = [holder.pending.pop(number) for number in numbers]
+        if not holder.pending:
+            del self._holders[peer]
+        for read, parts in requests:
+            if read.failure is None:
+                self._request_parts(read, parts)
+
+    def _resend_all(self, peer: NodeId) -> None:
+        if peer in self._holders:
+            self._resend(peer, list(self._holders[peer].pending))
+
     # -- responses -------------------------------------------------------------------------
 
-    async def receive(self) -> None:
+    async def receive_responses(self) -> None:
         """Pass responses to their reads, until cancelled."""
         while True:
             channel, frame = await next_frame(self._inbox)
             peer = channel.session.peer
             try:
                 self.fetched_bytes += len(frame.body)
-                self._on_body(peer, channel.take_bytes(frame))
+                self._on_response_frame(peer, channel.take_bytes(frame))
             except ProtocolError as error:
                 self._inbox.drops[error.reason] += 1
-                self._lose(RemoteError(f"{peer} sent an invalid response: {error}", peer=peer))
-            del frame  # it would stay in memory until the next one
+                reason = f"{peer} sent an invalid response: {error}"
+                self._mark_holder_lost(RemoteError(reason, peer=peer))
+            del frame  # or it would stay in memory until the next frame arrives
 
-    def _on_body(self, peer: NodeId, body: Body) -> None:
-        if (holder := self._holders.get(peer)) is None:
+    def _on_response_frame(self, peer: NodeId, body: Body) -> None:
+        holder = self._holders.get(peer)
+        if holder is None:
             return
         holder.silent_ticks = 0
-        if (message := holder.reassembler.add(body, holder.bytes_max)) is None:
+        response = holder.reassembler.add(body, holder.response_bytes_max)
+        if response is None:
             return
-        if message.number in holder.pending:
-            _resolve(holder.pending[message.number], message)
-            del holder.pending[message.number]
-        self._repeat(peer, list(takewhile(message.number.__gt__, holder.pending)))
+        if response.number in holder.pending:
+            # If the response is invalid, the request stays pending and is lost with its holder.
+            holder.pending[response.number].resolve(response)
+            del holder.pending[response.number]
+        # Responses come in order, so earlier requests will never be answered.
+        self._resend(peer, holder.pending_before(response.number))
 
-    def _repeat(self, peer: NodeId, numbers: list[int]) -> None:
-        """Send these requests again, if their reads still need them."""
-        holder = self._holders[peer]
-        again = [holder.pending.pop(number) for number in numbers]
-        if not holder.pending:
-            del self._holders[peer]
-        for read, parts in again:
-            if read.failure is None:
-                self._request(read, parts)
+    # -- failure detection -----------------------------------------------------------------
 
-    # -- failures --------------------------------------------------------------------------
-
-    async def watch(self) -> None:
-        """Probe silent holders, until cancelled. Ticks exclude the pauses of this process."""
+    async def monitor_holders(self) -> None:
+        """Probe silent holders and time them out, until cancelled."""
+        # Silence is counted in ticks, so that a pause of this process is not blamed on a holder.
         tick_s = self._sender.config.keepalive_interval_s / 4
         while True:
             await anyio.sleep(tick_s)
-            self._probe(tick_s)  # a local variable here would keep an abandoned read alive
+            # Not inlined: a local variable here would keep an abandoned read alive.
+            self._check_holders(tick_s)
 
-    def _probe(self, tick_s: float) -> None:
+    def _check_holders(self, tick_s: float) -> None:
         config = self._sender.config
         for peer, holder in list(self._holders.items()):
             silent_s = holder.silent_ticks * tick_s
             holder.silent_ticks += 1
             queued, consumed = self._sender.progress(peer, FETCH_CHANNEL)
-            if all(read.failure for read, _ in holder.pending.values()):
+            if all(request.read.failure for request in holder.pending.values()):
                 del self._holders[peer]
-            elif 3 * silent_s >= config.reconnect_timeout_s and self._is_stranger(peer):
-                # A node that joins hears nothing of those that died before.
-                awaited = (part.output for _, parts in holder.pending.values() for part in parts)
-                self.member_changed(
-                    peer, max(it._location.incarnation for it in awaited), gone=True
-                )
+            elif 3 * silent_s >= config.reconnect_timeout_s and self._is_unknown_node(peer):
+                # The membership does not report nodes that died before this node joined.
+                self.member_changed(peer, holder.latest_incarnation(), gone=True)
             elif silent_s >= config.busy_timeout_s:
-                why = f"{peer} has not answered within busy_timeout_s ({silent_s:g} s)"
-                self._lose(RemoteError(why, peer=peer))
-            elif silent_s and queued == consumed:
-                self._send(peer, None)
-            if silent_s - tick_s < config.stall_warning_s <= silent_s and peer in self._holders:
+                reason = f"{peer} has not answered within busy_timeout_s ({silent_s:g} s)"
+                self._mark_holder_lost(RemoteError(reason, peer=peer))
+            elif silent_s > 0 and queued == consumed:
+                self._send_probe(peer)
+
+            is_warning_due = silent_s - tick_s < config.stall_warning_s <= silent_s
+            if is_warning_due and peer in self._holders:
                 _log.warning(
                     "a read has waited %g s for %s: that node or its disk is stalled, or it "
                     "cannot connect to this one",
@@ -308,45 +377,53 @@ class Fetcher:
                 )
 
     def member_changed(self, peer: NodeId, incarnation: int, *, gone: bool) -> None:
-        """Apply the membership's view. After a restart, the holder says what it has."""
-        self._gone.pop(peer, None)
-        self._members.add(peer)
-        if gone:
-            self._members.remove(peer)
-            self._gone[peer] = incarnation
-            if len(self._gone) > GONE_MAX:
-                del self._gone[next(iter(self._gone))]
-            if peer in self._holders:
-                self._repeat(peer, list(self._holders[peer].pending))
+        """Apply a membership change. A restart fails no read: the holder reports what it lacks."""
+        self._dead_incarnations.pop(peer, None)
+        if not gone:
+            self._members.add(peer)
+            return
+        self._members.discard(peer)
+        self._dead_incarnations[peer] = incarnation
+        if len(self._dead_incarnations) > DEAD_NODES_MAX:
+            oldest = next(iter(self._dead_incarnations))
+            del self._dead_incarnations[oldest]
+        self._resend_all(peer)  # which marks the outputs of the dead incarnation as lost
 
-    def _is_stranger(self, peer: NodeId) -> bool:
-        """Whether there is a membership, and this node has no other way to ``peer`` either."""
-        reachable = peer in self._sender._addresses or self._sender.is_alive(peer)
-        return bool(self._members) and peer not in self._members and not reachable
+    def _is_unknown_node(self, peer: NodeId) -> bool:
+        """Return whether ``peer`` is missing from the membership, and is otherwise unreachable."""
+        is_reachable = peer in self._sender._addresses or self._sender.is_alive(peer)
+        has_membership = bool(self._members)
+        return has_membership and peer not in self._members and not is_reachable
 
-    def _is_gone(self, output: ShuffleOutput) -> bool:
-        return output._location.incarnation <= self._gone.get(output.node, -1)
+    def _has_dead_holder(self, output: ShuffleOutput) -> bool:
+        return output._location.incarnation <= self._dead_incarnations.get(output.node, -1)
 
-    def _on_loss(self, error: RemoteError, _consumed: int) -> None:
+    def _on_requests_lost(self, error: RemoteError, _consumed: int) -> None:
         peer = NodeId(error.peer)
         link = self._sender._links.get(peer)
-        if link is None or error is not link.session.over:
-            self._lose(error)
-        elif peer in self._holders:  # it is there, with a new session
-            self._repeat(peer, list(self._holders[peer].pending))
+        is_alive_with_new_session = link is not None and error is link.session.over
+        if is_alive_with_new_session:
+            self._resend_all(peer)
+        else:
+            self._mark_holder_lost(error)
 
-    def _lose(self, error: RemoteError) -> None:
-        """Fail the reads that wait for the peer of ``error``."""
-        holder = self._holders.pop(NodeId(error.peer), _Holder())
+    def _mark_holder_lost(self, error: RemoteError) -> None:
+        """Mark the outputs on ``error.peer`` as lost, in each read that waits for that peer."""
+        holder = self._holders.pop(NodeId(error.peer), None)
+        if holder is None:
+            return
+        reason = str(error)
         for read, parts in holder.pending.values():
             for part in parts:
-                read.plan.resolve(part, Selection(0, [], True, str(error)))
-        for read in dict.fromkeys(read for read, _ in holder.pending.values()):
-            read.plan.lost |= {it: str(error) for it in read.plan.outputs if it.node == error.peer}
+                read.plan.resolve(part, Selection.of_lost_output(reason))
+        for read in dict.fromkeys(request.read for request in holder.pending.values()):
+            for output in read.plan.outputs:
+                if output.node == error.peer:
+                    read.plan.lost[output] = reason
             read.wake()
 
     def close(self) -> None:
-        """Fail the reads in progress, and later ones."""
+        """Fail the reads in progress, and refuse new reads."""
         self._closed = True
         self._holders.clear()
         for read in self._reads:
@@ -355,17 +432,3 @@ class Fetcher:
 
     def _closed_error(self) -> ClosedError:
         return ClosedError(f"node {self._sender.local_id} is closed: read inside its with block")
-
-
-def _resolve(pending: _Pending, message: Message) -> None:
-    read, parts = pending
-    selections = decode_response(message, max(it.output._location.largest_bytes for it in parts))
-    if len(selections) != len(parts):
-        raise ProtocolError("fetch", f"{len(selections)} answers for {len(parts)} parts")
-    for part, selection in zip(parts, selections, strict=True):
-        read.plan.resolve(part, selection)
-    read.wake()
-
-
-def _gone(node: NodeId) -> str:
-    return f"{node} has died or left, or is no member of this cluster"

@@ -1,4 +1,9 @@
-"""``ShuffleOutput``: the handle of a retained output, and the checks that handles agree. Pure."""
+"""``ShuffleOutput``, the handle of a retained output, and the checks of handles. Pure.
+
+Like Spark's ``MapStatus``, a handle says where a task's output is and how large each partition is.
+Engines pickle handles to pass them between tasks, so the pickled form is a versioned format: it
+names :func:`_unpickled`, and has the fields of :class:`Layout` and :class:`Location` by position.
+"""
 
 from __future__ import annotations
 
@@ -25,41 +30,48 @@ HANDLE_VERSION: Final = 2
 
 NO_PARTITIONS: Final = np.empty(0, np.uint8)
 
-_UNKNOWN: Final = -1
-"""The incarnation in a handle that only identifies an output."""
+_UNKNOWN_INCARNATION: Final = -1
+"""Marks a handle from ``ShuffleOutput.sources``, which identifies an output but cannot be read."""
 
 Partitions: TypeAlias = int | Iterable[int]
 
 
 class Layout(NamedTuple):
-    """What the outputs of one shuffle have in common."""
+    """The schema and partitioning that all outputs of one shuffle share."""
 
     name: str
     partitions: int
     schema: bytes
+    """The serialized Arrow schema."""
     key_positions: tuple[int, ...]
+    """The indices of the key columns in the schema."""
     fingerprint: tuple[tuple[str, str], ...]
+    """The (setting, value) pairs that determine the partition of a key."""
 
 
 class Location(NamedTuple):
-    """Where an output is, and how it is stored."""
+    """The holder and id of an output, and the sizes from which a reader plans its requests."""
 
     node: NodeId
     incarnation: int
     id: bytes
-    stored_bytes: int
-    largest_bytes: int
-    """The size of its largest block."""
-    header_bytes: int
-    shared_bytes: int
-    """About what a range of partitions brings along of its neighbours' rows."""
+    """Eight bytes that identify the holder's process, then an eight-byte counter."""
+    stored_bytes: int = 0
+    """The size of all blocks."""
+    largest_bytes: int = 0
+    """The size of the largest block."""
+    header_bytes: int = 0
+    """The size of the shared header blocks, which contain dictionaries."""
+    shared_bytes: int = 0
+    """The estimated extra bytes in a fetch of a partition range, as neighbours share blocks."""
 
 
 class ShuffleOutput:
     """The handle of one task's output; created by :meth:`laminar.Node.write_shuffle`.
 
-    It is immutable, hashable and picklable, and has at most 8 bytes per partition below 4 GiB.
-    Handles are equal if they name the same output on the same node, whatever they :meth:`select`.
+    A handle is immutable, hashable and picklable. It takes at most 8 bytes per partition while the
+    partitions are below 4 GiB. Two handles are equal if they name the same output on the same
+    node, even if they :meth:`select` different partitions.
     """
 
     __slots__ = ("_layout", "_location", "_origin", "_owner", "_rows", "_selected", "_sizes")
@@ -74,12 +86,17 @@ class ShuffleOutput:
         sizes: Numbers,
         owner: NodeId | None = None,
     ) -> None:
-        self._layout, self._location, self._owner = _interned(layout), location, owner
+        self._layout = _intern_layout(layout)
+        self._location = location
+        self._owner = owner
         self._origin = origin
         """The id under which the rows were first written, or the sources of a merge."""
         self._selected = selected
-        """The partitions that the arrays describe, ascending; ``None`` for all."""
-        self._rows, self._sizes = rows, sizes
+        """The partitions that this handle describes, ascending; ``None`` for all."""
+        self._rows = rows
+        """The row count of each selected partition."""
+        self._sizes = sizes
+        """The bytes of each selected partition."""
 
     @property
     def name(self) -> str:
@@ -93,26 +110,20 @@ class ShuffleOutput:
 
     @property
     def owner(self) -> NodeId | None:
-        """The node at whose death or departure the output is freed, if there is one."""
+        """The node whose death or departure frees the output; ``None`` if it has no owner."""
         return self._owner
 
     @property
     def sources(self) -> frozenset[ShuffleOutput]:
-        """The written outputs whose rows this one has: what to write again if it is lost.
+        """The originally written outputs, which must be written again if this output is lost.
 
-        They equal the handles that ``write_shuffle`` returned, through any merges and copies, and
-        cannot be read. An output that was neither merged nor copied is its own source.
+        The sources equal the handles that ``write_shuffle`` returned, through any merges and
+        copies, but cannot be read. An output that was neither merged nor copied is its own source.
         """
         return frozenset(
-            _source(self._layout, NodeId(node), identity)
-            for identity, node in origins.members(self._origins)
+            _source_handle(self._layout, NodeId(node), output_id)
+            for output_id, node in origins.members(self._origins)
         )
-
-    @property
-    def _origins(self) -> Origins:
-        if isinstance(self._origin, bytes):
-            return origins.origin_of(self._origin, self.node)
-        return self._origin
 
     @property
     def partitions(self) -> int:
@@ -123,23 +134,24 @@ class ShuffleOutput:
     def schema(self) -> pa.Schema:
         """The schema of the rows."""
         serialized = self._layout.schema
-        # The meaning of an extension type changes when it is registered.
-        parse = _schema_of.__wrapped__ if b"ARROW:extension" in serialized else _schema_of
-        return parse(serialized)
+        if b"ARROW:extension" in serialized:
+            # Not cached, because an extension type is parsed differently once it is registered.
+            return _parse_schema(serialized)
+        return _parse_schema_cached(serialized)
 
     @property
     def rows(self) -> int:
-        """The rows of all partitions."""
+        """The total row count of the partitions in this handle."""
         return int(self._rows.sum())
 
     @property
     def size_bytes(self) -> int:
-        """The size of all partitions."""
+        """The total size of the partitions in this handle."""
         return int(self._sizes.sum())
 
     @property
     def partition_rows(self) -> Counter[int]:
-        """The rows of each partition that has any."""
+        """The row count of each non-empty partition."""
         return self._by_partition(self._rows)
 
     @property
@@ -148,50 +160,73 @@ class ShuffleOutput:
         return self._by_partition(self._sizes)
 
     def select(self, partitions: Partitions) -> ShuffleOutput:
-        """A handle for just these partitions: all that the task which reads them needs."""
-        selected, rows, sizes = self._of(np.sort(checked_partitions(partitions, self.partitions)))
+        """Return a smaller handle, with all that a task needs to read just ``partitions``."""
+        wanted = np.sort(validate_partitions(partitions, self.partitions))
+        selected, rows, sizes = self._of(wanted)
         return self._describing(narrowed(selected), rows, sizes)
 
+    def check_copartitioned(self, other: ShuffleOutput) -> None:
+        """Raise ``PartitionerMismatchError`` unless both outputs put a key in the same partition.
+
+        The two sides of a partition-wise join must pass this check.
+        """
+        other_settings = dict(other._layout.fingerprint)
+        for setting, value in self._layout.fingerprint:
+            other_value = other_settings.get(setting, value)
+            if not agree(setting, value, other_value):
+                raise _mismatch_error(setting, self, value, other, other_value)
+
+    @property
+    def _origins(self) -> Origins:
+        """The ids of :attr:`sources`, as a compact set."""
+        if isinstance(self._origin, bytes):
+            return origins.singleton(self._origin, self.node)
+        return self._origin
+
+    @property
+    def _is_merged(self) -> bool:
+        """Whether the output is the result of a merge, or a copy of such a result."""
+        return not isinstance(self._origin, bytes)
+
     def _describing(self, selected: Numbers | None, rows: Numbers, sizes: Numbers) -> ShuffleOutput:
-        """An equal handle that describes the ``selected`` partitions."""
+        """Return a handle of the same output that describes the ``selected`` partitions."""
         return ShuffleOutput(
             self._layout, self._location, self._origin, selected, rows, sizes, self._owner
         )
 
     def _bare(self) -> ShuffleOutput:
-        """An equal handle that describes no partition."""
+        """Return a handle of the same output that describes no partition."""
         return self._describing(NO_PARTITIONS, NO_PARTITIONS, NO_PARTITIONS)
 
-    def check_copartitioned(self, other: ShuffleOutput) -> None:
-        """Raise ``PartitionerMismatchError`` unless equal keys are in the same partition of both.
-
-        A join by partition needs that of its two sides.
-        """
-        theirs = dict(other._layout.fingerprint)
-        for what, value in self._layout.fingerprint:
-            if not agree(what, value, theirs.get(what, value)):
-                raise _mismatch(what, self, value, other, theirs[what])
-
     def _by_partition(self, values: Numbers) -> Counter[int]:
-        filled = np.flatnonzero(self._rows)
-        numbers = filled if self._selected is None else self._selected[filled]
-        return Counter(dict(zip(numbers.tolist(), values[filled].tolist(), strict=True)))
+        """Map the number of each non-empty partition to its entry in ``values``."""
+        non_empty = np.flatnonzero(self._rows)
+        partitions = non_empty if self._selected is None else self._selected[non_empty]
+        pairs = zip(partitions.tolist(), values[non_empty].tolist(), strict=True)
+        return Counter(dict(pairs))
 
     def _of(self, wanted: Numbers | None) -> tuple[Numbers, Numbers, Numbers]:
-        """The ``wanted`` partitions, by default all that it describes, their rows and sizes."""
+        """Return three parallel arrays: the ``wanted`` partitions, their row counts and sizes.
+
+        ``None`` means all partitions of this handle. Raises ``ConfigError`` if the handle was
+        selected without a wanted partition.
+        """
         selected = self._selected
+        if selected is None:
+            if wanted is None:
+                return np.arange(self.partitions), self._rows, self._sizes
+            return wanted, self._rows[wanted], self._sizes[wanted]
         if wanted is None:
-            numbers = np.arange(self.partitions) if selected is None else selected
-            return numbers, self._rows, self._sizes
-        places = wanted
-        if selected is not None:
-            places = selected.searchsorted(wanted)
-            if (missing := selected.searchsorted(wanted, "right") == places).any():
-                raise ConfigError(
-                    f"{self} was selected without partition {wanted[missing][0]}: select it too, "
-                    "or pass the handle that write_shuffle returned"
-                )
-        return wanted, self._rows[places], self._sizes[places]
+            return selected, self._rows, self._sizes
+
+        indices = selected.searchsorted(wanted)
+        is_missing = selected.searchsorted(wanted, "right") == indices
+        if is_missing.any():
+            raise ConfigError(
+                f"{self} was selected without partition {wanted[is_missing][0]}: select it too, "
+                "or pass the handle that write_shuffle returned"
+            )
+        return wanted, self._rows[indices], self._sizes[indices]
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, ShuffleOutput) and self._location.id == other._location.id
@@ -200,133 +235,197 @@ class ShuffleOutput:
         return hash(self._location.id)
 
     def __repr__(self) -> str:
-        return f"<output {int.from_bytes(self._location.id[8:])} of {self.name!r} on {self.node}>"
+        counter = int.from_bytes(self._location.id[8:])
+        return f"<output {counter} of {self.name!r} on {self.node}>"
 
     def __reduce__(self) -> tuple[object, ...]:
-        arrays = self._selected, self._rows, self._sizes
-        packed = [None if it is None else (it.dtype.str, it.tobytes()) for it in arrays]
-        plain = tuple(self._layout), tuple(self._location), self._origin
-        if self._owner is None and isinstance(self._origin, bytes):
-            return _unpickled, (1, *plain, *packed)
-        return _unpickled, (HANDLE_VERSION, *plain, *packed, self._owner)
+        state = (
+            tuple(self._layout),
+            tuple(self._location),
+            self._origin,
+            _pack_array(self._selected),
+            _pack_array(self._rows),
+            _pack_array(self._sizes),
+        )
+        if self._owner is None and not self._is_merged:
+            return _unpickled, (1, *state)
+        return _unpickled, (HANDLE_VERSION, *state, self._owner)
 
 
-def _source(layout: Layout, node: NodeId, identity: bytes) -> ShuffleOutput:
-    location = Location(node, _UNKNOWN, identity, 0, 0, 0, 0)
-    return ShuffleOutput(layout, location, identity, NO_PARTITIONS, NO_PARTITIONS, NO_PARTITIONS)
+def _source_handle(layout: Layout, node: NodeId, output_id: bytes) -> ShuffleOutput:
+    """Build a handle that identifies an output but cannot be read."""
+    location = Location(node, _UNKNOWN_INCARNATION, output_id)
+    return ShuffleOutput(layout, location, output_id, NO_PARTITIONS, NO_PARTITIONS, NO_PARTITIONS)
+
+
+def _parse_schema(serialized: bytes) -> pa.Schema:
+    return pa.ipc.read_schema(pa.py_buffer(serialized))
+
+
+_parse_schema_cached: Final = lru_cache(16)(_parse_schema)
+
+
+@lru_cache(256)
+def _intern_layout(layout: Layout) -> Layout:
+    """Return one object for equal layouts, so that many handles store and pickle one schema."""
+    return layout
+
+
+# -- pickling ------------------------------------------------------------------------------
 
 
 def _unpickled(version: int, *state: Any) -> ShuffleOutput:
+    """Rebuild a handle. Stored pickles name this function, so it must not be renamed or moved."""
     if version > HANDLE_VERSION:
         raise NewerFormatError(
             f"this output handle has version {version}, from a newer release of Laminar: upgrade"
         )
-    layout, location, origin = state[:3]
-    selected, rows, sizes = state[3:6]
-    arrays = selected and _shared_array(*selected), _array(*rows), _array(*sizes)
-    return ShuffleOutput(Layout(*layout), Location(*location), origin, *arrays, *state[6:])
+    layout, location, origin, selected, rows, sizes, *optional_owner = state
+    if selected:
+        selected = _unpack_array_cached(*selected)  # many handles select the same partitions
+    return ShuffleOutput(
+        Layout(*layout),
+        Location(*location),
+        origin,
+        selected,
+        _unpack_array(*rows),
+        _unpack_array(*sizes),
+        *optional_owner,
+    )
 
 
-def _array(dtype: str, data: bytes) -> Numbers:
-    return np.frombuffer(data, dtype) if data else NO_PARTITIONS
+def _pack_array(array: Numbers | None) -> tuple[str, bytes] | None:
+    if array is None:
+        return None
+    return array.dtype.str, array.tobytes()
 
 
-_shared_array: Final = lru_cache(64)(_array)
-"""Many handles select the same partitions."""
+def _unpack_array(dtype: str, data: bytes) -> Numbers:
+    if not data:
+        return NO_PARTITIONS
+    return np.frombuffer(data, dtype)
 
 
-@lru_cache(16)
-def _schema_of(serialized: bytes) -> pa.Schema:
-    return pa.ipc.read_schema(pa.py_buffer(serialized))
+_unpack_array_cached: Final = lru_cache(64)(_unpack_array)
 
 
-@lru_cache(256)
-def _interned(layout: Layout) -> Layout:
-    """One object for equal layouts, so that a list of handles has, and pickles, one schema."""
-    return layout
+# -- checks of the user's arguments --------------------------------------------------------
 
 
-def checked_partitions(given: Partitions, count: int) -> Numbers:
-    """Distinct partitions, in the given order; a set is sorted. Raises ``ConfigError``."""
-    if type(given) is int:
-        given = range(given, given + 1)
-    if isinstance(given, range) and given.step == 1 and 0 <= given.start <= given.stop <= count:
-        return np.arange(given.start, given.stop)
-    listed = list(given) if isinstance(given, Iterable) else [given]
+def validate_partitions(partitions: Partitions, count: int) -> Numbers:
+    """Convert a ``partitions`` argument to an array, in the given order; a set is sorted.
+
+    Raises ``ConfigError`` unless the partitions are distinct integers from 0 to ``count - 1``.
+    """
+    if type(partitions) is int:
+        partitions = range(partitions, partitions + 1)
+    if (
+        isinstance(partitions, range)
+        and partitions.step == 1
+        and 0 <= partitions.start <= partitions.stop <= count
+    ):
+        return np.arange(partitions.start, partitions.stop)
+
+    values = list(partitions) if isinstance(partitions, Iterable) else [partitions]
     try:
-        numbers = list(map(operator.index, listed))
+        numbers = list(map(operator.index, values))
     except TypeError as error:
         raise ConfigError(f"partitions must be integers: {error}") from error
-    if any(isinstance(each, bool) for each in listed):
+    if any(isinstance(value, bool) for value in values):
         raise ConfigError("partitions must be partition numbers, not booleans")
-    if wrong := [number for number in numbers if not 0 <= number < count]:
-        raise ConfigError(f"partitions must be 0 to {count - 1}, got {wrong[0]}")
+    for number in numbers:
+        if not 0 <= number < count:
+            raise ConfigError(f"partitions must be 0 to {count - 1}, got {number}")
     if len(set(numbers)) < len(numbers):
-        ((repeated, _),) = Counter(numbers).most_common(1)
+        repeated, _ = Counter(numbers).most_common(1)[0]
         raise ConfigError(f"partition {repeated} is listed twice: its rows would be duplicated")
-    return np.array(sorted(numbers) if isinstance(given, set | frozenset) else numbers, np.int64)
+    if isinstance(partitions, set | frozenset):
+        numbers.sort()
+    return np.array(numbers, np.int64)
 
 
-def checked_handle(given: object) -> ShuffleOutput:
-    """``given``, if it is a handle. Raises ``ConfigError``."""
-    if not isinstance(given, ShuffleOutput):
+def require_handle(argument: object) -> ShuffleOutput:
+    """Return ``argument``, or raise ``ConfigError`` if it is not a handle."""
+    if not isinstance(argument, ShuffleOutput):
         raise ConfigError(
-            f"expected a handle that write_shuffle returned, got {type(given).__name__}"
+            f"expected a handle that write_shuffle returned, got {type(argument).__name__}"
         )
-    return given
+    return argument
 
 
-def listed_handles(given: ShuffleOutput | Iterable[ShuffleOutput]) -> list[ShuffleOutput]:
-    """One handle or several, as a list. Raises ``ConfigError``."""
-    return list(map(checked_handle, given if isinstance(given, Iterable) else [given]))
+def listed_handles(outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> list[ShuffleOutput]:
+    """Convert one handle or several to a list. Raises ``ConfigError`` for anything else."""
+    if isinstance(outputs, Iterable):
+        return list(map(require_handle, outputs))
+    return [require_handle(outputs)]
 
 
-def check_agreement(outputs: Sequence[ShuffleOutput], schema: pa.Schema) -> None:
-    """Raise unless all have ``schema`` and place keys alike, as the nodes of a shuffle must."""
-    expected, keys = FixedSchema(schema), dict[str, ShuffleOutput]()
-    for output in {each._layout: each for each in outputs}.values():
+def check_compatible(outputs: Sequence[ShuffleOutput], schema: pa.Schema) -> None:
+    """Check that all ``outputs`` have ``schema`` and partition their keys in the same way.
+
+    Raises ``PartitionerMismatchError`` and ``SchemaError``.
+    """
+    expected_schema = FixedSchema(schema)
+    output_by_layout = {output._layout: output for output in outputs}
+    first_by_shuffle: dict[str, ShuffleOutput] = {}
+    for output in output_by_layout.values():
         outputs[0].check_copartitioned(output)
         try:
-            expected.check(output.schema)
+            expected_schema.check(output.schema)
         except SchemaError as error:
             raise SchemaError(f"{output} has another schema than the read: {error}") from None
-        first = keys.setdefault(output.name, output)
+        first = first_by_shuffle.setdefault(output.name, output)
         if first._layout.key_positions != output._layout.key_positions:
-            one, other = (
-                [schema.names[n] for n in it._layout.key_positions] for it in (first, output)
-            )
-            raise _mismatch("the key columns", first, one, output, other)
+            first_keys = _key_names(first, schema)
+            output_keys = _key_names(output, schema)
+            raise _mismatch_error("the key columns", first, first_keys, output, output_keys)
 
 
-def check_distinct(outputs: Sequence[ShuffleOutput], wanted: Numbers | None) -> None:
-    """Raise ``ConfigError`` if a partition would be read twice, or is not in a handle."""
+def check_readable(outputs: Sequence[ShuffleOutput], wanted: Numbers | None) -> None:
+    """Raise ``ConfigError`` unless every handle describes the ``wanted`` partitions."""
     for output in outputs:
-        if output._location.incarnation == _UNKNOWN:
+        if output._location.incarnation == _UNKNOWN_INCARNATION:
             raise ConfigError(
                 f"{output} is from the sources of a handle, which only identify outputs: pass the "
                 "handle that write_shuffle returned"
             )
         if output._selected is not None:
-            output._of(wanted)
+            output._of(wanted)  # raises if a partition is missing
+
+
+def check_no_duplicate_rows(outputs: Sequence[ShuffleOutput], wanted: Numbers | None) -> None:
+    """Raise ``ConfigError`` if two handles would deliver the same partition of one source."""
     if origins.are_disjoint(output._origins for output in outputs):
         return
-    seen: dict[bytes, list[ShuffleOutput]] = {}
+
+    # Handles may share a source if they select different partitions.
+    handles_by_source: dict[bytes, list[ShuffleOutput]] = {}
     for output in outputs:
-        for identity, _ in origins.members(output._origins):
-            seen.setdefault(identity, []).append(output)
-    for same in (each for each in seen.values() if len(each) > 1):
-        numbers = np.concatenate([each._of(wanted)[0] for each in same])
-        if len(np.unique(numbers)) < len(numbers):
+        for source_id, _ in origins.members(output._origins):
+            handles_by_source.setdefault(source_id, []).append(output)
+    for handles in handles_by_source.values():
+        if len(handles) == 1:
+            continue
+        partitions = np.concatenate([handle._of(wanted)[0] for handle in handles])
+        if len(np.unique(partitions)) < len(partitions):
             raise ConfigError(
-                f"{same[0]} and {same[1]} have the same rows, which would be duplicated: pass one "
-                "handle per task, and no source beside its merged output or its copy"
+                f"{handles[0]} and {handles[1]} have the same rows, which would be duplicated: "
+                "pass one handle per task, and no source beside its merged output or its copy"
             )
 
 
-def _mismatch(
-    what: str, first: ShuffleOutput, one: object, second: ShuffleOutput, other: object
+def _key_names(output: ShuffleOutput, schema: pa.Schema) -> list[str]:
+    return [schema.names[position] for position in output._layout.key_positions]
+
+
+def _mismatch_error(
+    setting: str,
+    first: ShuffleOutput,
+    first_value: object,
+    second: ShuffleOutput,
+    second_value: object,
 ) -> PartitionerMismatchError:
     return PartitionerMismatchError(
-        f"the outputs differ in {what}: {one} in {first}, {other} in {second}; write them with the "
-        "same options and key types"
+        f"the outputs differ in {setting}: {first_value} in {first}, {second_value} in {second}; "
+        "write them with the same options and key types"
     )

@@ -1,4 +1,9 @@
-"""Merges outputs that this node holds, in as many passes as its memory requires."""
+"""Merges several outputs into one, so that a reader fetches a few large blocks per partition.
+
+This is an external merge of the sources' runs, which are sorted by partition. If memory does not
+allow reading all runs at once, earlier passes merge groups of runs into temporary outputs. The
+service copies remote sources to this node before the merge starts.
+"""
 
 from __future__ import annotations
 
@@ -20,22 +25,27 @@ from laminar.errors import ConfigError, SpillError
 from laminar.model import NodeId
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.output import Output, run_bytes
-from laminar.shuffle.retained.read_plan import lost_error
+from laminar.shuffle.retained.read_plan import output_lost_error
 from laminar.shuffle.retained.store import OutputStore
 
 
 def common_selection(sources: Sequence[ShuffleOutput]) -> Numbers | None:
-    """The partitions that all ``sources`` describe; ``None`` for all. Raises ``ConfigError``."""
-    first = sources[0]
+    """Return the partitions that the ``sources`` select, or ``None`` for all partitions.
+
+    Raises ``ConfigError`` if the selections differ or are empty.
+    """
     if all(source._selected is None for source in sources):
         return None
+    first = sources[0]
+    first_partitions, _, _ = first._of(None)
     for source in sources:
-        if not np.array_equal(source._of(None)[0], first._of(None)[0]):
+        partitions, _, _ = source._of(None)
+        if not np.array_equal(partitions, first_partitions):
             raise ConfigError(
                 f"{first} and {source} describe different partitions: select the same ones of all "
                 "outputs to merge, or pass the handles that write_shuffle returned"
             )
-    if not len(first._rows):
+    if len(first_partitions) == 0:
         raise ConfigError(
             f"{first} selects no partition, so the merge would have none of its rows: pass the "
             "handles that write_shuffle returned"
@@ -44,7 +54,7 @@ def common_selection(sources: Sequence[ShuffleOutput]) -> Numbers | None:
 
 
 def common_owner(sources: Sequence[ShuffleOutput]) -> NodeId | None:
-    """The owner of all ``sources``. Raises ``ConfigError`` if they differ."""
+    """Return the owner of the ``sources``. Raises ``ConfigError`` if their owners differ."""
     first = sources[0]
     for source in sources:
         if source.owner != first.owner:
@@ -56,65 +66,97 @@ def common_owner(sources: Sequence[ShuffleOutput]) -> NodeId | None:
 
 
 class Merge:
-    """Fills ``output``. The caller drops :attr:`temporary` when the merge has ended."""
+    """One merge into ``output``. The caller drops :attr:`temporaries` when the merge has ended."""
 
     def __init__(self, store: OutputStore, output: Output, schema: pa.Schema) -> None:
-        self.temporary: list[Output] = []
-        """The copies of remote sources, and the results of passes before the last."""
-        self._store, self._output, self._schema = store, output, schema
+        self.temporaries: list[Output] = []
+        """The copies of sources, and the results of all passes but the last."""
+        self._store = store
+        self._output = output
+        self._schema = schema
         size = run_bytes(output.pool)
         self._memory = MergeMemory(ahead_bytes=2 * size, window_bytes=size // 2)
 
     def new_temporary(self) -> Output:
-        """An output that is dropped with the merged one, and never becomes readable."""
-        output = self._output
-        self.temporary.append(self._store.begin(output.name, output.pool, output.owner))
-        return self.temporary[-1]
+        """Begin an output that never becomes readable.
+
+        A temporary has the name and owner of the merged output, so that both are dropped together.
+        """
+        temporary = self._store.begin(self._output.name, self._output.pool, self._output.owner)
+        self.temporaries.append(temporary)
+        return temporary
 
     def steps(
         self, sources: Sequence[ShuffleOutput], copies: Mapping[ShuffleOutput, Output]
     ) -> Iterator[bool]:
-        """Merge, yielding after each window. Raises ``OutputLostError`` and ``SpillError``."""
+        """Merge ``sources``, and yield after each window of partitions.
+
+        A source in ``copies`` is read from its copy. Raises ``OutputLostError`` and ``SpillError``.
+        """
+        runs, run_sources = self._collect_runs(sources, copies)
+        fan_in = self._memory.fan_in
+        # The runs of a chain are read one after another, so a chain counts as one input.
+        starts = chain_starts(runs)
+        while len(starts) > fan_in:
+            earlier_temporaries = self.temporaries.copy()
+            targets = []
+            group_bounds = [*starts[::fan_in], len(runs)]
+            for start, stop in pairwise(group_bounds):
+                target = self.new_temporary()
+                yield from self._merge_runs(
+                    runs[start:stop], run_sources[start:stop], target, sources
+                )
+                targets.append(target)
+            self._store.drop_all(earlier_temporaries)
+
+            runs = []
+            for target in targets:
+                runs += self._runs_of(target)
+            run_sources = [None] * len(runs)
+            starts = chain_starts(runs)
+        yield from self._merge_runs(runs, run_sources, self._output, sources)
+
+    def _collect_runs(
+        self, sources: Sequence[ShuffleOutput], copies: Mapping[ShuffleOutput, Output]
+    ) -> tuple[list[Run], list[ShuffleOutput | None]]:
+        """Return the runs to merge, and the source of each run (``None`` if it is a copy)."""
         runs: list[Run] = []
-        holders: list[ShuffleOutput | None] = []
+        run_sources: list[ShuffleOutput | None] = []
         lost: dict[ShuffleOutput, str] = {}
         for source in sources:
-            identity = source._location.id
-            own = (
-                self._runs_of(copies[source]) if source in copies else self._store.runs_of(identity)
-            )
-            if own is None:
-                lost[source] = self._store.why_missing(identity)
+            if source in copies:
+                copied_runs = self._runs_of(copies[source])
+                runs += copied_runs
+                run_sources += [None] * len(copied_runs)
+                continue
+            stored_runs = self._store.runs_of(source._location.id)
+            if stored_runs is None:
+                lost[source] = self._store.why_missing(source._location.id)
             else:
-                runs += own
-                holders += [None if source in copies else source] * len(own)
+                runs += stored_runs
+                run_sources += [source] * len(stored_runs)
         if lost:
-            raise lost_error(sources, lost)
-        while len(starts := chain_starts(runs)) > self._memory.fan_in:
-            earlier, shorter = self.temporary.copy(), []
-            for start, stop in pairwise([*starts[:: self._memory.fan_in], len(runs)]):
-                target = self.new_temporary()
-                yield from self._pass(runs[start:stop], holders[start:stop], target, sources)
-                shorter.append(target)
-            self._store.drop_all(earlier)
-            runs = [run for target in shorter for run in self._runs_of(target)]
-            holders = [None] * len(runs)
-        yield from self._pass(runs, holders, self._output, sources)
+            raise output_lost_error(sources, lost)
+        return runs, run_sources
 
     def _runs_of(self, temporary: Output) -> list[Run]:
         buffer = temporary.open(self._schema)
         runs = buffer._runs.copy()
-        buffer._check_open()  # a drop meanwhile would have left no runs
+        buffer._check_open()  # after a concurrent drop, the list would wrongly be empty
         return runs
 
-    def _pass(
+    def _merge_runs(
         self,
         runs: Sequence[Run],
-        holders: Sequence[ShuffleOutput | None],
+        run_sources: Sequence[ShuffleOutput | None],
         target: Output,
-        sources: Sequence[ShuffleOutput],
+        all_sources: Sequence[ShuffleOutput],
     ) -> Iterator[bool]:
-        """``holders`` has the source of each run, or ``None`` for a temporary output."""
+        """Merge ``runs`` into ``target``.
+
+        ``run_sources`` has, for each run, the source to report as lost if the run is unreadable,
+        or ``None`` for a run of a temporary output.
+        """
         concatenator = target.open(self._schema)._concatenator
         try:
             for step in merge_steps(runs, concatenator, self._memory):
@@ -122,10 +164,10 @@ class Merge:
                 yield True
         except UnreadableRunError as error:
             target.check_open()
-            if (source := holders[error.position]) is None:
+            source = run_sources[error.position]
+            if source is None:
                 raise SpillError(
                     f"a merge cannot read what it has spilled: {error}; check the spill folders"
                 ) from error
-            raise lost_error(
-                sources, {source: f"it is damaged, or was dropped: {error}"}
-            ) from error
+            reason = f"it is damaged, or was dropped: {error}"
+            raise output_lost_error(all_sources, {source: reason}) from error

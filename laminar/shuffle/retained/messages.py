@@ -1,8 +1,12 @@
-"""The messages of a fetch, and their framing on the internal channels. Pure.
+"""The wire format of fetch requests and responses. Pure.
 
-A message is any blocks, Arrow's end-of-stream marker, and MessagePack. It is cut into the bodies of
-one or more DATA frames, each of which ends with a trailer. Blocks come first so that they stay
-aligned, and so that compression finds their buffers.
+A message ends with its *description*: a :class:`Request` or :class:`Response` in MessagePack. The
+message is cut into the bodies of one or more DATA frames, each of which ends with a trailer::
+
+    message: blocks (responses only) | Arrow's end-of-stream marker | description
+    body:    a piece of the message  | trailer
+
+Blocks come first so that they stay aligned, and so that compression finds their buffers.
 
 The input is untrusted: decoding raises :class:`~laminar.errors.ProtocolError`.
 """
@@ -25,45 +29,60 @@ from laminar.wire.frames import Body
 from laminar.wire.messages import Positive, Unsigned
 
 TRAILER: Final = struct.Struct("<8sQQQ")
-"""The marker, the request's number, the frame's offset in the message, and in its last frame the
-size of the MessagePack."""
+"""The end-of-stream marker, the request number, the frame's offset in the message, and the size of
+the description. That size is 0 in all frames but the last."""
 
+# The limits of one request.
 PARTS_MAX: Final = 256
 PARTITIONS_MAX: Final = 4096
 REQUEST_BYTES_MAX: Final = 128 << 10
-"""The limits of one request."""
 
+# The limits of one part of a response.
 SLICES_MAX: Final = 2048
 REASON_LENGTH_MAX: Final = 512
 PART_DESCRIPTION_BYTES_MAX: Final = 128 * SLICES_MAX
-"""The limits of one part of a response."""
 
 Ranges: TypeAlias = list[tuple[Unsigned, Unsigned]]
+"""Half-open ranges of partitions, as (first, stop)."""
+
+BlockDescription: TypeAlias = tuple[Positive, Positive, Unsigned, Unsigned]
+"""(stored bytes, uncompressed bytes, checksum, rows)."""
+
+SliceDescription: TypeAlias = tuple[Positive, Unsigned, Unsigned, Positive]
+"""(block number, header number or 0, start row, stop row). Blocks are numbered from 1."""
 
 
 class PartRequest(Struct, frozen=True, array_like=True):
-    """Asks for the slices of some partitions that begin at row ``start`` up to row ``stop``."""
+    """A request for rows of some partitions of one output.
+
+    Rows are numbered from 0 across all ``ranges``. The holder sends the block slices whose first
+    row is in ``range(start, stop)``.
+    """
 
     output: Annotated[bytes, Meta(min_length=16, max_length=16)]
+    """The id of the output."""
     ranges: Ranges
-    """Each from a partition up to another. Without any, it asks whether the output exists."""
+    """The partitions to read. An empty list only asks whether the output exists."""
     start: Unsigned
     stop: Unsigned
     bytes_max: Unsigned
-    """The response ends with the block that exceeds this."""
+    """The response ends with the first block that exceeds this total size."""
 
     @property
     def partitions(self) -> int:
-        """How many partitions it covers; an empty range counts as one."""
+        """The number of requested partitions; an empty range counts as one."""
         return sum(max(1, stop - first) for first, stop in self.ranges)
 
 
 class Request(Struct, frozen=True):
-    """Without parts, it is a probe: its response shows that all earlier ones were sent."""
+    """The parts that a reader requests from one holder.
+
+    A request without parts is a *probe*: its response shows that all earlier responses were sent.
+    """
 
     parts: Annotated[list[PartRequest], Meta(max_length=PARTS_MAX)]
     frame_bytes: Positive
-    """The largest frame that the reader wants."""
+    """The size of the largest frame that the reader wants."""
 
     def __post_init__(self) -> None:
         if sum(part.partitions for part in self.parts) > PARTITIONS_MAX:
@@ -71,46 +90,50 @@ class Request(Struct, frozen=True):
 
 
 class PartResponse(Struct, frozen=True, array_like=True):
-    """A :class:`Selection` on the wire."""
+    """The wire form of a :class:`Selection`."""
 
     position: Unsigned
-    slices: Annotated[
-        list[tuple[Positive, Unsigned, Unsigned, Positive]], Meta(max_length=SLICES_MAX)
-    ]
-    """The numbers, from 1, of a block and of its header or 0, and the range of its rows."""
+    slices: Annotated[list[SliceDescription], Meta(max_length=SLICES_MAX)]
     complete: bool
     lost: Annotated[str, Meta(max_length=REASON_LENGTH_MAX)]
 
 
 class Response(Struct, frozen=True):
-    """Describes the blocks before it, and answers each part of a request."""
+    """The description of a response: its blocks, and the answer to each requested part."""
 
-    blocks: list[tuple[Positive, Positive, Unsigned, Unsigned]]
-    """Stored bytes, size, checksum and rows. Each is padded to ``ALIGNMENT``."""
+    blocks: list[BlockDescription]
+    """The blocks in the order of the message, in which each is padded to ``ALIGNMENT``."""
     parts: Annotated[list[PartResponse], Meta(max_length=PARTS_MAX)]
 
 
 class Selection(NamedTuple):
-    """What a holder has for a part."""
+    """A holder's answer to one :class:`PartRequest`."""
 
     position: int
-    """The row at which the first slice begins."""
+    """The row at which the first slice begins, numbered as in the request."""
     slices: list[BlockSlice]
     complete: bool
-    """Whether no slice of the part follows these."""
+    """False if the holder stopped at a limit, so that the reader must request the rest."""
     lost: str = ""
-    """Why the output cannot be read."""
+    """The reason why the output cannot be read; empty if it can."""
     concatenator: Concatenator | None = None
-    """On the holder: the concatenator of the output, which has its schema."""
+    """Only on the holder: the output's concatenator, which has its schema."""
+
+    @classmethod
+    def of_lost_output(cls, reason: str) -> Selection:
+        """Build the answer for an output that cannot be read."""
+        return cls(position=0, slices=[], complete=True, lost=reason)
 
 
 class Message(NamedTuple):
-    """A complete message."""
+    """A request or response whose frames have all arrived."""
 
     number: int
+    """The request number, which a response repeats."""
     content: Chunks
+    """All bytes of the message, without the trailers."""
     description: bytes
-    """Its MessagePack."""
+    """The MessagePack at the end of ``content``."""
 
 
 decode_request: Final = control.decoder(Request)
@@ -118,77 +141,105 @@ _decode_response: Final = control.decoder(Response)
 
 
 def trailer(number: int, offset: int, description_bytes: int) -> bytes:
-    """The end of a frame's body."""
+    """Encode the :data:`TRAILER` of a frame's body."""
     return TRAILER.pack(END_OF_STREAM, number, offset, description_bytes)
 
 
-def content_bytes(frame_bytes: int) -> int:
-    """How much of a message fits a frame."""
-    return max(ALIGNMENT, (frame_bytes - TRAILER.size) // ALIGNMENT * ALIGNMENT)
+def frame_capacity(frame_bytes: int) -> int:
+    """Return how many bytes of a message fit in a frame: a multiple of ``ALIGNMENT``."""
+    available = frame_bytes - TRAILER.size
+    return max(ALIGNMENT, available - available % ALIGNMENT)
 
 
 def encode_request(number: int, request: Request, frame_bytes: int) -> list[bytes]:
-    """The bodies of the frames of ``request``."""
+    """Encode ``request`` as the bodies of one or more frames."""
     description = control.encode(request)
-    content, step = END_OF_STREAM + description, content_bytes(frame_bytes)
-    return [
-        content[at : at + step]
-        + trailer(number, at, len(description) * (at + step >= len(content)))
-        for at in range(0, len(content), step)
-    ]
+    content = END_OF_STREAM + description
+    capacity = frame_capacity(frame_bytes)
+    bodies = []
+    for start in range(0, len(content), capacity):
+        stop = start + capacity
+        is_last = stop >= len(content)
+        description_bytes = len(description) if is_last else 0
+        bodies.append(content[start:stop] + trailer(number, start, description_bytes))
+    return bodies
 
 
 class Reassembler:
     """Joins the frames of one peer into messages."""
 
     def __init__(self) -> None:
+        # The incomplete message: its pieces, its request number, and its size so far.
         self._bodies: list[Body] = []
-        self._number = self._size = 0
+        self._number = 0
+        self._size = 0
 
     def add(self, body: Body, bytes_max: Callable[[int], int]) -> Message | None:
-        """Return the message that ``body`` completes; ``bytes_max`` is 0 for an unwanted number.
+        """Add a frame's body, and return the message if it is now complete.
 
-        A message whose frames were lost with a session is dropped: the reader asks again.
+        ``bytes_max`` maps a request number to the size limit of its message, or to 0 if the message
+        is unwanted. A message that lost frames with a session is dropped; the reader asks again.
         """
-        size = len(body) - TRAILER.size
-        if size <= 0:
+        piece_bytes = len(body) - TRAILER.size
+        if piece_bytes <= 0:
             raise ProtocolError("fetch", f"a frame of {len(body)} bytes")
-        _, number, offset, description_bytes = TRAILER.unpack_from(body, size)
-        bodies, self._bodies = self._bodies if offset else [], []
-        follows = not offset or (bodies and (number, offset) == (self._number, self._size))
-        if not follows or not (limit := bytes_max(number)):
+        _, number, offset, description_bytes = TRAILER.unpack_from(body, piece_bytes)
+
+        # The earlier pieces are put back only if this frame continues their message.
+        bodies = self._bodies
+        self._bodies = []
+        if offset == 0:
+            bodies = []
+        elif not bodies or number != self._number or offset != self._size:
             return None
-        self._number, self._size = number, offset + size
+        limit = bytes_max(number)
+        if limit == 0:
+            return None
+
+        self._number = number
+        self._size = offset + piece_bytes
         if not description_bytes <= self._size <= limit:
             raise ProtocolError("fetch", f"a message of {self._size:,} bytes, of at most {limit:,}")
-        bodies.append(pa.py_buffer(body).slice(0, size))
-        if not description_bytes:
+        bodies.append(pa.py_buffer(body).slice(0, piece_bytes))
+        if description_bytes == 0:  # more frames follow
             self._bodies = bodies
             return None
         content = Chunks(bodies)
-        return Message(
-            number, content, bytes(content.view(content.size - description_bytes, content.size))
-        )
+        description = bytes(content.view(content.size - description_bytes, content.size))
+        return Message(number, content, description)
 
 
 def decode_response(message: Message, block_bytes_max: int) -> list[Selection]:
-    """The answer to each part. The blocks are verified when they are loaded."""
+    """Decode the answer to each requested part. Checksums are verified later, as blocks load."""
     response = _decode_response(message.description)
-    blocks, offset = [], 0
-    for stored_bytes, size, checksum, rows in response.blocks:
+    blocks = _extract_blocks(message.content, response.blocks, block_bytes_max)
+    selections = []
+    for part in response.parts:
+        slices = [_resolve_slice(description, blocks) for description in part.slices]
+        selections.append(Selection(part.position, slices, part.complete, part.lost))
+    return selections
+
+
+def _extract_blocks(
+    content: Chunks, descriptions: list[BlockDescription], block_bytes_max: int
+) -> list[Block]:
+    blocks = []
+    offset = 0
+    for stored_bytes, size, checksum, rows in descriptions:
         end = offset + stored_bytes
-        if end > message.content.size or not stored_bytes <= size <= block_bytes_max:
+        if end > content.size or not stored_bytes <= size <= block_bytes_max:
             raise ProtocolError("fetch", f"a block of {stored_bytes:,} and {size:,} bytes")
-        data = pa.py_buffer(message.content.view(offset, end))
+        data = pa.py_buffer(content.view(offset, end))
         blocks.append(Block(data, 0, stored_bytes, size, checksum, rows, 0))
-        offset = end + -end % ALIGNMENT
+        padding = -end % ALIGNMENT
+        offset = end + padding
+    return blocks
 
-    def sliced(block: int, header: int, start: int, stop: int) -> BlockSlice:
-        if max(block, header) > len(blocks) or not start < stop <= blocks[block - 1].rows:
-            raise ProtocolError("fetch", f"there are no rows {start} to {stop} of block {block}")
-        return BlockSlice(blocks[block - 1], blocks[header - 1] if header else None, start, stop)
 
-    return [
-        Selection(part.position, [sliced(*each) for each in part.slices], part.complete, part.lost)
-        for part in response.parts
-    ]
+def _resolve_slice(description: SliceDescription, blocks: list[Block]) -> BlockSlice:
+    block_number, header_number, start, stop = description
+    blocks_exist = max(block_number, header_number) <= len(blocks)
+    if not blocks_exist or not start < stop <= blocks[block_number - 1].rows:
+        raise ProtocolError("fetch", f"there are no rows {start} to {stop} of block {block_number}")
+    header = blocks[header_number - 1] if header_number else None
+    return BlockSlice(blocks[block_number - 1], header, start, stop)

@@ -1,4 +1,4 @@
-"""The options of a write and of a read."""
+"""The arguments of a write and of a read, which the async and the blocking API share."""
 
 from __future__ import annotations
 
@@ -21,25 +21,26 @@ from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.shuffle.retained.handle import (
     Partitions,
     ShuffleOutput,
-    check_agreement,
-    check_distinct,
-    checked_partitions,
+    check_compatible,
+    check_no_duplicate_rows,
+    check_readable,
     listed_handles,
+    validate_partitions,
 )
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 
 
 class WriteHints(NamedTuple):
-    """What a job knows about its own writes. Only their cost depends on it."""
+    """Facts that a batch job knows about its own writes. Hints change the cost, not the result."""
 
     are_immutable: bool = False
     """Whether the batches never change, so that they can be kept without a copy."""
     neighbours: int = 1
-    """How many consecutive partitions a reader takes at once."""
+    """The number of consecutive partitions that a reader fetches at once."""
 
 
 class WriteOptions(NamedTuple):
-    """The options of :meth:`laminar.Node.write_shuffle`."""
+    """The options of :meth:`laminar.Node.write_shuffle`, which documents them."""
 
     by: Key | None = None
     partitions: int | None = None
@@ -54,26 +55,28 @@ class WriteOptions(NamedTuple):
     hints: WriteHints = WriteHints()
 
     def routing(self) -> Routing:
-        """How these options place rows. Raises ``ConfigError``."""
-        unplaced = self.by is None and self.partition is None
+        """Build the routing that assigns rows to partitions. Raises ``ConfigError``."""
+        is_unpartitioned = self.by is None and self.partition is None
+        # The fingerprint includes the node's name, so every writer uses the same placeholder.
         return Routing(
-            NodeId("holder"),  # the same for all, since the fingerprint names it
+            NodeId("holder"),
             ["holder"],
             by=self.by,
             partitions=self.partitions,
             hash=self.hash,
             boundaries=self.boundaries,
             nulls=self.nulls,
-            broadcast=unplaced and self.partitions in (None, 1),
+            broadcast=is_unpartitioned and self.partitions in (None, 1),
             gather=None,
         )
 
 
 class ReadOptions(NamedTuple):
-    """The arguments of :meth:`laminar.Node.read_shuffle`, checked."""
+    """The validated arguments of :meth:`laminar.Node.read_shuffle`."""
 
     outputs: list[ShuffleOutput]
     wanted: Numbers | None
+    """The partitions to read; ``None`` for all that each handle describes."""
     schema: pa.Schema
     rows: range = ALL_ROWS
     """The positions of the rows to deliver, among all rows of the read."""
@@ -85,16 +88,27 @@ class ReadOptions(NamedTuple):
         partitions: Partitions | None = None,
         schema: pa.Schema | None = None,
     ) -> Self:
-        """Raises ``ConfigError``, ``PartitionerMismatchError`` and ``SchemaError``."""
+        """Validate the user's arguments.
+
+        Raises ``ConfigError``, ``PartitionerMismatchError`` and ``SchemaError``.
+        """
         handles = listed_handles(outputs)
         check_schema_argument(schema)
-        if schema is None and not handles:
+        if schema is not None:
+            schema = stored(schema)
+            check_compatible(handles, schema)
+        elif handles:
+            schema = handles[0].schema
+            layouts = {handle._layout for handle in handles}
+            if len(layouts) > 1:
+                check_compatible(handles, schema)
+        else:
             raise ConfigError("a read of no outputs has no schema: pass schema= to read_shuffle")
-        may_differ = schema is not None or len({handle._layout for handle in handles}) > 1
-        schema = handles[0].schema if schema is None else stored(schema)
-        if may_differ:
-            check_agreement(handles, schema)
-        count = handles[0].partitions if handles else VNODES_MAX
-        wanted = None if partitions is None else checked_partitions(partitions, count)
-        check_distinct(handles, wanted)
+
+        wanted = None
+        if partitions is not None:
+            partition_count = handles[0].partitions if handles else VNODES_MAX
+            wanted = validate_partitions(partitions, partition_count)
+        check_readable(handles, wanted)
+        check_no_duplicate_rows(handles, wanted)
         return cls(handles, wanted, schema)

@@ -1,8 +1,13 @@
-"""The set of written outputs whose rows a handle stands for. Pure.
+"""A compact set of output ids: the written outputs whose rows a handle contains. Pure.
 
-An output's id is the token of its node's process, and a counter. The sources of a merge mostly have
-one token and nearby counters, so the set is stored as bitmaps: its size, and the time to compare
-two sets, hardly depend on the number of sources.
+A read compares these sets to refuse duplicate rows, as in a merged output and one of its sources.
+
+An output's id is a token of its node's process, followed by a counter. The sources of a merge
+mostly share the token and have nearby counters, so the set is stored as bitmaps. Its size, and the
+time to compare two sets, then hardly depend on the number of sources. For example, three ids of
+node ``a`` that differ only in their last bytes 1, 2 and 4 are::
+
+    ((prefix, 0b10110, "a"),)
 """
 
 from __future__ import annotations
@@ -11,16 +16,21 @@ from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
 Origins: TypeAlias = tuple[tuple[bytes, int, str], ...]
-"""Each entry is an id without its last byte, a bitmap of last bytes, and a node that held them."""
+"""Entries of (id without its last byte, bitmap of last bytes, node that held the outputs).
+
+The entries are plain tuples because they are part of the pickled handle.
+"""
 
 
-def origin_of(identity: bytes, node: str) -> Origins:
-    """The set of one output."""
-    return ((identity[:-1], 1 << identity[-1], node),)
+def singleton(output_id: bytes, node: str) -> Origins:
+    """Return the set that contains one output."""
+    prefix = output_id[:-1]
+    bitmap = 1 << output_id[-1]
+    return ((prefix, bitmap, node),)
 
 
 def union(sets: Iterable[Origins]) -> Origins:
-    """The outputs that are in any of ``sets``."""
+    """Return the outputs that are in any of ``sets``."""
     bitmaps: dict[tuple[bytes, str], int] = {}
     for origins in sets:
         for prefix, bitmap, node in origins:
@@ -29,20 +39,20 @@ def union(sets: Iterable[Origins]) -> Origins:
 
 
 def members(origins: Origins) -> Iterator[tuple[bytes, str]]:
-    """The id and the node of each output."""
+    """Yield the id and the node of each output in the set."""
     for prefix, bitmap, node in origins:
-        for last in range(bitmap.bit_length()):
-            if bitmap >> last & 1:
-                yield prefix + bytes([last]), node
+        for last_byte in range(bitmap.bit_length()):
+            if (bitmap >> last_byte) & 1:
+                yield prefix + bytes([last_byte]), node
 
 
 def are_disjoint(sets: Iterable[Origins]) -> bool:
-    """Whether no output is in two of ``sets``."""
-    seen: dict[bytes, int] = {}
+    """Return whether no output is in two of ``sets``."""
+    seen_bitmaps: dict[bytes, int] = {}
     for origins in sets:
         for prefix, bitmap, _ in origins:
-            earlier = seen.get(prefix, 0)
-            if earlier & bitmap:
+            seen = seen_bitmaps.get(prefix, 0)
+            if seen & bitmap:
                 return False
-            seen[prefix] = earlier | bitmap
+            seen_bitmaps[prefix] = seen | bitmap
     return True

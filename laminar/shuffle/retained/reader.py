@@ -1,4 +1,4 @@
-"""``ShuffleReader``: the batches of one read."""
+"""``ShuffleReader``: takes the blocks of one read from the fetcher, and decodes them to batches."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ from laminar.shuffle.retained.read_plan import Delivery
 from laminar.support.time_slice import TimeSlice
 
 JOINED_BYTES_MAX: Final = 128 << 10
-"""Smaller batches are concatenated, as a consumer has a cost for each."""
+"""Batches below this size are concatenated, because consumers have a fixed cost per batch."""
 
 
 class ShuffleReader:
-    """Iterates over record batches; created by :meth:`laminar.Node.read_shuffle`.
+    """An async iterator of record batches; created by :meth:`laminar.Node.read_shuffle`.
 
-    It yields every row or raises :class:`~laminar.errors.OutputLostError`, and then raises that
-    at each call. A cancelled iteration can be continued. To stop early, call :meth:`aclose` or use
-    ``async with``. One task at a time may use it.
+    The reader yields every row or raises :class:`~laminar.errors.OutputLostError`, which it then
+    raises at every call. A cancelled iteration can be continued. To stop early, call :meth:`aclose`
+    or use ``async with``. Only one task at a time may use a reader.
     """
 
     def __init__(
@@ -44,12 +44,15 @@ class ShuffleReader:
     ) -> None:
         self.schema = schema
         """The schema of the rows."""
-        self._fetcher, self._read, self._concatenator = fetcher, read, concatenator
-        self._trusted = trusted
-        """The only node whose values need no validation; ``None`` if that holds for all."""
-        self._fetched: list[Delivery] = []
+        self._fetcher = fetcher
+        self._read = read
+        self._concatenator = concatenator
+        self._trusted_node = trusted
+        """The only node whose values need no validation; ``None`` trusts all nodes."""
+        self._undecoded: list[Delivery] = []
+        """Fetched rows, which are kept here so that a cancelled decoding does not lose them."""
         self._batches: deque[pa.RecordBatch] = deque()
-        self._slice = TimeSlice()
+        self._time_slice = TimeSlice()
         self._guard = anyio.ResourceGuard("reading from")
 
     async def __aenter__(self) -> Self:
@@ -59,31 +62,33 @@ class ShuffleReader:
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Stop prefetching, and free what was prefetched. Idempotent."""
-        self._fetched = []
+        """Stop prefetching, and free the prefetched rows. Idempotent."""
+        self._undecoded = []
         self._batches.clear()
-        self._fetcher.end(self._read, ClosedError("this reader is closed: call read_shuffle again"))
+        error = ClosedError("this reader is closed: call read_shuffle again")
+        self._fetcher.abort(self._read, error)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> pa.RecordBatch:
         with self._guard:
-            if self._slice.over():
-                await self._slice.renew()
+            if self._time_slice.over():
+                await self._time_slice.renew()
             while not self._batches:
-                self._fetched = fetched = self._fetched or await self._fetch()
-                if not fetched:
+                if not self._undecoded:
+                    self._undecoded = await self._fetch()
+                if not self._undecoded:
                     raise StopAsyncIteration
-                decode = partial(self._decode, fetched)
-                blocks = (each.block for _, slices in fetched for each in slices)
-                ready = all(block.is_ready for block in blocks)
-                self._batches += decode() if ready else await in_thread(decode, None)
-                self._fetched = []
+                if _are_blocks_ready(self._undecoded):
+                    self._batches += self._decode(self._undecoded)
+                else:
+                    self._batches += await in_thread(partial(self._decode, self._undecoded), None)
+                self._undecoded = []
             return self._batches.popleft()
 
     async def read_all(self) -> pa.Table:
-        """The remaining rows. If it is cancelled, they remain."""
+        """Read the remaining rows into a table. A cancelled call leaves them in the reader."""
         batches = []
         try:
             async for batch in self:
@@ -93,11 +98,11 @@ class ShuffleReader:
             raise
         return pa.Table.from_batches(batches, self.schema)
 
-    # The steps of an iteration. The blocking API decodes in the calling thread.
+    # The blocking API calls the steps below separately, to decode in the user's thread.
 
     @property
     def _is_complete(self) -> bool:
-        # In this order: another thread may fail the read, which empties its plan.
+        # Check the failure last: another thread may fail the read, which also empties its plan.
         return self._read.plan.done and self._read.failure is None
 
     def _start(self) -> None:
@@ -106,34 +111,46 @@ class ShuffleReader:
     async def _fetch(self) -> list[Delivery]:
         return await self._fetcher.take(self._read)
 
-    def _decode(self, fetched: Sequence[Delivery]) -> list[pa.RecordBatch]:
-        """After a damaged block there are no rows, and the next :meth:`_fetch` raises."""
+    def _decode(self, deliveries: Sequence[Delivery]) -> list[pa.RecordBatch]:
+        """Decode fetched blocks. If a block is damaged, return no rows; the next fetch raises."""
         pieces: list[Piece] = []
         decoders: dict[bool, BlockDecoder] = {}
-        for output, slices in fetched:
-            validate = self._trusted not in (None, output.node)
+        for output, slices in deliveries:
+            validate = self._trusted_node is not None and output.node != self._trusted_node
             if validate not in decoders:
                 decoders[validate] = BlockDecoder(self.schema, validate_full=validate)
             try:
-                rows = decoders[validate].decode_all(slices, self._concatenator)
+                batches = decoders[validate].decode_all(slices, self._concatenator)
             except (ProtocolError, SpillError) as error:
                 if isinstance(error, ProtocolError) and error.reason == "arrow":
-                    raise _invalid(output, error) from error
+                    # Not a loss: the checksum matched, so a rerun would write the same block.
+                    raise _invalid_data_error(output, error) from error
                 self._read.plan.lost[output] = f"it is damaged, or was dropped: {error}"
                 return []
             # Measuring a batch takes as long as decoding it, and an estimate is enough.
-            pieces += map(Piece, rows, _sizes(slices, len(rows)))
+            sizes = _estimate_batch_sizes(slices, len(batches))
+            pieces += map(Piece, batches, sizes)
         return list(joined(pieces, self._concatenator, JOINED_BYTES_MAX))
 
 
-def _sizes(slices: Sequence[BlockSlice], batches: int) -> list[int]:
-    """The estimated sizes of decoded ``slices``, which are a batch each or one batch together."""
+def _are_blocks_ready(deliveries: Sequence[Delivery]) -> bool:
+    """Return whether all blocks can be decoded without blocking the event loop."""
+    for _, slices in deliveries:
+        for block_slice in slices:
+            if not block_slice.block.is_ready:
+                return False
+    return True
+
+
+def _estimate_batch_sizes(slices: Sequence[BlockSlice], batch_count: int) -> list[int]:
+    """Estimate the size of each batch. The decoder makes one batch per slice, or one in total."""
     sizes = [block.size_bytes * (stop - start) // block.rows for block, _, start, stop in slices]
-    return sizes if batches == len(sizes) else [sum(sizes)]
+    if batch_count == len(sizes):
+        return sizes
+    return [sum(sizes)]
 
 
-def _invalid(output: ShuffleOutput, error: ProtocolError) -> ProtocolError:
-    """A block has its checksum, so writing the output again would give the same one."""
+def _invalid_data_error(output: ShuffleOutput, error: ProtocolError) -> ProtocolError:
     return ProtocolError(
         error.reason,
         f"{output} was written with invalid Arrow data ({error.detail}): correct those values, or "

@@ -1,10 +1,11 @@
-"""A holder's response: selects blocks, and cuts them into frames.
+"""Builds a holder's response: selects the blocks of each part, and cuts them into frames.
 
-Blocks are sent as they are stored. Only if a reader needs little of a block that small partitions
-share, it gets an *excerpt*: those rows, encoded again.
+Blocks are normally sent as they are stored, without decoding. The exception is a block that many
+small partitions share, of which the reader needs little. The reader then gets an *excerpt*: only
+the needed rows, encoded again. A *header* is a block with the dictionaries of other blocks.
 
-Invariant: a block is loaded only when its frame has room, so a stalled reader costs the holder no
-more than its channel's allowance.
+Invariant: a block is loaded only when the channel has room for its frame, so a stalled reader costs
+the holder no more memory than its channel's allowance.
 """
 
 from __future__ import annotations
@@ -35,231 +36,289 @@ from laminar.shuffle.retained.messages import (
     PartResponse,
     Response,
     Selection,
-    content_bytes,
+    SliceDescription,
+    frame_capacity,
     trailer,
 )
 from laminar.shuffle.window import SendBuffer
 from laminar.wire import control
 
 EXCERPT_GRAINS_MIN: Final = 4
-"""An excerpt is made if it saves this many grains, and half of its block."""
+"""An excerpt must save half of its block, and this many times ``Concatenator.grain_bytes``."""
 
-_SENT: Final = pa.py_buffer(b"")
+_NO_DATA: Final = pa.py_buffer(b"")
 
 
-def selection_of(runs: Sequence[Run], part: PartRequest, concatenator: Concatenator) -> Selection:
-    """The first slices of ``part``: at least one, if it has any."""
+def select_slices(runs: Sequence[Run], part: PartRequest, concatenator: Concatenator) -> Selection:
+    """Select the slices of ``part`` up to its size limit, and at least one if it has any."""
     slices: list[BlockSlice] = []
-    seen: set[tuple[int, int]] = set()
-    first = size = 0
-    for position, found in select(runs, part.ranges, part.start):
+    counted_blocks: set[tuple[int, int]] = set()
+    first_position = 0
+    size = 0
+    for position, block_slice in select(runs, part.ranges, part.start):
         if position >= part.stop:
             break
         if size > part.bytes_max or len(slices) == SLICES_MAX:
-            return Selection(first, slices, complete=False, concatenator=concatenator)
-        first = first if slices else position
-        slices.append(found)
-        for block in filter(None, (found.header, found.block)):
-            if (identity := block.identity) not in seen:
-                seen.add(identity)
+            return Selection(first_position, slices, complete=False, concatenator=concatenator)
+        if not slices:
+            first_position = position
+        slices.append(block_slice)
+        for block in (block_slice.header, block_slice.block):
+            if block is None:
+                continue
+            identity = block.identity
+            if identity not in counted_blocks:  # a block is sent once for all its slices
+                counted_blocks.add(identity)
                 size += block.size_bytes
-    return Selection(first, slices, complete=True, concatenator=concatenator)
+    return Selection(first_position, slices, complete=True, concatenator=concatenator)
 
 
 class ResponseFrame(NamedTuple):
-    """The body of one frame."""
+    """The body of one frame of a response."""
 
     buffers: list[SendBuffer]
     size: int
     is_arrow: bool
-    """Whether it starts with whole, intact IPC messages, up to an end-of-stream marker."""
+    """Whether the body starts with whole, intact IPC messages, up to an end-of-stream marker."""
 
 
-class _Entry:
+class _BlockEntry:
     """A block of a response, and the range of its rows that the reader needs."""
 
     __slots__ = (
         "block",
         "concatenator",
+        "dependent_blocks",
         "first_row",
         "header",
         "is_spilled",
         "number",
         "start",
         "stop",
-        "users",
+        "stored_block",
     )
 
     def __init__(self, number: int, block: Block) -> None:
-        self.number, self.block = number, block
+        self.number = number
+        """The position of the block in the response, from 1."""
+        self.stored_block = block
+        self.block = block
+        """The block to send: at first the stored block, then its loaded copy or an excerpt."""
         self.is_spilled = not isinstance(block.place, pa.Buffer)
-        self.start, self.stop = block.rows, 0
+        # The range of needed rows is empty at first, and each slice of the block widens it.
+        self.start = block.rows
+        self.stop = 0
         self.first_row = 0
-        """The row of the stored block at which an excerpt begins."""
-        self.header: _Entry | None = None
-        self.users = 0
-        """For a header: the number of blocks that use it."""
+        """The row of the stored block at which the excerpt begins; 0 without an excerpt."""
+        self.header: _BlockEntry | None = None
+        self.dependent_blocks = 0
+        """For a header: the number of blocks in the response that use it."""
         self.concatenator: Concatenator | None = None
-        """Set while an excerpt may still be made."""
+        """The concatenator for an excerpt; ``None`` for a header, and once an excerpt was tried."""
 
     @property
-    def deserves_excerpt(self) -> bool:
+    def is_worth_an_excerpt(self) -> bool:
         if self.concatenator is None:
             return False
-        unused = 1 - (self.stop - self.start) / self.block.rows
+        unused_share = 1 - (self.stop - self.start) / self.block.rows
+        if unused_share < 0.5:
+            return False
         size = self.block.size_bytes
-        if self.header and self.header.users == 1:
+        if self.header and self.header.dependent_blocks == 1:
             size += self.header.block.size_bytes
-        return unused >= 0.5 and unused * size >= EXCERPT_GRAINS_MIN * self.concatenator.grain_bytes
+        return unused_share * size >= EXCERPT_GRAINS_MIN * self.concatenator.grain_bytes
+
+    def try_excerpt(self, concatenator: Concatenator) -> None:
+        """Replace the block by its needed rows, and prune a header that no other block uses."""
+        self.concatenator = None
+        stored_header = None
+        own_header = None
+        if self.header is not None:
+            stored_header = self.header.stored_block
+            if self.header.dependent_blocks == 1:
+                own_header = self.header
+        needed = BlockSlice(self.block, stored_header, self.start, self.stop)
+        try:
+            encoded = excerpt(needed, concatenator, keeps_header=own_header is None)
+        except (ProtocolError, SpillError):
+            return  # the stored block is sent, and whichever side loads it reports the failure
+
+        # The reader accepts no more than the stored sizes.
+        if encoded.block.stored_bytes > self.block.stored_bytes:
+            return
+        if own_header and encoded.header:
+            if encoded.header.stored_bytes > own_header.block.stored_bytes:
+                return
+            own_header.block = encoded.header
+        self.block = encoded.block
+        self.first_row = self.start
+
+    def describe_slice(self, block_slice: BlockSlice) -> SliceDescription:
+        """Translate a slice of the stored block to the rows of the block that was sent."""
+        header_number = self.header.number if self.header else 0
+        start = block_slice.start - self.first_row
+        stop = block_slice.stop - self.first_row
+        return self.number, header_number, start, stop
 
 
 class ResponseWriter:
-    """The frames of the response to request ``number``."""
+    """Encodes the response to request ``number``. Call :meth:`next_frame` until :attr:`done`."""
 
     def __init__(self, number: int, selections: Sequence[Selection]) -> None:
         self.done = False
         self.failures: dict[int, str] = {}
-        """Why blocks could not be read, by their number."""
-        self._number, self._selections = number, selections
-        self._entries: dict[tuple[int, int], _Entry] = {}
-        self._slices = [
-            [self._add(found, selection.concatenator) for found in selection.slices]
-            for selection in selections
-        ]
-        self._stored = [entry.block for entry in self._entries.values()]
+        """The error message of each block that could not be read, by block number."""
+        self._request_number = number
+        self._selections = selections
+        self._entries: dict[tuple[int, int], _BlockEntry] = {}
+        """The distinct blocks by their identity, in the order of sending."""
+        self._slice_entries = [self._add_selection(selection) for selection in selections]
+        """For each selection, the entry of each of its slices."""
         self._unsent = deque(self._entries.values())
-        self._offset = self._within = 0
-        """The position in the message, and in its next block or its description."""
-        self._description = b""
+        self._tail = b""
+        """The end-of-stream marker and the description, which follow the last block."""
+        # The bytes already sent of the whole message, of the first unsent block, and of the tail.
+        self._message_offset = 0
+        self._block_offset = 0
+        self._tail_offset = 0
 
-    def _add(self, found: BlockSlice, concatenator: Concatenator | None) -> _Entry:
-        entry = self._entry_of(found.block)
-        entry.start, entry.stop = min(entry.start, found.start), max(entry.stop, found.stop)
-        entry.concatenator = concatenator
-        if found.header is not None and entry.header is None:
-            entry.header = self._entry_of(found.header)  # after the block: an excerpt may change it
-            entry.header.users += 1
-        return entry
+    def _add_selection(self, selection: Selection) -> list[_BlockEntry]:
+        entries = []
+        for block_slice in selection.slices:
+            entry = self._entry_of(block_slice.block)
+            entry.start = min(entry.start, block_slice.start)
+            entry.stop = max(entry.stop, block_slice.stop)
+            entry.concatenator = selection.concatenator
+            if block_slice.header is not None and entry.header is None:
+                # The header is sent after its block, because an excerpt may replace the header.
+                entry.header = self._entry_of(block_slice.header)
+                entry.header.dependent_blocks += 1
+            entries.append(entry)
+        return entries
 
-    def _entry_of(self, block: Block) -> _Entry:
+    def _entry_of(self, block: Block) -> _BlockEntry:
         identity = block.identity
         if identity not in self._entries:
-            self._entries[identity] = _Entry(len(self._entries) + 1, block)
+            self._entries[identity] = _BlockEntry(len(self._entries) + 1, block)
         return self._entries[identity]
 
     def load_cached(self, frame_bytes: int) -> bool:
-        """Load the blocks of the next frame; return ``False`` if that needs the disk."""
-        entries = self._next_entries(frame_bytes)
-        self._load(entries, frame_bytes, wait=False)
+        """Load the next frame's blocks from the page cache; ``False`` if it may need the disk."""
+        entries = self._entries_of_next_frame(frame_bytes)
+        _load_blocks(entries, frame_bytes, wait=False)
         for entry in entries:
-            needs_header = entry.header is not None and entry.deserves_excerpt
-            if needs_header or not isinstance(entry.block.place, pa.Buffer):
+            needs_stored_header = entry.header is not None and entry.is_worth_an_excerpt
+            if needs_stored_header or not isinstance(entry.block.place, pa.Buffer):
                 return False
         return True
 
-    def _next_entries(self, frame_bytes: int) -> list[_Entry]:
-        """The blocks that fit the next frame; at least one, unless all were sent."""
-        entries: list[_Entry] = []
-        room = content_bytes(frame_bytes) + self._within
+    def next_frame(self, frame_bytes: int) -> ResponseFrame:
+        """Encode the next frame. A block is split only if it is larger than a frame."""
+        capacity = frame_capacity(frame_bytes)
+        used_bytes = 0
+        buffers: list[SendBuffer] = []
+        is_arrow = self._block_offset == 0 and self._tail_offset == 0
+        entries = self._entries_of_next_frame(frame_bytes)
+        _load_blocks(entries, frame_bytes, wait=True)
+        for entry in entries:
+            if entry.concatenator and entry.is_worth_an_excerpt:
+                entry.try_excerpt(entry.concatenator)
+            block = entry.block
+            size = min(block.stored_bytes - self._block_offset, capacity - used_bytes)
+            padding = -size % ALIGNMENT
+            buffers.append(self._read_block(entry, size))
+            buffers.append(bytes(padding))
+            used_bytes += size + padding
+            if size != block.size_bytes or entry.number in self.failures:
+                is_arrow = False  # the block is split, compressed or unreadable
+            self._block_offset += size
+            if self._block_offset == block.stored_bytes:
+                self._unsent.popleft()
+                self._block_offset = 0
+                # Release the data, and keep the other fields for the description.
+                entry.block = Block(_NO_DATA, *block[1:])
+
+        description_bytes = 0
+        if not self._unsent:
+            piece = self._next_piece_of_tail(capacity - used_bytes)
+            buffers.append(piece)
+            used_bytes += len(piece)
+            if self._tail_offset == len(self._tail):
+                self.done = True
+                description_bytes = len(self._tail) - len(END_OF_STREAM)
+        buffers.append(trailer(self._request_number, self._message_offset, description_bytes))
+        self._message_offset += used_bytes
+        non_empty = list(filter(len, buffers))
+        return ResponseFrame(non_empty, sum(map(len, non_empty)), is_arrow)
+
+    def _entries_of_next_frame(self, frame_bytes: int) -> list[_BlockEntry]:
+        """Return the blocks that fit in the next frame: at least one, unless all were sent."""
+        entries: list[_BlockEntry] = []
+        # The bytes of the first block that were already sent need no room.
+        free_bytes = frame_capacity(frame_bytes) + self._block_offset
         for entry in self._unsent:
             size = entry.block.stored_bytes
-            if entries and size > room:
+            if entries and size > free_bytes:
                 break
             entries.append(entry)
-            room -= size + -size % ALIGNMENT
+            padding = -size % ALIGNMENT
+            free_bytes -= size + padding
         return entries
 
-    def _load(self, entries: list[_Entry], frame_bytes: int, *, wait: bool) -> None:
-        missing = [
-            entry
-            for entry in entries
-            if not isinstance(entry.block.place, pa.Buffer)
-            and entry.block.stored_bytes <= frame_bytes
-        ]
-        missing.sort(key=lambda entry: entry.block.identity)
-        loaded = in_memory([entry.block for entry in missing], wait=wait)
-        with suppress(SpillError):  # _read() tries each block again, and reports the failure
-            for entry, block in zip(missing, loaded, strict=False):
-                entry.block = block
-
-    def _make_excerpt(self, entry: _Entry, concatenator: Concatenator) -> None:
-        header = entry.header
-        own_header = header if header and header.users == 1 else None
-        stored_header = self._stored[header.number - 1] if header else None
-        found = BlockSlice(entry.block, stored_header, entry.start, entry.stop)
-        entry.concatenator = None
-        try:
-            block, new_header, _, _ = excerpt(found, concatenator, keeps_header=own_header is None)
-        except (ProtocolError, SpillError):
-            return  # the stored block is sent, and whichever side loads it reports the failure
-        # The reader accepts no more than the stored sizes.
-        if block.stored_bytes > entry.block.stored_bytes:
-            return
-        if own_header and new_header:
-            if new_header.stored_bytes > own_header.block.stored_bytes:
-                return
-            own_header.block = new_header
-        entry.block, entry.first_row = block, entry.start
-
-    def next_frame(self, frame_bytes: int) -> ResponseFrame:
-        """Whole blocks while they fit; a part of one only if it is larger than the frame."""
-        room = limit = content_bytes(frame_bytes)
-        buffers: list[SendBuffer] = []
-        is_arrow = not self._within
-        entries = self._next_entries(frame_bytes)
-        self._load(entries, frame_bytes, wait=True)
-        for entry in entries:
-            if entry.concatenator and entry.deserves_excerpt:
-                self._make_excerpt(entry, entry.concatenator)
-            block = entry.block
-            rest = block.stored_bytes - self._within
-            size = min(rest, room)
-            buffers += self._read(entry, size), bytes(-size % ALIGNMENT)
-            is_arrow = is_arrow and size == block.size_bytes and entry.number not in self.failures
-            room -= size + -size % ALIGNMENT
-            self._within += size
-            if size == rest:
-                self._unsent.popleft()
-                entry.block, self._within = Block(_SENT, *block[1:]), 0
-        if not self._unsent:
-            self._description = self._description or END_OF_STREAM + self._describe()
-            buffers.append(piece := self._description[self._within : self._within + room])
-            self._within, room = self._within + len(piece), room - len(piece)
-            self.done = self._within == len(self._description)
-        described = self.done * (len(self._description) - len(END_OF_STREAM))
-        buffers.append(trailer(self._number, self._offset, described))
-        self._offset += limit - room
-        return ResponseFrame(list(filter(len, buffers)), sum(map(len, buffers)), is_arrow)
-
-    def _read(self, entry: _Entry, size: int) -> SendBuffer:
-        """The next bytes of a block. Zeros stand in for a failure, which the description has."""
+    def _read_block(self, entry: _BlockEntry, size: int) -> SendBuffer:
+        """Return the next bytes of a block, or zeros after a failure that the description names."""
         block = entry.block
         try:
             if size == block.size_bytes and entry.is_spilled:
-                return block.load()  # verified, because compression parses it
-            return block.stored(self._within, size)
+                return block.load()  # verifies the checksum, because compression parses the block
+            return block.stored(self._block_offset, size)
         except ProtocolError as error:
-            place = self._stored[entry.number - 1].place
-            self.failures[entry.number] = f"{place} is damaged: {error.detail}"
+            self.failures[entry.number] = f"{entry.stored_block.place} is damaged: {error.detail}"
         except SpillError as error:
             self.failures[entry.number] = str(error)
         return bytes(size)
 
-    def _describe(self) -> bytes:
+    def _next_piece_of_tail(self, bytes_max: int) -> bytes:
+        if not self._tail:
+            self._tail = END_OF_STREAM + self._encode_description()
+        piece = self._tail[self._tail_offset : self._tail_offset + bytes_max]
+        self._tail_offset += len(piece)
+        return piece
+
+    def _encode_description(self) -> bytes:
         parts = []
-        for selection, entries in zip(self._selections, self._slices, strict=True):
-            slices = list(map(_described, entries, selection.slices))
-            failed = (self.failures.get(number) for numbers in slices for number in numbers[:2])
-            lost = next(filter(None, failed), selection.lost) if self.failures else selection.lost
+        for selection, entries in zip(self._selections, self._slice_entries, strict=True):
+            slices = list(map(_BlockEntry.describe_slice, entries, selection.slices))
+            lost = self._first_failure(slices) or selection.lost
+            # The reason may contain a path that is not valid UTF-8.
             lost = lost.encode(errors="backslashreplace").decode()[:REASON_LENGTH_MAX]
             parts.append(PartResponse(selection.position, slices, selection.complete, lost))
-        sent = (entry.block for entry in self._entries.values())
-        blocks = [
-            (block.stored_bytes, block.size_bytes, block.checksum, block.rows) for block in sent
-        ]
+        blocks = []
+        for entry in self._entries.values():
+            block = entry.block
+            blocks.append((block.stored_bytes, block.size_bytes, block.checksum, block.rows))
         return control.encode(Response(blocks, parts))
 
+    def _first_failure(self, slices: list[SliceDescription]) -> str | None:
+        """Return the error message of the first unreadable block or header of ``slices``."""
+        if not self.failures:
+            return None
+        for block_number, header_number, _, _ in slices:
+            failure = self.failures.get(block_number) or self.failures.get(header_number)
+            if failure:
+                return failure
+        return None
 
-def _described(entry: _Entry, found: BlockSlice) -> tuple[int, int, int, int]:
-    header = entry.header.number if entry.header else 0
-    return entry.number, header, found.start - entry.first_row, found.stop - entry.first_row
+
+def _load_blocks(entries: list[_BlockEntry], frame_bytes: int, *, wait: bool) -> None:
+    """Read the spilled blocks that fit in a frame; without ``wait``, only from the page cache."""
+    to_load = []
+    for entry in entries:
+        is_on_disk = not isinstance(entry.block.place, pa.Buffer)
+        if is_on_disk and entry.block.stored_bytes <= frame_bytes:
+            to_load.append(entry)
+    to_load.sort(key=lambda entry: entry.block.identity)  # neighbours in a file take one read call
+    loaded_blocks = in_memory([entry.block for entry in to_load], wait=wait)
+    with suppress(SpillError):  # _read_block() tries each block again, and reports the failure
+        for entry, block in zip(to_load, loaded_blocks, strict=False):
+            entry.block = block

@@ -1,6 +1,7 @@
-"""The server: answers each peer's requests in order, and keeps nothing between them.
+"""The fetch server: answers each peer's requests in order, and keeps no state between requests.
 
-A request is consumed only when its turn comes, so the window bounds those that wait.
+Each peer with waiting requests has its own task. A request is consumed only when its turn comes,
+so the channel's credit window bounds the requests that wait.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 import anyio
@@ -39,10 +40,20 @@ from laminar.wire.channel_name import BLOCKS_CHANNEL
 _log = logging.getLogger(__name__)
 
 LOADS_MAX: Final = 4
-"""Frames that are read from disk, or compressed, at the same time."""
+"""The number of frames that may be read from disk, or compressed, at the same time."""
 
 FRAME_BYTES_MIN: Final = 1024
-"""However short the budget is, a frame may have this much."""
+"""The frame size that is allowed even if the channel has less room."""
+
+
+class _EncodedFrame(NamedTuple):
+    """A frame of a response, ready for the channel."""
+
+    buffers: list[SendBuffer]
+    size: int
+    """The size before compression."""
+    compressible: CompressibleBody | None
+    """The body for the link to compress; ``None`` if ``buffers`` are already compressed."""
 
 
 class BlockServer:
@@ -50,34 +61,40 @@ class BlockServer:
 
     def __init__(self, store: OutputStore, sender: ShuffleSender, inbox: Inbox) -> None:
         self.served_bytes = 0
-        self._store, self._sender, self._inbox = store, sender, inbox
+        self._store = store
+        self._sender = sender
+        self._inbox = inbox
         self._waiting: dict[NodeId, deque[Arrived]] = {}
-        self._partial: WeakKeyDictionary[InboundChannel, Reassembler] = WeakKeyDictionary()
-        self._loading = anyio.Semaphore(LOADS_MAX, fast_acquire=True)
-        self._threads = anyio.CapacityLimiter(LOADS_MAX)  # readers may hold all default threads
+        """The unconsumed request frames of each peer that a task is serving."""
+        self._reassemblers: WeakKeyDictionary[InboundChannel, Reassembler] = WeakKeyDictionary()
+        self._load_slots = anyio.Semaphore(LOADS_MAX, fast_acquire=True)
+        # A separate limiter, because readers may hold all threads of the default limiter.
+        self._threads = anyio.CapacityLimiter(LOADS_MAX)
 
     async def run(self) -> None:
-        """Serve until cancelled."""
+        """Serve requests until cancelled."""
         async with anyio.create_task_group() as tasks:
             while True:
                 arrived = await next_frame(self._inbox)
                 peer = arrived.channel.session.peer
                 if peer not in self._waiting:
                     self._waiting[peer] = deque()
-                    tasks.start_soon(self._serve, peer)
+                    tasks.start_soon(self._serve_peer, peer)
                 waiting = self._waiting[peer]
                 if waiting and waiting[-1].channel is not arrived.channel:
-                    waiting.clear()  # their channel is gone, so no window bounds them
+                    # The channel of the earlier frames is gone, so no window bounds them.
+                    waiting.clear()
                 waiting.append(arrived)
 
-    async def _serve(self, peer: NodeId) -> None:
+    async def _serve_peer(self, peer: NodeId) -> None:
+        """Answer the requests of ``peer`` until none is waiting."""
         waiting = self._waiting[peer]
         while waiting:
             channel, frame = waiting.popleft()
             if channel.mailbox is None or channel.session.ended:
-                continue  # its reader is gone, or asks again
+                continue  # the reader is gone, or will resend the request
             try:
-                reassembler = self._partial.setdefault(channel, Reassembler())
+                reassembler = self._reassemblers.setdefault(channel, Reassembler())
                 message = reassembler.add(channel.take_bytes(frame), lambda _: REQUEST_BYTES_MAX)
                 if message is not None:
                     await self._respond(peer, message.number, decode_request(message.description))
@@ -92,41 +109,48 @@ class BlockServer:
         del self._waiting[peer]
 
     async def _respond(self, peer: NodeId, number: int, request: Request) -> None:
+        """Send the response frame by frame, as the channel gets room."""
         config = self._sender.config
-        selections = list(map(self._store.select, request.parts))
+        selections = [self._store.select(part) for part in request.parts]
         response = ResponseWriter(number, selections)
-        concatenator = selections[0].concatenator if selections else None
-        encode = partial(self._encode, response, concatenator.schema if concatenator else None)
-        frame_bytes = min(request.frame_bytes, 2 * config.piece_bytes)
+        schema = None
+        if selections and selections[0].concatenator:
+            schema = selections[0].concatenator.schema
+        frame_bytes_max = min(request.frame_bytes, 2 * config.piece_bytes)
         link, channel = channel_to(self._sender, peer, BLOCKS_CHANNEL)
 
-        def room() -> int:
-            return min(frame_bytes, max(FRAME_BYTES_MIN, channel.limit_bytes - channel.used_bytes))
+        def next_frame_bytes() -> int:
+            free_bytes = channel.limit_bytes - channel.used_bytes
+            return min(frame_bytes_max, max(FRAME_BYTES_MIN, free_bytes))
 
         while not response.done:
-            await link.wait_capacity(channel, min(frame_bytes, channel.limit_bytes // 2))
-            if config.ipc_compression or not response.load_cached(room()):
-                async with self._loading:
-                    frame = await in_thread(partial(encode, room()), self._threads)
+            await link.wait_capacity(channel, min(frame_bytes_max, channel.limit_bytes // 2))
+            needs_thread = config.ipc_compression or not response.load_cached(next_frame_bytes())
+            if needs_thread:
+                async with self._load_slots:
+                    encode = partial(self._encode_frame, response, schema, next_frame_bytes())
+                    frame = await in_thread(encode, self._threads)
             else:
-                frame = encode(room())
+                frame = self._encode_frame(response, schema, next_frame_bytes())
             if channel.over is not None:
                 raise channel.over
-            channel.push_bytes(*frame)
+            channel.push_bytes(frame.buffers, frame.size, frame.compressible)
             schedule(link, channel)
-            self.served_bytes += frame[1]
-            del frame  # the channel frees it as soon as it is consumed
+            self.served_bytes += frame.size
+            del frame  # so that the channel frees it as soon as the peer has consumed it
             if not response.done:
-                await checkpoint()  # send it while it is in the processor's cache
-        for why in set(response.failures.values()):
-            _log.warning("%s cannot fetch an output: %s", peer, why)
+                await checkpoint()  # let the link send the frame while it is in the CPU's cache
+        for reason in set(response.failures.values()):
+            _log.warning("%s cannot fetch an output: %s", peer, reason)
 
-    def _encode(
+    def _encode_frame(
         self, response: ResponseWriter, schema: pa.Schema | None, frame_bytes: int
-    ) -> tuple[list[SendBuffer], int, CompressibleBody | None]:
-        buffers, size, is_arrow = response.next_frame(frame_bytes)
-        body = CompressibleBody(buffers, schema if is_arrow else None)
-        # Arrow's own codecs would need the batches, so an explicit one means the frame's codec.
-        if self._sender.config.ipc_compression and (small := body.compress(Level.ZSTD)).worthwhile:
-            return [b"".join(small.buffers)], size, None
-        return buffers, size, body
+    ) -> _EncodedFrame:
+        frame = response.next_frame(frame_bytes)
+        body = CompressibleBody(frame.buffers, schema if frame.is_arrow else None)
+        if self._sender.config.ipc_compression:
+            # Arrow's IPC codecs would need decoded batches, so the frame is compressed instead.
+            compressed = body.compress(Level.ZSTD)
+            if compressed.worthwhile:
+                return _EncodedFrame([b"".join(compressed.buffers)], frame.size, None)
+        return _EncodedFrame(frame.buffers, frame.size, body)

@@ -1,4 +1,8 @@
-"""``RetainedOutputs``: wires the store, server and fetcher to a node's sender and receiver."""
+"""``RetainedOutputs``: the implementation of a node's methods for retained output.
+
+The service connects the store, the server and the fetcher to the node's sender and receiver, and
+runs their background tasks. Work that can block, such as sorting and spilling, runs in threads.
+"""
 
 from __future__ import annotations
 
@@ -26,14 +30,15 @@ from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import (
     ShuffleOutput,
-    checked_handle,
     listed_handles,
+    require_handle,
 )
 from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
-from laminar.shuffle.retained.output import Output, RowWriter, run_bytes
+from laminar.shuffle.retained.output import Output, run_bytes
 from laminar.shuffle.retained.owners import Owners
 from laminar.shuffle.retained.reader import ShuffleReader
+from laminar.shuffle.retained.row_writer import RowWriter
 from laminar.shuffle.retained.server import BlockServer
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
@@ -42,43 +47,45 @@ from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
 
 _log = logging.getLogger(__name__)
 
-SCHEMAS_KEPT: Final = 4
-"""Inspecting a schema takes longer than a small read, and a join alternates between schemas."""
+CACHED_SCHEMAS_MAX: Final = 4
+"""The size of the cache of concatenators. Inspecting a schema takes longer than a small read, and
+a join alternates between schemas."""
 
-OWNER_CHECKS: Final = 4
-"""How often the owners are checked in one grace period."""
+OWNER_CHECKS_PER_GRACE: Final = 4
 
-SUCCESSOR_NEWS_S: Final = 1.0
-"""After an owner is gone, the time for the news that another process has already taken its id."""
+OWNER_RESTART_WAIT_S: Final = 1.0
+"""After an owner has ended, how long to wait for a report that a new process has taken its id."""
 
 
 class RetainedOutputs:
-    """A node's retained output, and its reads. Leaving the block frees all outputs."""
+    """A node's retained outputs and its reads. Leaving ``async with`` frees all outputs."""
 
     def __init__(
         self, sender: ShuffleSender, receiver: ShuffleReceiver, rng: random.Random
     ) -> None:
-        self.store = OutputStore(sender.local_id, lambda: sender.incarnation, rng.randbytes(8))
+        self.store = OutputStore(
+            sender.local_id, incarnation=lambda: sender.incarnation, token=rng.randbytes(8)
+        )
         responses = receiver.channel(BLOCKS_CHANNEL)
-        self.fetcher = Fetcher(self.store, sender, responses, rng.getrandbits(63))
-        self._server = BlockServer(self.store, sender, receiver.channel(FETCH_CHANNEL))
+        self.fetcher = Fetcher(self.store, sender, responses, first_number=rng.getrandbits(63))
+        requests = receiver.channel(FETCH_CHANNEL)
+        self._server = BlockServer(self.store, sender, requests)
+        # A holder that cannot reach a reader reports that over the reader's own connection.
         sender._report_loss = receiver._report_loss
-        self._trusted = sender.local_id if receiver.config.validates_values else None
-        self._concatenators: deque[Concatenator] = deque(maxlen=SCHEMAS_KEPT)
+        self._trusted_node = sender.local_id if receiver.config.validates_values else None
+        self._concatenators: deque[Concatenator] = deque(maxlen=CACHED_SCHEMAS_MAX)
         self._grace_s = sender.config.reconnect_timeout_s
         self._owners = Owners(sender.local_id, self._grace_s)
-        self._freeing = anyio.CapacityLimiter(1)  # writers may hold all default threads
+        # A separate limiter, because writers may hold all threads of the default limiter.
+        self._drop_limiter = anyio.CapacityLimiter(1)
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        for task in (
-            self._server.run,
-            self.fetcher.receive,
-            self.fetcher.watch,
-            self._expire_owners,
-        ):
-            self._tasks.start_soon(task)
+        self._tasks.start_soon(self._server.run)
+        self._tasks.start_soon(self.fetcher.receive_responses)
+        self._tasks.start_soon(self.fetcher.monitor_holders)
+        self._tasks.start_soon(self._expire_owners)
         return self
 
     async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
@@ -96,11 +103,12 @@ class RetainedOutputs:
         if not isinstance(owner, str | None):
             raise ConfigError(f"owner must be the id of a node, got {type(owner).__name__}")
         pool = self.store.pool(options.memory_limit, options.spill_dir)
-        return self.store.begin(name, pool, None if owner is None else node_id(owner))
+        owner_id = None if owner is None else node_id(owner)
+        return self.store.begin(name, pool, owner_id)
 
     @contextmanager
     def writing_blocking(self, name: str, options: WriteOptions) -> Iterator[Output]:
-        """A new output, which is dropped if the block fails. Not for the event loop's thread."""
+        """Yield a new output, and drop it if the block raises. Not for the event loop's thread."""
         output = self._begin(name, options)
         try:
             yield output
@@ -110,6 +118,7 @@ class RetainedOutputs:
 
     @asynccontextmanager
     async def _writing(self, name: str, options: WriteOptions) -> AsyncIterator[Output]:
+        """Yield a new output, and drop it if the block raises or is cancelled."""
         output = self._begin(name, options)
         try:
             yield output
@@ -118,37 +127,39 @@ class RetainedOutputs:
             raise
 
     def write_blocking(self, name: str, rows: Rows, options: WriteOptions) -> ShuffleOutput:
-        """Write in the calling thread, which must not be that of the event loop."""
+        """Write an output in the calling thread, which must not be the event loop's."""
         with self.writing_blocking(name, options) as output:
             writer = RowWriter(output, options.routing(), options.schema, options.hints)
-            for _ in writer.write(rows, options.partition):
-                pass
+            writer.write_all(rows, options.partition)
             return writer.finish()
 
     async def write(
         self, name: str, rows: Rows | AsyncIterable[ArrowData], options: WriteOptions
     ) -> ShuffleOutput:
-        """See :meth:`laminar.Node.write_shuffle`."""
+        """Partition ``rows`` into a new output; see :meth:`laminar.Node.write_shuffle`."""
         async with self._writing(name, options) as output:
             writer = RowWriter(output, options.routing(), options.schema, options.hints)
-            if not isinstance(rows, AsyncIterable):
-                await _run(writer.write(rows, options.partition))
-            elif isinstance(options.partition, Iterable):
-                raise ConfigError("with an async iterable, partition must be one integer")
-            else:
-                if isinstance(rows, ShuffleReader):  # it may have no batch
-                    await _run(writer.write(empty_batch(rows.schema), options.partition))
+            if isinstance(rows, AsyncIterable):
+                if isinstance(options.partition, Iterable):
+                    raise ConfigError("with an async iterable, partition must be one integer")
+                if isinstance(rows, ShuffleReader):
+                    # The output gets the reader's schema even if the reader yields no batch.
+                    await _run_steps(writer.write(empty_batch(rows.schema), options.partition))
                 async for data in rows:
-                    await _run(writer.write(data, options.partition))
+                    await _run_steps(writer.write(data, options.partition))
+            else:
+                await _run_steps(writer.write(rows, options.partition))
             return await in_thread(writer.finish, None)
 
+    # -- copying and merging ---------------------------------------------------------------
+
     async def copy(self, source: ShuffleOutput, options: WriteOptions) -> ShuffleOutput:
-        """See :meth:`laminar.Node.copy_output`."""
-        schema = checked_handle(source).schema
+        """Copy ``source`` to this node; see :meth:`laminar.Node.copy_output`."""
+        schema = require_handle(source).schema
         if options.owner is None:
             options = options._replace(owner=source.owner)
         async with self._writing(source.name, options) as output:
-            await self._fetch_into(output, source, schema, [source])
+            await self._fetch_into(output, source, schema, all_sources=[source])
             finish = partial(
                 output.finish, schema, source._layout, source._origin, source._selected
             )
@@ -160,81 +171,99 @@ class RetainedOutputs:
         output: Output,
         source: ShuffleOutput,
         schema: pa.Schema,
-        surveyed: list[ShuffleOutput],
+        all_sources: list[ShuffleOutput],
     ) -> None:
-        """Copy the rows of ``source``. Its loss also reports the lost ones of ``surveyed``."""
-        numbers, rows, _ = source._of(None)
-        ends, position = np.cumsum(rows, dtype=np.int64), 0
+        """Copy the rows of ``source`` into ``output``.
+
+        If the source is lost, the error names every lost output among ``all_sources``.
+        """
+        # Rows arrive by partition, so the handle's row counts give the partition of each row.
+        partitions, row_counts, _ = source._of(None)
+        partition_ends = np.cumsum(row_counts, dtype=np.int64)
         buffer = output.open(schema)
 
-        def add(batch: pa.RecordBatch, first_row: int) -> None:
+        def store_batch(batch: pa.RecordBatch, first_row: int) -> None:
             positions = np.arange(first_row, first_row + batch.num_rows)
-            buffer._add_rows(batch, numbers[ends.searchsorted(positions, "right")], borrowed=True)
+            row_partitions = partitions[partition_ends.searchsorted(positions, "right")]
+            buffer._add_rows(batch, row_partitions, borrowed=True)
             buffer._seal(run_bytes(output.pool) // 8)  # sorted rows gain nothing from long runs
 
         async with self.read(ReadOptions.of(source, schema=schema)) as reader:
-            reader._read.plan.outputs = surveyed
+            # The parts are already determined, so this changes only the report of a loss.
+            reader._read.plan.outputs = all_sources
+            copied_rows = 0
             async for batch in reader:
-                await in_thread(partial(add, batch, position), None)
-                position += batch.num_rows
+                await in_thread(partial(store_batch, batch, copied_rows), None)
+                copied_rows += batch.num_rows
         await in_thread(buffer._seal, None)
 
     async def merge(self, outputs: Iterable[ShuffleOutput], options: WriteOptions) -> ShuffleOutput:
-        """See :meth:`laminar.Node.merge_outputs`."""
+        """Merge ``outputs`` into one on this node; see :meth:`laminar.Node.merge_outputs`."""
         sources = listed_handles(outputs)
         if not sources:
             raise ConfigError("merge_outputs needs at least one output")
-        schema, selected = ReadOptions.of(sources).schema, common_selection(sources)
+        schema = ReadOptions.of(sources).schema  # also checks that they can be read together
+        selected = common_selection(sources)
         if options.owner is None:
             options = options._replace(owner=common_owner(sources))
         async with self._writing(sources[0].name, options) as output:
             merge = Merge(self.store, output, schema)
             try:
-                await self._fill(merge, [source for source in sources if source.rows], schema)
+                non_empty = [source for source in sources if source.rows]
+                await self._run_merge(merge, non_empty, schema)
             finally:
-                await self._free(merge.temporary)
+                await self._free(merge.temporaries)
             origin = origins.union(source._origins for source in sources)
             finish = partial(output.finish, schema, sources[0]._layout, origin, selected)
             return await in_thread(finish, None)
 
-    async def _fill(self, merge: Merge, sources: list[ShuffleOutput], schema: pa.Schema) -> None:
+    async def _run_merge(
+        self, merge: Merge, sources: list[ShuffleOutput], schema: pa.Schema
+    ) -> None:
+        # A merge reads whole local outputs, so remote and partly selected sources are copied first.
         copies: dict[ShuffleOutput, Output] = {}
         for source in sources:
             if source.node != self.store.node or source._selected is not None:
                 copies[source] = merge.new_temporary()
-                await self._fetch_into(copies[source], source, schema, sources)
-        await _run(merge.steps(sources, copies))
+                await self._fetch_into(copies[source], source, schema, all_sources=sources)
+        await _run_steps(merge.steps(sources, copies))
 
-    # -- lifetime --------------------------------------------------------------------------
+    # -- listing and freeing ---------------------------------------------------------------
 
     async def outputs(self, name: str | None) -> list[ShuffleOutput]:
-        """See :meth:`laminar.Node.list_outputs`."""
+        """List the handles of the finished outputs; see :meth:`laminar.Node.list_outputs`."""
         if not isinstance(name, str | None):
             raise ConfigError(
                 f"list_outputs takes the name of a shuffle, got {type(name).__name__}"
             )
-        handles = (output.handle() for output in self.store.named(name))
-        return await in_thread(lambda: list(filter(None, handles)), None)
+        return await in_thread(partial(_readable_handles, self.store.named(name)), None)
 
     def member_changed(self, member: NodeId, incarnation: int, *, gone: bool) -> None:
-        """Apply the membership's view to the reads, and to the outputs that have an owner."""
+        """Apply a membership change to the reads, and to the outputs that ``member`` owns."""
         self.fetcher.member_changed(member, incarnation, gone=gone)
         has_ended = self._owners.member_changed(member, incarnation, gone=gone)
-        if has_ended and (outputs := self.store.owned_by(member)):
-            self._tasks.start_soon(self._owner_ended, member, outputs)
+        if has_ended:
+            outputs = self.store.owned_by(member)
+            if outputs:
+                self._tasks.start_soon(self._free_orphans, member, outputs)
 
-    async def _owner_ended(self, owner: str, outputs: list[Output]) -> None:
-        await anyio.sleep(SUCCESSOR_NEWS_S)
-        is_owned = partial(self._owners.is_running_since, owner)
-        orphans = [output for output in outputs if not is_owned(output.began_ns)]
+    async def _free_orphans(self, owner: str, outputs: list[Output]) -> None:
+        """Free the ``outputs`` of an ended owner, unless they belong to its new process."""
+        await anyio.sleep(OWNER_RESTART_WAIT_S)
+        orphans = []
+        for output in outputs:
+            if not self._owners.is_running_since(owner, output.began_ns):
+                orphans.append(output)
         _log.info("freeing %d outputs: %s has died, left or restarted", len(orphans), owner)
         await self._free(orphans)
 
     async def _expire_owners(self) -> None:
-        tick_s = self._grace_s / OWNER_CHECKS  # ticks exclude the pauses of this process
+        """Free the outputs of owners that stay absent from the membership, until cancelled."""
+        # Time is counted in ticks, so that a pause of this process does not use up the grace.
+        tick_s = self._grace_s / OWNER_CHECKS_PER_GRACE
         while True:
             await anyio.sleep(tick_s)
-            for owner in self._owners.expired(self.store.owners(), tick_s):
+            for owner in self._owners.expire(self.store.owners(), tick_s):
                 outputs = self.store.owned_by(owner)
                 _log.warning("freeing %d outputs: their owner %s is no member", len(outputs), owner)
                 self._tasks.start_soon(self._free, outputs)
@@ -242,10 +271,10 @@ class RetainedOutputs:
     async def _free(self, outputs: list[Output]) -> None:
         if outputs:
             with anyio.CancelScope(shield=True):
-                await in_thread(partial(self.store.drop_all, outputs), self._freeing)
+                await in_thread(partial(self.store.drop_all, outputs), self._drop_limiter)
 
     async def drop_shuffle(self, name: str) -> None:
-        """See :meth:`laminar.Node.drop_shuffle`."""
+        """Free this node's outputs of a shuffle; see :meth:`laminar.Node.drop_shuffle`."""
         if not isinstance(name, str):
             raise ConfigError(
                 f"drop_shuffle takes the name of a shuffle, got {type(name).__name__}; to drop one "
@@ -254,42 +283,57 @@ class RetainedOutputs:
         await self._free(self.store.named(name))
 
     async def drop_output(self, output: ShuffleOutput) -> None:
-        """See :meth:`laminar.Node.drop_output`."""
-        if checked_handle(output).node != self.store.node:
+        """Free one output of this node; see :meth:`laminar.Node.drop_output`."""
+        if require_handle(output).node != self.store.node:
             raise ConfigError(f"{self.store.node} does not hold {output}: drop it on {output.node}")
-        await in_thread(partial(self.store.drop, output._location.id), self._freeing)
+        await in_thread(partial(self.store.drop, output._location.id), self._drop_limiter)
 
     # -- reading ---------------------------------------------------------------------------
 
     def read(self, options: ReadOptions) -> ShuffleReader:
-        """See :meth:`laminar.Node.read_shuffle`."""
+        """Create a reader and start its prefetching; see :meth:`laminar.Node.read_shuffle`."""
         reader = self.prepare_read(options)
         reader._start()
         return reader
 
     def prepare_read(self, options: ReadOptions) -> ShuffleReader:
-        """A reader that has yet to be started on the event loop. Any thread may call this."""
-        concatenator = self._concatenator_of(options.schema)
+        """Create a reader, in any thread. The caller must start it on the event loop."""
+        concatenator = self._concatenator_for(options.schema)
         read = self.fetcher.prepare(options.outputs, options.wanted, options.rows)
-        return ShuffleReader(self.fetcher, read, options.schema, concatenator, self._trusted)
+        return ShuffleReader(self.fetcher, read, options.schema, concatenator, self._trusted_node)
 
-    def _concatenator_of(self, schema: pa.Schema) -> Concatenator:
-        for concatenator in self._concatenators.copy():
-            if concatenator.schema.equals(schema):  # it inspects the types, not the metadata
+    def _concatenator_for(self, schema: pa.Schema) -> Concatenator:
+        for concatenator in self._concatenators.copy():  # other threads may change the cache
+            # Metadata may differ, because a concatenator inspects only the types.
+            if concatenator.schema.equals(schema):
                 return concatenator
         concatenator = Concatenator(schema)
         self._concatenators.appendleft(concatenator)
         return concatenator
 
     def statistics(self) -> RetainedStatistics:
-        """Return a snapshot."""
-        fetcher, served = self.fetcher, self._server.served_bytes
+        """Return a snapshot of the counters of the store, the server and the fetcher."""
+        sizes = self.store.sizes()
         return RetainedStatistics(
-            *self.store.sizes(), served, fetcher.fetched_bytes, fetcher.failed_reads
+            sizes.outputs,
+            sizes.held_bytes,
+            sizes.spilled_bytes,
+            self._server.served_bytes,
+            self.fetcher.fetched_bytes,
+            self.fetcher.failed_reads,
         )
 
 
-async def _run(steps: Iterator[bool]) -> None:
-    """Return to the event loop between steps, where the work can be cancelled."""
+def _readable_handles(outputs: list[Output]) -> list[ShuffleOutput]:
+    handles = []
+    for output in outputs:
+        handle = output.handle()
+        if handle is not None:
+            handles.append(handle)
+    return handles
+
+
+async def _run_steps(steps: Iterator[bool]) -> None:
+    """Run ``steps`` in a thread, returning to the event loop in between to allow cancellation."""
     while await advance(steps):
         pass

@@ -1,6 +1,8 @@
-"""The outputs that a node holds. Thread-safe; writing and dropping may block on the disk.
+"""The registry of the outputs that a node holds, by id, shuffle name and owner.
 
-Invariant: an output can be read only when it is complete, and then never changes. Its id is not
+The store is thread-safe. Writing and dropping an output may block on the disk.
+
+Invariant: an output is readable only once it is finished, and then never changes. Ids are not
 reused, so no handle can name the rows of another task or of another incarnation.
 """
 
@@ -11,6 +13,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from threading import Lock
+from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from laminar.arrow.buffer.blocks import Run
@@ -29,111 +32,140 @@ from laminar.shuffle.retained.handle import Location
 from laminar.shuffle.retained.messages import PartRequest, Selection
 from laminar.shuffle.retained.output import Output
 
+_Index: TypeAlias = dict[str, dict[bytes, Output]]
+"""Maps a shuffle name or an owner to its outputs, by id."""
+
+
+class StoreSizes(NamedTuple):
+    """The totals of a store."""
+
+    outputs: int
+    held_bytes: int
+    """The size of all outputs, in memory and on disk."""
+    spilled_bytes: int
+
 
 class OutputStore:
-    """The outputs of ``node``. ``token`` is eight bytes that no other process has."""
+    """The outputs of ``node``. Their ids start with ``token``: 8 bytes unique to this process."""
 
     def __init__(self, node: NodeId, incarnation: Callable[[], int], token: bytes) -> None:
-        self.node, self.incarnation = node, incarnation
-        self._token, self._numbers = token, count(1)
+        self.node = node
+        self._incarnation = incarnation
+        self._token = token
+        self._counter = count(1)
         self._lock = Lock()
         self._outputs: dict[bytes, Output] = {}
-        self._by_name: dict[str, dict[bytes, Output]] = {}
-        self._by_owner: dict[str, dict[bytes, Output]] = {}
+        self._by_name: _Index = {}
+        self._by_owner: _Index = {}
         self._usage: Usage[PartitionBuffer] = Usage()
         self._pools: WeakValueDictionary[tuple[int, tuple[Path, ...]], BufferPool]
         self._pools = WeakValueDictionary()
         self._closed = False
 
     def pool(self, memory_limit: int | str | BufferPool, spill_dir: SpillFolders) -> BufferPool:
-        """The pool of all outputs that are written with these settings."""
+        """Return the buffer pool that all outputs with these settings share."""
         if isinstance(memory_limit, BufferPool):
             check_no_spill_dir(spill_dir)
             return memory_limit
-        settings = parse_size(memory_limit), folders_of(spill_dir)
+        limit_bytes = parse_size(memory_limit)
+        folders = folders_of(spill_dir)
         with self._lock:
-            return self._pools.get(settings) or self._pools.setdefault(
-                settings, BufferPool(*settings)
-            )
+            pool = self._pools.get((limit_bytes, folders))
+            if pool is None:
+                pool = BufferPool(limit_bytes, folders)
+                self._pools[limit_bytes, folders] = pool
+            return pool
 
     def begin(self, name: str, pool: BufferPool, owner: NodeId | None) -> Output:
-        """Start an output, which the caller must finish or drop."""
+        """Register an empty output, which the caller must finish or drop."""
         if not isinstance(name, str) or not name:  # type: ignore[redundant-expr]
             raise ConfigError(f"the name of a shuffle must be a non-empty string, got {name!r}")
         with self._lock:
             if self._closed:
                 raise ClosedError(f"node {self.node} is closed: write inside its with block")
-            identity = self._token + next(self._numbers).to_bytes(8)
-            location = partial(self._location, identity)
-            output = self._outputs[identity] = Output(name, location, owner, pool, self._usage)
+            output_id = self._token + next(self._counter).to_bytes(8)
+            output = Output(name, partial(self._location_of, output_id), owner, pool, self._usage)
+            self._outputs[output_id] = output
             for index, key in self._indexes_of(output):
-                index.setdefault(key, {})[identity] = output
+                index.setdefault(key, {})[output_id] = output
         return output
 
-    def _location(self, identity: bytes) -> Location:
-        return Location(self.node, self.incarnation(), identity, 0, 0, 0, 0)
+    def _location_of(self, output_id: bytes) -> Location:
+        return Location(self.node, self._incarnation(), output_id)
 
-    def _indexes_of(self, output: Output) -> Iterator[tuple[dict[str, dict[bytes, Output]], str]]:
+    def _indexes_of(self, output: Output) -> Iterator[tuple[_Index, str]]:
+        """Yield each index that lists ``output``, with the output's key in that index."""
         yield self._by_name, output.name
         if output.owner is not None:
             yield self._by_owner, output.owner
 
     def select(self, part: PartRequest) -> Selection:
-        """What this node has for ``part``. Never blocks."""
+        """Answer ``part`` with its block slices, or report its output as lost. Never blocks."""
         output = self._outputs.get(part.output)
-        selection = output.select(part) if output else None
-        return selection or Selection(0, [], True, self.why_missing(part.output))
+        if output is not None:
+            selection = output.select(part)
+            if selection is not None:
+                return selection
+        return Selection.of_lost_output(self.why_missing(part.output))
 
-    def runs_of(self, identity: bytes) -> list[Run] | None:
-        """The runs of a complete output; ``None`` if this node does not have it."""
-        output = self._outputs.get(identity)
-        return output.runs() if output else None
+    def runs_of(self, output_id: bytes) -> list[Run] | None:
+        """Return the runs of a finished output, or ``None`` if this node has no such output."""
+        output = self._outputs.get(output_id)
+        if output is None:
+            return None
+        return output.runs()
 
-    def why_missing(self, identity: bytes) -> str:
-        """The reason why this node does not have an output that it was said to hold."""
-        if identity.startswith(self._token):
+    def why_missing(self, output_id: bytes) -> str:
+        """Explain why this node lacks an output, although a handle names it as the holder."""
+        if output_id.startswith(self._token):
             return "it was dropped"
         return f"{self.node} has restarted"
 
     def named(self, name: str | None) -> list[Output]:
-        """The outputs of a shuffle, including those being written; without a name, all."""
+        """List the outputs of the shuffle ``name``, finished or not; ``None`` lists all."""
         with self._lock:
-            outputs = self._outputs if name is None else self._by_name.get(name, {})
-            return list(outputs.values())
+            if name is None:
+                return list(self._outputs.values())
+            return list(self._by_name.get(name, {}).values())
 
     def owned_by(self, owner: str) -> list[Output]:
-        """The outputs of an owner, including those being written."""
+        """List the outputs of ``owner``, finished or not."""
         with self._lock:
             return list(self._by_owner.get(owner, {}).values())
 
     def owners(self) -> list[str]:
-        """The nodes that own an output."""
+        """List the nodes that own an output."""
         with self._lock:
             return list(self._by_owner)
 
-    def drop(self, identity: bytes) -> None:
+    def drop(self, output_id: bytes) -> None:
         """Free an output, if it exists."""
         with self._lock:
-            if (output := self._outputs.pop(identity, None)) is None:
+            output = self._outputs.pop(output_id, None)
+            if output is None:
                 return
             for index, key in self._indexes_of(output):
-                del index[key][identity]
+                del index[key][output_id]
                 if not index[key]:
                     del index[key]
         output.close()
 
     def drop_all(self, outputs: Iterable[Output]) -> None:
-        """Free ``outputs``, and fail those being written."""
+        """Free ``outputs``, and fail any write to them that is in progress."""
         for output in outputs:
             self.drop(output.id)
 
     def close(self) -> None:
-        """Free all outputs, and refuse new ones."""
+        """Free all outputs, and refuse new outputs."""
         with self._lock:
             self._closed = True
         self.drop_all(self.named(None))
 
-    def sizes(self) -> tuple[int, int, int]:
-        """The number of outputs, their bytes, and those of them that are on disk."""
+    def sizes(self) -> StoreSizes:
+        """Return the number and size of the outputs."""
         usage = self._usage
-        return len(usage), usage.memory_bytes + usage.spilled_bytes, usage.spilled_bytes
+        return StoreSizes(
+            outputs=len(usage),
+            held_bytes=usage.memory_bytes + usage.spilled_bytes,
+            spilled_bytes=usage.spilled_bytes,
+        )

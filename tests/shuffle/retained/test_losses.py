@@ -37,7 +37,7 @@ def lost(node, outputs, message):
 
 
 def test_the_error_names_all_dropped_outputs_even_beyond_the_prefetch(monkeypatch):
-    monkeypatch.setattr("laminar.shuffle.retained.fetcher.SURVEY_S", 1000)
+    monkeypatch.setattr("laminar.shuffle.retained.fetcher.LOSS_CHECK_TIMEOUT_S", 1000)
     with members("abc", network_memory_bytes=100_000) as (a, b, c):
         outputs = [(a, b, c)[n % 3].write_shuffle("s", table(2000), by="id") for n in range(12)]
         other = a.write_shuffle("t", table(10))

@@ -166,7 +166,7 @@ def test_a_merge_of_selections_has_only_their_partitions(nodes):
 
 
 def test_a_loss_names_what_to_write_again(nodes, monkeypatch):
-    monkeypatch.setattr("laminar.shuffle.retained.fetcher.SURVEY_S", 1000)
+    monkeypatch.setattr("laminar.shuffle.retained.fetcher.LOSS_CHECK_TIMEOUT_S", 1000)
     a, b = nodes
     sources = [nodes[n % 2].write_shuffle("s", table(900), by="id") for n in range(5)]
     a.drop_output(merged := a.merge_outputs(sources[:4]))

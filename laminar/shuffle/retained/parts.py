@@ -1,0 +1,173 @@
+"""Splits a read into *parts* of similar size, and groups parts into requests. Pure.
+
+A part is the unit of prefetching. The sizes in the handles determine the parts: small partitions
+of one output share a part, and a large partition is split by rows. With parts of 2 MiB::
+
+    partition   0       1       2       3
+    size        0.5     0.5     1       4 MiB
+    parts       [---------------------] [first half] [second half]
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from laminar.arrow.buffer.segments import Numbers
+from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.retained.messages import (
+    PARTITIONS_MAX,
+    PARTS_MAX,
+    PartRequest,
+    Ranges,
+    Selection,
+)
+
+PART_BYTES: Final = 2 << 20
+"""The preferred size of a part. Each part costs a request and several thread switches, which take
+as long as copying 1 MiB."""
+
+# The number of full-size parts that a read prefetches.
+PARTS_AHEAD_MIN: Final = 2
+PARTS_AHEAD_MAX: Final = 8
+
+PART_PARTITIONS_MAX: Final = 1024
+
+
+@dataclass(slots=True, eq=False)
+class Part:
+    """Rows of one output that are requested together: a group of partitions, or a piece of one."""
+
+    output: ShuffleOutput
+    request: PartRequest
+    group_rows: int
+    """The row count of the requested partitions, including the rows of their other parts."""
+    wanted_rows: range
+    """The positions, among ``group_rows``, of the rows that the whole read delivers."""
+    is_first: bool
+    """Whether no earlier answer has rows of the same partitions."""
+    selection: Selection | None = None
+    """The holder's answer, once it has arrived."""
+
+    @classmethod
+    def existence_check(cls, output: ShuffleOutput) -> Part:
+        """Build a part without rows, which asks whether the holder still has ``output``."""
+        request = PartRequest(output._location.id, ranges=[], start=0, stop=0, bytes_max=0)
+        return cls(output, request, group_rows=0, wanted_rows=range(0), is_first=True)
+
+
+@dataclass(slots=True)
+class _PartitionGroup:
+    """Non-empty partitions of one output: several that fit in a part, or a single larger one."""
+
+    ranges: Ranges
+    partitions: int = 0
+    rows: int = 0
+    size_bytes: int = 0
+
+
+@dataclass(slots=True)
+class _OpenRequest:
+    """The parts that are collected for the next request to a holder."""
+
+    parts: list[Part]
+    partitions: int = 0
+    size_bytes: int = 0
+
+
+def part_size(prefetch_bytes: int) -> int:
+    """Return the target size of the parts of a read that prefetches ``prefetch_bytes``."""
+    smallest = max(1, prefetch_bytes // PARTS_AHEAD_MAX)
+    largest = prefetch_bytes // PARTS_AHEAD_MIN
+    return max(smallest, min(PART_BYTES, largest))
+
+
+def split_into_parts(
+    outputs: Sequence[ShuffleOutput], partitions: Numbers | None, rows: range, part_bytes: int
+) -> Iterator[Part]:
+    """Yield the parts of a read in the order of delivery, for the rows at positions ``rows``."""
+    position = 0
+    for output in outputs:
+        # Each part is sent with its dictionaries, so it should not be smaller than any block.
+        target_bytes = max(part_bytes, output._location.largest_bytes)
+        for group in _group_partitions(output, partitions, target_bytes):
+            start = max(0, rows.start - position)
+            stop = min(group.rows, rows.stop - position)
+            position += group.rows
+            if start < stop:
+                yield from _split_group(output, group, range(start, stop), target_bytes)
+
+
+def _group_partitions(
+    output: ShuffleOutput, wanted: Numbers | None, target_bytes: int
+) -> Iterator[_PartitionGroup]:
+    partitions, row_counts, sizes = output._of(wanted)
+    (non_empty,) = row_counts.nonzero()
+    group = _PartitionGroup([])
+    for partition, rows, size in zip(
+        partitions[non_empty].tolist(),
+        row_counts[non_empty].tolist(),
+        sizes[non_empty].tolist(),
+        strict=True,
+    ):
+        is_full = group.size_bytes + size > target_bytes or group.partitions == PART_PARTITIONS_MAX
+        if is_full and group.ranges:
+            yield group
+            group = _PartitionGroup([])
+        first = partition
+        if group.ranges and group.ranges[-1][1] == partition:  # extend the adjacent range
+            first, _ = group.ranges.pop()
+        group.ranges.append((first, partition + 1))
+        group.partitions += 1
+        group.rows += rows
+        group.size_bytes += size
+    if group.ranges:
+        yield group
+
+
+def _split_group(
+    output: ShuffleOutput, group: _PartitionGroup, wanted_rows: range, target_bytes: int
+) -> Iterator[Part]:
+    """Divide the wanted rows of ``group`` evenly into parts of about ``target_bytes``."""
+    location = output._location
+    wanted_bytes = group.size_bytes * len(wanted_rows) // group.rows
+    part_count = max(1, round(wanted_bytes / target_bytes))
+    part_count = min(part_count, len(wanted_rows))
+
+    # A response also contains dictionaries, and rows of other partitions that share its blocks.
+    header_bytes = min(location.header_bytes, target_bytes)
+    shared_bytes = min(len(group.ranges) * location.shared_bytes, target_bytes)
+    bytes_max = min(wanted_bytes // part_count + shared_bytes + header_bytes, location.stored_bytes)
+
+    # A holder sends the slices that begin in the requested rows, so start one block earlier.
+    estimated_block_rows = group.rows * location.largest_bytes // max(1, group.size_bytes)
+    start = max(0, wanted_rows.start - estimated_block_rows)
+    for index in range(part_count):
+        stop = wanted_rows.start + len(wanted_rows) * (index + 1) // part_count
+        request = PartRequest(location.id, group.ranges, start, stop, bytes_max)
+        yield Part(output, request, group.rows, wanted_rows, is_first=index == 0)
+        start = stop
+
+
+def group_into_requests(parts: Iterable[Part], request_bytes: int) -> list[list[Part]]:
+    """Group ``parts`` by holder, into requests of about ``request_bytes`` within the limits."""
+    requests: list[list[Part]] = []
+    open_by_holder: dict[str, _OpenRequest] = {}
+    for part in parts:
+        holder = part.output.node
+        partitions = part.request.partitions
+        request = open_by_holder.get(holder)
+        if (
+            request is None
+            or request.size_bytes >= request_bytes
+            or len(request.parts) == PARTS_MAX
+            or request.partitions + partitions > PARTITIONS_MAX
+        ):
+            request = _OpenRequest([])
+            open_by_holder[holder] = request
+            requests.append(request.parts)
+        request.parts.append(part)
+        request.partitions += partitions
+        request.size_bytes += part.request.bytes_max
+    return requests
