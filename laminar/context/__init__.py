@@ -1,1 +1,24 @@
-"""``Context``, which keeps workers between calls, and the functions that are one such call."""
+"""The Python API of batch jobs: ``Context``, ``sql`` and ``map_partitions``.
+
+Like a ``SparkSession``, a context keeps its workers and a catalog of tables between calls. This
+package validates a call's arguments and prepares its inputs. ``laminar.query`` or
+``laminar.compute`` then plans the job, and ``laminar.batch`` runs it.
+
+The modules, from the API down::
+
+    functions         ``laminar.sql`` and ``laminar.map_partitions``: a context for one call
+    context           ``laminar.Context``: the public methods, and the context's lifetime
+    keywords          the types and documentation of all keyword arguments
+
+    sql_call          one call of ``Context.sql``, from its arguments to its result
+    statement_runner  runs each statement: CREATE, DROP, SHOW TABLES or a query
+    function_call     one call of ``Context.map_partitions``, from its arguments to its result
+    function_inputs   decides which tables and other data the function receives
+
+    state             the catalog, storage and job runner that all calls share
+    catalog           the inputs, tables and views, by name
+    storage           the files of tables, and of inputs that were in memory
+    runner            sizes the workers for a job, and runs the job
+    workers           the worker pools, and the thread of their event loop
+    notebook          the progress bar in Jupyter
+"""

@@ -1,4 +1,8 @@
-"""The inputs, tables and views that a context keeps, and which of them a call reads."""
+"""The catalog of a context: its inputs, tables and views, by name.
+
+An *input* is data that the user has passed in. A *table* or *materialized view* is a result that
+the context has stored. Both are entries, whose rows are in files. A *view* is only its SQL text.
+"""
 
 from __future__ import annotations
 
@@ -15,79 +19,95 @@ from laminar.query.views import Views
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
-    """Rows in files, under a name."""
+class CatalogEntry:
+    """An input, table or materialized view: a name for rows in files."""
 
     input: NamedInput
     kind: Literal["input", "table", "materialized view"] = "input"
     working_directory: str | None = None
-    """What its paths are relative to; None if they are absolute."""
+    """The directory that the paths are relative to; ``None`` if all paths are absolute."""
 
     @classmethod
-    def of_input(cls, given: NamedInput) -> Entry:
-        """An input, whose files each call lists again."""
-        return cls(given, "input", os.getcwd() if _is_relative(given) else None)
+    def of_input(cls, named_input: NamedInput) -> CatalogEntry:
+        """Build the entry of a user's input, whose files each call lists again."""
+        working_directory = os.getcwd() if _has_relative_path(named_input) else None
+        return cls(named_input, "input", working_directory)
 
-    def checked(self) -> NamedInput:
-        """Raises :class:`~laminar.errors.ConfigError` if a relative path now names other files."""
+    def check_working_directory(self) -> None:
+        """Raise ``ConfigError`` if a relative path of the entry now names other files."""
         if self.working_directory and self.working_directory != os.getcwd():
             raise ConfigError(
                 f"input {self.input.name!r} is relative to {self.working_directory}, which is no "
                 "longer the working directory: change back, or give the context an absolute path"
             )
-        return self.input
 
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
-    """Immutable, so that a call that fails changes nothing."""
+    """An immutable set of entries and views.
 
-    entries: Mapping[str, Entry] = field(default_factory=dict)
+    A call builds a changed copy, which the context adopts only if the call succeeds.
+    """
+
+    entries: Mapping[str, CatalogEntry] = field(default_factory=dict)
     views: Views = field(default_factory=Views)
 
     @property
     def inputs(self) -> tuple[NamedInput, ...]:
-        """The files of all entries."""
+        """All entries, including the tables, as inputs of a job."""
         return tuple(entry.input for entry in self.entries.values())
 
     @property
     def kinds(self) -> dict[str, str]:
-        """What each name stands for."""
+        """The kind of each name: input, table, materialized view or view."""
         kinds: dict[str, str] = {name: entry.kind for name, entry in self.entries.items()}
         return kinds | dict.fromkeys(self.views.names, "view")
 
     def find(self, name: str) -> tuple[str, str | None]:
-        """The existing name that differs at most in case, and its kind; or ``name`` and None."""
-        kinds = self.kinds
-        if name not in kinds:
-            name = next((known for known in kinds if known.lower() == name.lower()), name)
-        return name, kinds.get(name)
+        """Look up ``name``, ignoring case unless there is an exact match.
 
-    def adding(self, entries: Iterable[Entry]) -> Catalog:
-        """This catalog with ``entries``, which replace those of the same name."""
-        added = {entry.input.name: entry for entry in entries}
-        return replace(self, entries={**self.entries, **added})
+        Returns the catalog's spelling and the kind, or ``(name, None)`` if nothing matches.
+        """
+        kinds = self.kinds
+        if name in kinds:
+            return name, kinds[name]
+        for existing_name, kind in kinds.items():
+            if existing_name.lower() == name.lower():
+                return existing_name, kind
+        return name, None
+
+    def with_entries(self, new_entries: Iterable[CatalogEntry]) -> Catalog:
+        """Return a copy with ``new_entries``, which replace entries of the same name."""
+        entries = dict(self.entries)
+        for entry in new_entries:
+            entries[entry.input.name] = entry
+        return replace(self, entries=entries)
 
     def without(self, names: Iterable[str]) -> Catalog:
-        """This catalog without these entries and views."""
+        """Return a copy without the entries and views that have these ``names``."""
         dropped = set(names)
         entries = {name: entry for name, entry in self.entries.items() if name not in dropped}
         return Catalog(entries, self.views.without(dropped))
 
-    def check_free(self, name: object, replaceable: Iterable[str], remedy: str) -> None:
-        """Raise ``ConfigError`` unless ``name`` is new, or names one of these kinds of entry."""
+    def check_available(self, name: object, replaceable_kinds: Iterable[str], remedy: str) -> None:
+        """Raise ``ConfigError`` unless ``name`` is unused, or exactly names a replaceable entry."""
         if not isinstance(name, str) or not name:
             raise ConfigError(f"the name of a table must be text that is not empty, got {name!r}")
-        known, kind = self.find(name)
-        if kind is not None and (kind not in replaceable or known != name):
-            raise ConfigError(f"the context already has the {kind} {known!r}: {remedy}")
+        existing_name, kind = self.find(name)
+        if kind is None:
+            return
+        if kind not in replaceable_kinds or existing_name != name:
+            raise ConfigError(f"the context already has the {kind} {existing_name!r}: {remedy}")
 
 
 def is_mentioned(name: str, statements: Iterable[str]) -> bool:
-    """Whether one of the statements may read the table ``name``."""
+    """Return whether any of the SQL ``statements`` may read the table ``name``."""
     return any(may_read(text, name) or may_read(text, name.lower()) for text in statements)
 
 
-def _is_relative(given: NamedInput) -> bool:
-    paths = (source for source in given.sources if not source.startswith("iceberg:"))
-    return not all(is_uri(path) or os.path.isabs(path) for path in paths)
+def _has_relative_path(named_input: NamedInput) -> bool:
+    for source in named_input.sources:
+        is_absolute = source.startswith("iceberg:") or is_uri(source) or os.path.isabs(source)
+        if not is_absolute:
+            return True
+    return False

@@ -1,4 +1,8 @@
-"""``laminar.Context``: workers, inputs, tables and views that last from one call to the next."""
+"""``laminar.Context``: workers, inputs, tables and views that last from one call to the next.
+
+This module has the public methods, and the context's lock and lifetime. ``sql_call`` and
+``function_call`` do the work of a call.
+"""
 
 from __future__ import annotations
 
@@ -8,22 +12,15 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 import pyarrow as pa
 
-from laminar.batch.output.results import no_result, read_result
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.request.distributed_input import engine_of
 from laminar.batch.request.hosts import serve_if_agent
 from laminar.batch.request.inputs import (
-    STREAM,
     Data,
     checked_data,
-    input_names,
-    reading_inputs,
     with_options,
 )
 from laminar.batch.request.options import (
@@ -40,29 +37,21 @@ from laminar.batch.request.options import (
     taken,
     takes,
 )
-from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import OnProgress, Summary
-from laminar.compute.function import PackedFunction, name_of
-from laminar.compute.keys import with_keys
+from laminar.compute.function import name_of
 from laminar.context import keywords
-from laminar.context.catalog import Catalog, Entry, is_mentioned
-from laminar.context.function_inputs import function_inputs
-from laminar.context.runner import Runner
-from laminar.context.storage import Storage
+from laminar.context.function_call import FunctionCall
+from laminar.context.state import ContextState
 from laminar.errors import ClosedError, ConfigError
-from laminar.io.input_options import InputOptions
-from laminar.io.write.temporary_folder import temporary_folder
-from laminar.query.script import Parameters, Session
-from laminar.query.statements import Statement, all_of, analyzed_script, checked_statements
+from laminar.query.script import Parameters
 
-if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
+if TYPE_CHECKING:
     from laminar.batch.report.server import DashboardServer
-    from laminar.context.statement_runner import SqlCall
 
 
-@keywords.explains(keywords.WorkerKeywords, keywords.ReadKeywords)
+@keywords.append_option_docs(keywords.WorkerKeywords, keywords.ReadKeywords)
 class Context:
-    """Runs queries and functions on workers that it keeps, and keeps their results as tables.
+    """A session that keeps its workers, inputs, tables and views for several queries and functions.
 
     ::
 
@@ -70,16 +59,18 @@ class Context:
             context.sql("create table recent as select * from orders where year = 2026")
             context.sql("select count(*) from recent").read_all()
 
-    Every call sees the files of an input as they are then; an input in memory is read once, here.
-    Calls run one at a time. One that fails or is interrupted changes no table or view, and the
-    context stays usable.
+    ``inputs`` maps table names to data: a path or URI, a list of them, an Arrow table or reader, a
+    pandas or polars frame, a Ray Dataset or a Dask DataFrame. Each call sees the current files of
+    an input. Data that is not in files is read once, when the context is created.
 
-    ``dashboard``: True, or ``"HOST:PORT"``, shows the latest job at :attr:`dashboard_url`.
+    ``dashboard``: pass True or ``"HOST:PORT"`` to show the latest job at :attr:`dashboard_url`.
 
-    Without ``with``, the workers stop at :meth:`close`, or when the context is dropped.
+    Calls run one at a time. A call that fails or is interrupted changes no table or view, and the
+    context stays usable. Without ``with``, the workers stop at :meth:`close`, when the context is
+    garbage collected, or when the program exits.
     """
 
-    _is_kept = True
+    _is_persistent = True
 
     @takes(WorkerOptions, ReadOptions)
     def __init__(
@@ -89,30 +80,31 @@ class Context:
         dashboard: bool | str = False,
         **options: Unpack[keywords.ContextKeywords],
     ) -> None:
-        self._options, reading = divided("Context", options, WorkerOptions, ReadOptions)
-        self._common = {
-            name: value for name, value in reading.given.items() if not isinstance(value, Mapping)
-        }
-        self._runner = Runner(self._options, is_kept=self._is_kept)
-        self._storage = Storage(self._options, reading.staging)
-        self._pid, self._turn = os.getpid(), threading.Lock()
-        data = checked_data({} if inputs is None else inputs)
-        named = with_options(self._named(data), reading.given)
-        serve_if_agent(self._options)
-        with ExitStack() as kept:
-            self._server: DashboardServer | None = None
-            if ReportOptions(dashboard=dashboard).dashboard:
+        worker_options, read_options = divided("Context", options, WorkerOptions, ReadOptions)
+        state = ContextState(worker_options, read_options, is_persistent=self._is_persistent)
+        self._state = state
+        self._pid = os.getpid()
+        self._call_lock = threading.Lock()
+        self._dashboard: DashboardServer | None = None
+        data = _optional_data(inputs)
+        named_inputs = with_options(state.describe_inputs(data), read_options.given)
+        serve_if_agent(worker_options)
+
+        with ExitStack() as cleanup:
+            if ReportOptions(dashboard=dashboard).dashboard:  # also validates the argument
                 from laminar.batch.report import server  # an HTTP server is slow to import
 
-                self._server = kept.enter_context(server.DashboardServer(dashboard))
-            kept.callback(self._storage.keep_only, ())
-            kept.callback(self._runner.workers.close)
-            self._catalog = Catalog().adding(map(Entry.of_input, self._staged(named, data, None)))
-            if self._is_kept:
-                self._runner.start()
-            self._close = weakref.finalize(self, _close_in, self._pid, kept.pop_all())
-        # The finalizer's own hook may run after Arrow's, which ends all access to buckets.
-        atexit.register(self._close)
+                self._dashboard = cleanup.enter_context(server.DashboardServer(dashboard))
+            cleanup.callback(state.storage.keep_only, ())
+            cleanup.callback(state.job_runner.pools.close)
+            state.register_inputs(named_inputs, data, staging=None)
+            if self._is_persistent:
+                state.job_runner.start_workers()
+            self._finalizer = weakref.finalize(
+                self, _close_unless_forked, self._pid, cleanup.pop_all()
+            )
+        # The finalizer's own exit hook may run after Arrow's, which ends all access to buckets.
+        atexit.register(self._finalizer)
 
     def __enter__(self) -> Self:
         return self
@@ -122,35 +114,53 @@ class Context:
 
     @property
     def dashboard_url(self) -> str | None:
-        """The address of its dashboard, if it has one."""
-        return self._server.url if self._server else None
+        """The URL of the dashboard, or ``None`` if the context was created without one."""
+        if self._dashboard is None:
+            return None
+        return self._dashboard.url
 
     def close(self) -> None:
-        """Stop the workers and delete the tables. Returned results stay readable. Idempotent."""
-        self._close()
-        atexit.unregister(self._close)
+        """Stop the workers and delete the context's tables. Closing again has no effect.
+
+        Readers that were already returned stay readable. Later calls raise
+        :class:`~laminar.errors.ClosedError`.
+        """
+        self._finalizer()
+        atexit.unregister(self._finalizer)
 
     @takes(ReadOptions)
     def register(self, name: str, data: Data, **options: Unpack[keywords.RegisterKeywords]) -> None:
-        """Add an input, or replace the input or table with this name. ``DROP TABLE`` removes it.
+        """Make ``data`` available to later calls as the input ``name``.
 
-        ``data`` is anything that ``inputs`` takes. The options are the input options of
-        :class:`Context`, each with the value for this input.
+        ::
+
+            context.register("items", "lineitem/", where="l_quantity > 10")
+
+        ``data`` and the options are as for the inputs of :class:`Context`, except that no option
+        is a mapping by input name. An input or table with this name is replaced; the name of a view
+        raises :class:`~laminar.errors.ConfigError`. ``DROP TABLE`` removes the input again, and
+        never deletes your files.
         """
-        check_all_taken("register", options.keys() - keywords.RegisterKeywords.__optional_keys__)
-        reading = ReadOptions(**dict[str, Any](options))
-        by_name = {option: {name: value} for option, value in reading.given.items()}
-        with self._call():
-            self._catalog.check_free(name, ("input", "table"), "use another name, or drop it")
-            named = with_options(self._named({name: data}), by_name)
-            staged = self._staged(named, {name: data}, reading.staging)
-            self._catalog = self._catalog.adding(map(Entry.of_input, staged))
+        unknown_options = options.keys() - keywords.RegisterKeywords.__optional_keys__
+        check_all_taken("register", unknown_options)
+        read_options = ReadOptions(**dict[str, Any](options))
+        options_by_input = {option: {name: value} for option, value in read_options.given.items()}
+        state = self._state
+        with self._exclusive_call():
+            state.catalog.check_available(name, ("input", "table"), "use another name, or drop it")
+            named_inputs = with_options(state.describe_inputs({name: data}), options_by_input)
+            state.register_inputs(named_inputs, {name: data}, read_options.staging)
 
     def schema(self, query: str, *, udfs: Sequence[object] = ()) -> pa.Schema:
-        """The columns of the result of ``query``, which is planned but not run."""
-        with self._call():
+        """Return the Arrow schema of the result of ``query``, without running the query.
+
+        Pass the ``udfs`` that the query calls, as for :meth:`sql`. Raises
+        :class:`~laminar.errors.QueryError` if the query is invalid.
+        """
+        with self._exclusive_call():
             monitor = Monitor(query, ReportOptions())
-            return self._own_call(query, tuple(udfs), None, monitor).schema()
+            runner = self._state.prepare_catalog_query(query, monitor, udfs=tuple(udfs))
+            return runner.result_schema()
 
     @overload
     def sql(
@@ -192,7 +202,7 @@ class Context:
         explain: bool,
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary | pa.RecordBatchReader | str: ...
-    @keywords.explains(
+    @keywords.append_option_docs(
         keywords.QueryKeywords, keywords.JobKeywords, keywords.ReadKeywords, keywords.WriteKeywords
     )
     @takes(CallOptions, ReportOptions, ReadOptions, WriteOptions)
@@ -210,51 +220,48 @@ class Context:
         on_progress: OnProgress | None = None,
         **options: Unpack[keywords.DataKeywords],
     ) -> Summary | pa.RecordBatchReader | str:
-        """Like :func:`~laminar.sql`. ``inputs`` are added to those of the context, for this call.
+        """Run SQL on the context's workers, with its inputs, tables and views.
 
-        It also runs ``CREATE`` and ``DROP`` of tables and views, and ``SHOW TABLES``. A call
-        without a query returns a reader without columns.
+        ::
+
+            context.sql("create view recent as select * from orders where year = 2026")
+            table = context.sql("select * from recent where id = $1", params=[7]).read_all()
+            summary = context.sql("select * from recent", out="recent/")
+
+        ``query`` has one or more statements, separated by semicolons. Any statement can ``CREATE``
+        or ``DROP`` a table or view; the last can also be a query, ``SHOW TABLES`` or ``DESCRIBE``.
+        ``inputs`` adds tables for this call only, which hide the context's of the same name.
+
+        Returns a ``pyarrow.RecordBatchReader``, which can be read once and has no columns if there
+        was no query. With ``out``, returns a :class:`~laminar.repartition.summary.Summary`;
+        with ``explain``, text.
+
+        Raises the errors of :func:`laminar.sql`. If any statement fails, no table or view changes.
         """
-        from laminar.context.statement_runner import SqlCall
-        from laminar.query.job import SqlJob
+        # Imported late, so that map_partitions alone does not wait for the query planner to load.
+        from laminar.context.sql_call import SqlCall
 
-        left = dict[str, Any](options)
-        calls, monitor = taken(CallOptions, left), self._monitor(str(query), left, on_progress)
-        reading, writing = divided("sql", left, ReadOptions, WriteOptions)
-        data, runner = checked_data({} if inputs is None else inputs), self._runner
-        with self._call() as result_files, monitor:
-            own = [given for given in self._catalog.inputs if given.name not in data]
-            named = with_options([*own, *self._named(data)], reading.given)
-            folder = result_files.enter_context(temporary_folder()) if out is None else out
-            job = SqlJob.of(
-                query,
-                runner.spec(named, partitions, runner.for_queries, folder, writing),
-                writes_files=out is not None,
-                functions=tuple(udfs),
-                session=Session.of(params, time_zone),
-                calls=calls,
-            )
-            analyzed = analyzed_script(job.text, has_out=out is not None)
-            query = analyzed or job.text
-            monitor.is_watched |= analyzed is not None
-            *changes, last = checked_statements(query) if self._is_kept else [Statement(query)]
-            _check_result(changes, last, has_out=out is not None, explains=explain)
-            staged = self._staged(self._read_by(query, named), data, reading.staging, out)
-            job = replace(job, spec=job.spec.with_inputs(staged))
-            if self._is_kept or not explain:
-                job = runner.with_workers(job)
-            call = SqlCall(job, self._catalog, runner, self._storage, reading.staging, monitor)
-            for statement in changes:
-                call.apply(statement)
-            if explain:
-                return call.explain(last)
-            summary = call.run(last)
-            self._catalog = call.catalog
-            if analyzed:
-                return pa.table({"plan": [monitor.analysis()]}).to_reader()
-            if summary is None:
-                return no_result()
-            return read_result(Path(folder), result_files) if out is None else summary
+        remaining = dict[str, Any](options)
+        call_options = taken(CallOptions, remaining)
+        monitor = Monitor(str(query), taken(ReportOptions, remaining), on_progress, self._dashboard)
+        read_options, write_options = divided("sql", remaining, ReadOptions, WriteOptions)
+        call = SqlCall(
+            state=self._state,
+            monitor=monitor,
+            query=query,
+            data=_optional_data(inputs),
+            out=out,
+            params=params,
+            time_zone=time_zone,
+            udfs=udfs,
+            explain=explain,
+            partitions=partitions,
+            call_options=call_options,
+            read_options=read_options,
+            write_options=write_options,
+        )
+        with self._exclusive_call() as result_cleanup, monitor:
+            return call.run(result_cleanup)
 
     @overload
     def map_partitions(
@@ -286,7 +293,7 @@ class Context:
         out: None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> pa.RecordBatchReader: ...
-    @keywords.explains(
+    @keywords.append_option_docs(
         keywords.FunctionKeywords,
         keywords.JobKeywords,
         keywords.ReadKeywords,
@@ -307,142 +314,79 @@ class Context:
         on_progress: OnProgress | None = None,
         **options: Unpack[keywords.DataKeywords],
     ) -> Summary | pa.RecordBatchReader:
-        """Like :func:`~laminar.map_partitions`, also on the tables and views of the context.
+        """Partition inputs by key, and call ``function`` per partition on the context's workers.
+
+        ::
+
+            def count(orders):
+                return orders.read_all().group_by("customer").aggregate([([], "count_all")])
+
+            context.map_partitions(count, ["orders"], by="customer", into="counts")
 
         Pass ``inputs=["orders"]`` for an input, table or view of the context, or
-        ``inputs={"orders": path}`` for other data. By default the function gets what ``by`` and
-        ``broadcast`` name, or all inputs if ``by`` is not a mapping.
+        ``inputs={"orders": path}`` for other data. By default, the function receives the tables
+        named in ``by`` and ``broadcast``, or all inputs of the context if ``by`` is not a mapping.
 
-        ``into`` names a new table of the context for the results; ``overwrite`` replaces one.
+        ``into`` stores the results as a new table of the context, and cannot be combined with
+        ``out``. Pass ``overwrite=True`` to replace an existing table.
+
+        Returns a :class:`~laminar.repartition.summary.Summary` with ``out`` or ``into``, and
+        otherwise a ``pyarrow.RecordBatchReader``.
+
+        :func:`laminar.map_partitions` describes the function's arguments and results, and
+        the errors.
         """
-        left = dict[str, Any](options)
-        calls = taken(CallOptions, left)
-        monitor = self._monitor(name_of(function), left, on_progress)
-        reading, writing = divided("map_partitions", left, ReadOptions, WriteOptions)
-        if out is None and (writing.table or writing.partition_by or writing.append):
-            raise ConfigError("table, partition_by and append require out")
-        if into is not None and (out is not None or not self._is_kept):
-            raise ConfigError("into names a table of a laminar.Context, and excludes out")
-        if out is None:  # only Arrow's own format keeps every type
-            compression = writing.compression or (None if into is None else "lz4")
-            writing = replace(writing, output_format="arrow", compression=compression)
-        with self._call() as result_files, monitor:
-            if into is not None:
-                replaceable = ("input", "table") if writing.overwrite else ()
-                self._catalog.check_free(into, replaceable, "drop it, or pass overwrite=True")
-            own, data, whole = function_inputs(self._catalog, inputs, by, broadcast)
-            named = with_keys(with_options([*own, *self._named(data)], reading.given), by, whole)
-            is_resumable = out is not None and all(STREAM not in given.sources for given in named)
-            if resume and not is_resumable:
-                raise ConfigError(
-                    "resume requires out, and inputs that are files: write them first"
-                )
-            packed = PackedFunction.of(function, [given.name for given in named])
-
-            def run(folder: Name, *, writes_files: bool = True) -> Summary:
-                runner = self._runner
-                spec = runner.spec(named, partitions, runner.for_functions, folder, writing)
-                staged = self._staged(named, data, reading.staging, out)
-                stored = (self._with_files(given, reading.staging, monitor) for given in staged)
-                spec = replace(spec.with_inputs(tuple(stored)), resume=resume)
-                return runner.run_function(
-                    spec,
-                    packed,
-                    monitor,
-                    writes_files=writes_files,
-                    calls=calls,
-                    is_resumable=is_resumable,
-                )
-
-            if out is not None:
-                return run(out)
-            if into is not None:
-                table, summary = self._storage.table(into, reading.staging, run)
-                self._catalog = self._catalog.adding([Entry(table, "table")])
-                return summary
-            folder = result_files.enter_context(temporary_folder())
-            run(folder, writes_files=False)
-            return read_result(folder, result_files)
-
-    def _monitor(self, title: str, options: dict[str, Any], show: OnProgress | None) -> Monitor:
-        return Monitor(title, taken(ReportOptions, options), show, self._server)
-
-    def _named(self, data: Mapping[str, Data]) -> tuple[NamedInput, ...]:
-        sources = {name: input_names(given) for name, given in data.items()}
-        return reading_inputs(sources, InputOptions(), **self._common)
-
-    def _read_by(self, query: str, named: Sequence[NamedInput]) -> list[NamedInput]:
-        """``named`` without the data in memory that ``query`` does not name; it stays unread."""
-        statements = [query, *self._catalog.views.needed_by(query).values()]
-        return [
-            given
-            for given in named
-            if given.sources != (STREAM,) or is_mentioned(given.name, statements)
-        ]
-
-    def _staged(
-        self,
-        named: Sequence[NamedInput],
-        data: Mapping[str, Data],
-        staging: Name | None,
-        out: Name | None = None,
-    ) -> tuple[NamedInput, ...]:
-        if self._options.on == "ray" and any(map(engine_of, data.values())):
-            self._runner.workers.stop()  # Ray's own tasks need the cores
-        return self._storage.staged(named, data, staging, out)
-
-    def _with_files(self, given: NamedInput, staging: Name | None, monitor: Monitor) -> NamedInput:
-        """The rows of a view are stored until the call ends."""
-        if given.sources != (STREAM,) or given.name not in self._catalog.views.names:
-            return given
-        query = all_of(given.name)
-        stored = self._own_call(query, (), staging, monitor).stored(given.name, query)
-        return replace(given, sources=stored.sources)
-
-    def _own_call(
-        self,
-        query: str,
-        udfs: tuple[object, ...],
-        staging: Name | None,
-        monitor: Monitor,
-    ) -> SqlCall:
-        """A call on the context's own tables, with default options and without a result."""
-        from laminar.context.statement_runner import SqlCall
-        from laminar.query.job import SqlJob
-
-        runner = self._runner
-        spec = runner.spec(
-            self._catalog.inputs, None, runner.for_queries, os.devnull, WriteOptions()
+        remaining = dict[str, Any](options)
+        call_options = taken(CallOptions, remaining)
+        title = name_of(function)
+        monitor = Monitor(title, taken(ReportOptions, remaining), on_progress, self._dashboard)
+        read_options, write_options = divided(
+            "map_partitions", remaining, ReadOptions, WriteOptions
         )
-        job = runner.with_workers(SqlJob.of(query, spec, writes_files=False, functions=udfs))
-        return SqlCall(job, self._catalog, runner, self._storage, staging, monitor)
+        call = FunctionCall(
+            state=self._state,
+            monitor=monitor,
+            function=function,
+            inputs=inputs,
+            by=by,
+            out=out,
+            into=into,
+            broadcast=broadcast,
+            partitions=partitions,
+            resume=resume,
+            call_options=call_options,
+            read_options=read_options,
+            write_options=write_options,
+        )
+        with self._exclusive_call() as result_cleanup, monitor:
+            return call.run(result_cleanup)
 
     @contextmanager
-    def _call(self) -> Iterator[ExitStack]:
-        """Yields what deletes the result. Afterwards, only the files of the catalog remain."""
+    def _exclusive_call(self) -> Iterator[ExitStack]:
+        """Hold the context's lock for one call, and then delete the files that no entry needs.
+
+        Yields the stack that deletes the call's temporary result, unless a reader takes it over.
+        """
         if os.getpid() != self._pid:
             raise ClosedError("this context belongs to the parent process: create another one")
-        if self._runner.workers.is_calling:
+        if self._state.job_runner.pools.is_background_thread():
             raise ConfigError("on_progress cannot call the context that is running its job")
-        with self._turn, ExitStack() as result_files:
-            if not self._close.alive:
+        with self._call_lock, ExitStack() as result_cleanup:
+            if not self._finalizer.alive:
                 raise ClosedError("this context is closed: create another one")
             try:
-                yield result_files
+                yield result_cleanup
             finally:
-                self._storage.keep_only(self._catalog.inputs)
+                self._state.storage.keep_only(self._state.catalog.inputs)
 
 
-def _check_result(
-    changes: Sequence[Statement], last: Statement, *, has_out: bool, explains: bool
-) -> None:
-    if explains and any(statement.stores_rows for statement in changes):
-        raise ConfigError("explain runs nothing, so create the earlier tables in another call")
-    if not last.has_result and (has_out or (explains and not last.stores_rows)):
-        raise ConfigError("out and explain require a query, but the last statement has no result")
+def _optional_data(inputs: Mapping[str, Data] | None) -> dict[str, Data]:
+    if inputs is None:
+        return {}
+    return checked_data(inputs)
 
 
-def _close_in(pid: int, kept: ExitStack) -> None:
-    """A fork has a copy of the context, but neither its thread nor its workers."""
-    if os.getpid() == pid:
-        kept.close()
+def _close_unless_forked(creator_pid: int, cleanup: ExitStack) -> None:
+    # A forked child has a copy of the context, but neither its thread nor its workers.
+    if os.getpid() == creator_pid:
+        cleanup.close()

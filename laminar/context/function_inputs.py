@@ -1,8 +1,16 @@
-"""Which inputs, tables, views and other data a function gets."""
+"""Decides which tables and other data the function of ``map_partitions`` receives.
+
+The arguments ``inputs`` and ``broadcast`` each take names in the catalog, or data by name::
+
+    inputs=["orders"]             the input, table or view "orders" of the context
+    inputs={"orders": "orders/"}  data for this call only
+    inputs=None                   the keys of ``by`` if it is a mapping, or else all inputs
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from laminar.batch.request.inputs import STREAM, Data, checked_data
 from laminar.batch.request.options import Columns, PerInput
@@ -12,45 +20,67 @@ from laminar.errors import ConfigError
 from laminar.io.input_options import InputOptions
 
 
-def function_inputs(
+class FunctionInputs(NamedTuple):
+    """The inputs of one call of ``map_partitions``."""
+
+    from_catalog: list[NamedInput]
+    """The context's inputs, tables and views. A view has the placeholder ``STREAM`` for files."""
+    data: dict[str, Data]
+    """The data that was passed to this call, by name."""
+    broadcast_names: list[str]
+    """The inputs, of either origin, that every call of the function receives whole."""
+
+
+def resolve_function_inputs(
     catalog: Catalog,
     inputs: Mapping[str, Data] | Sequence[str] | None,
     by: PerInput[Columns],
     broadcast: Columns | Mapping[str, Data],
-) -> tuple[list[NamedInput], dict[str, Data], list[str]]:
-    """A function's inputs from the context, its other data by name, and the broadcast names.
-
-    A view has no files yet. Raises :class:`~laminar.errors.ConfigError`.
-    """
+) -> FunctionInputs:
+    """Resolve the arguments of ``map_partitions`` against ``catalog``. Raises ``ConfigError``."""
     kinds = catalog.kinds
     if inputs is None:
-        all_inputs = [name for name, kind in kinds.items() if kind == "input"]
-        inputs = list(by) if isinstance(by, Mapping) else all_inputs
+        inputs = _default_input_names(kinds, by)
     data: dict[str, Data] = {}
     names: list[str] = []
-    if isinstance(inputs, Mapping) or not kinds:
+    if isinstance(inputs, Mapping) or not kinds:  # with an empty catalog, only data is valid
         data = checked_data(inputs)
-    elif _is_list(inputs):
-        names = list(inputs)
     else:
+        names = _validate_names(inputs, kinds)
+
+    broadcast_names = [broadcast] if isinstance(broadcast, str) else list(broadcast)
+    if isinstance(broadcast, Mapping):
+        duplicates = data.keys() & broadcast.keys()
+        if duplicates:
+            raise ConfigError(f"both inputs and broadcast have data for {min(duplicates)!r}")
+        data |= checked_data(broadcast)
+
+    from_catalog = []
+    for name in dict.fromkeys(names + broadcast_names):
+        if name in kinds and name not in data:
+            from_catalog.append(_input_from_catalog(catalog, name))
+    return FunctionInputs(from_catalog, data, broadcast_names)
+
+
+def _default_input_names(kinds: Mapping[str, str], by: PerInput[Columns]) -> list[str]:
+    if isinstance(by, Mapping):
+        return list(by)
+    return [name for name, kind in kinds.items() if kind == "input"]
+
+
+def _validate_names(inputs: object, kinds: Mapping[str, str]) -> list[str]:
+    if not isinstance(inputs, Sequence) or isinstance(inputs, str) or len(inputs) == 0:
         raise ConfigError("inputs must map names to data, or list inputs of the context")
+    names = list(inputs)
     for name in names:
         if name not in kinds:
             raise ConfigError(f"there is no input {name!r}: the context has {', '.join(kinds)}")
-    whole = [broadcast] if isinstance(broadcast, str) else list(broadcast)
-    if isinstance(broadcast, Mapping):
-        if twice := data.keys() & broadcast.keys():
-            raise ConfigError(f"both inputs and broadcast have data for {min(twice)!r}")
-        data |= checked_data(broadcast)
-    own = [name for name in dict.fromkeys(names + whole) if name in kinds and name not in data]
-    return [_input(catalog, name) for name in own], data, whole
+    return names
 
 
-def _input(catalog: Catalog, name: str) -> NamedInput:
-    if name in catalog.entries:
-        return catalog.entries[name].checked()
-    return NamedInput(name, (STREAM,), (), InputOptions())
-
-
-def _is_list(inputs: object) -> bool:
-    return isinstance(inputs, Sequence) and not isinstance(inputs, str) and len(inputs) > 0
+def _input_from_catalog(catalog: Catalog, name: str) -> NamedInput:
+    entry = catalog.entries.get(name)
+    if entry is None:  # a view, which has no files until it is materialized
+        return NamedInput(name, (STREAM,), (), InputOptions())
+    entry.check_working_directory()
+    return entry.input

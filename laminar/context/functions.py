@@ -1,4 +1,4 @@
-"""``laminar.sql`` and ``laminar.map_partitions``: a context of one call."""
+"""``laminar.sql`` and ``laminar.map_partitions``, which each create a context for a single call."""
 
 from __future__ import annotations
 
@@ -33,15 +33,15 @@ from laminar.context.keywords import (
     SqlKeywords,
     WorkerKeywords,
     WriteKeywords,
-    explains,
+    append_option_docs,
 )
 from laminar.query.script import Parameters
 
 
-class _SingleCall(Context):
-    """Its workers start only once the call has been checked, and import only what that needs."""
+class _SingleCallContext(Context):
+    """A context whose workers start after its call is validated, and import only what it needs."""
 
-    _is_kept = False
+    _is_persistent = False
 
 
 @overload
@@ -80,7 +80,7 @@ def sql(
     explain: bool,
     **options: Unpack[SqlKeywords],
 ) -> Summary | pa.RecordBatchReader | str: ...
-@explains(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@append_option_docs(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
 @takes(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def sql(
     query: str,
@@ -95,26 +95,40 @@ def sql(
     on_progress: OnProgress | None = None,
     **options: Unpack[SingleCallKeywords],
 ) -> Summary | pa.RecordBatchReader | str:
-    """Run a query in DataFusion's SQL dialect across worker processes; each input is a table.
+    """Run a SQL query across worker processes, which start and stop with this call.
 
     ::
 
         laminar.sql("select o_custkey, count(*) from orders group by 1 order by 2 desc limit 10",
                     inputs={"orders": "orders/"}).read_all()
 
-    ``CREATE VIEW`` statements may precede the query. Requires the extra ``sql``. For several
-    queries, a :class:`~laminar.Context` saves the start of the workers, and keeps tables.
+    ``query`` is in DataFusion's dialect, and may start with ``CREATE VIEW`` statements. ``inputs``
+    maps table names to data: a path or URI, a list of them, an Arrow table or reader, a pandas or
+    polars frame, a Ray Dataset or a Dask DataFrame.
 
-    Returns a summary once ``out`` is published, or without ``out`` a reader of the result in the
-    query's order. Notes are logged.
-    Raises :class:`~laminar.errors.QueryError` or another :class:`~laminar.errors.LaminarError`, and
-    publishes nothing on failure.
+    Returns a ``pyarrow.RecordBatchReader`` of the result, in the query's order. With ``out``,
+    returns a :class:`~laminar.repartition.summary.Summary` once the files are published; with
+    ``explain``, text. The summary's notes on the job are also logged.
+
+    Raises :class:`~laminar.errors.QueryError` or another :class:`~laminar.errors.LaminarError`. A
+    query that fails publishes nothing.
+
+    Requires the ``sql`` extra. For several queries, use a :class:`~laminar.Context`, which starts
+    the workers once and keeps tables.
     """
-    given: dict[str, Any] = {**options}
-    with _SingleCall(**asdict(taken(WorkerOptions, given))) as context:
-        given |= {"out": out, "params": params, "time_zone": time_zone, "udfs": udfs}
-        given |= {"explain": explain, "partitions": partitions}
-        return context.sql(query, inputs, on_progress=on_progress, **given)  # type: ignore[no-any-return]
+    arguments: dict[str, Any] = {**options}
+    worker_options = taken(WorkerOptions, arguments)
+    arguments.update(
+        out=out,
+        params=params,
+        time_zone=time_zone,
+        udfs=udfs,
+        explain=explain,
+        partitions=partitions,
+        on_progress=on_progress,
+    )
+    with _SingleCallContext(**asdict(worker_options)) as context:
+        return context.sql(query, inputs, **arguments)  # type: ignore[no-any-return]
 
 
 @overload
@@ -135,7 +149,7 @@ def map_partitions(
     out: None = None,
     **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
-@explains(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@append_option_docs(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
 @takes(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def map_partitions(
     function: Callable[..., object],
@@ -159,18 +173,32 @@ def map_partitions(
         laminar.map_partitions(join, inputs={"orders": "orders/", "items": "lineitem/"},
                                by={"orders": "o_orderkey", "items": "l_orderkey"}, out="joined/")
 
-    The function receives one ``pyarrow.RecordBatchReader`` per input, by name; a second
-    ``read_all()`` returns the rows again. Rows with equal keys are in the same call, in no
-    particular order. It returns Arrow data, an iterator of such data, or None. A call that is lost
-    with its worker is repeated. There is one worker per core by default; further ``threads`` only
-    speed up reading.
+    ``inputs`` maps the function's parameter names to data, of the kinds that :func:`laminar.sql`
+    takes. For each input, the function receives the partition's rows as a
+    ``pyarrow.RecordBatchReader``; a second ``read_all()`` returns them again. Rows with equal keys
+    are in the same partition, in no particular order. The function returns Arrow data, an iterator
+    of such data, or ``None``.
 
-    Returns a summary once ``out`` is published, or without ``out`` a reader of all results. Raises
-    a :class:`~laminar.errors.LaminarError` and publishes nothing on failure; a
-    :class:`~laminar.errors.FunctionError` has the partition and the function's traceback.
+    If a worker is lost, its calls are repeated. By default there is one worker per core; more
+    ``threads`` only speed up reading.
+
+    Returns a ``pyarrow.RecordBatchReader`` of all results. With ``out``, returns a
+    :class:`~laminar.repartition.summary.Summary` once the files are published.
+
+    Raises :class:`~laminar.errors.FunctionError`, with the partition and the traceback, if the
+    function fails, or another :class:`~laminar.errors.LaminarError`. A job that fails
+    publishes nothing.
     """
-    given: dict[str, Any] = {**options}
-    with _SingleCall(**asdict(taken(WorkerOptions, given))) as context:
-        given |= {"by": by, "out": out, "broadcast": broadcast, "partitions": partitions}
-        given |= {"resume": resume, "on_progress": on_progress}
-        return context.map_partitions(function, checked_data(inputs), **given)  # type: ignore[no-any-return]
+    arguments: dict[str, Any] = {**options}
+    worker_options = taken(WorkerOptions, arguments)
+    arguments.update(
+        by=by,
+        out=out,
+        broadcast=broadcast,
+        partitions=partitions,
+        resume=resume,
+        on_progress=on_progress,
+    )
+    with _SingleCallContext(**asdict(worker_options)) as context:
+        data = checked_data(inputs)
+        return context.map_partitions(function, data, **arguments)  # type: ignore[no-any-return]

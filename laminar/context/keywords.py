@@ -1,6 +1,7 @@
 """The keyword arguments of ``Context``, ``sql`` and ``map_partitions``, for editors and ``help``.
 
-The docstring of each group becomes part of that of every function that takes the group. Defaults
+Each group is a ``TypedDict`` for ``**options``. Its docstring is user documentation, which
+:func:`append_option_docs` adds to every function that takes the group. The options' defaults
 and checks are in :mod:`laminar.batch.request.options`.
 """
 
@@ -21,20 +22,20 @@ from laminar.query.script import Parameters
 
 
 class WorkerKeywords(TypedDict, total=False):
-    """Options of the workers.
+    """Worker options.
 
-    - ``workers``: the number of processes. By default they use all cores.
-    - ``threads``: the threads of each worker.
-    - ``memory_limit_bytes``: the memory of each worker for rows; the rest spills to disk.
-    - ``spill_dir``: a local folder for spilled rows, or several.
+    - ``workers``: the number of worker processes. By default the workers use all cores.
+    - ``threads``: the number of threads per worker.
+    - ``memory_limit_bytes``: each worker's memory for rows; rows beyond it spill to disk.
+    - ``spill_dir``: a local folder for spilled rows, or a list of folders.
     - ``on``: ``"ray"``, ``"dask"`` or ``"kubernetes"``. By default, workers run on this machine.
     - ``scheduler``: the address of the cluster.
-    - ``capacity_timeout_s``: how long to wait for a cluster that has no room.
+    - ``capacity_timeout_s``: the seconds to wait for free capacity on the cluster.
     - ``advertise``: the address at which workers reach this process.
     - ``ports``: the range of ports to listen on, such as ``"7000-7100"``.
     - ``interface``: the network interface or subnet for traffic between machines.
     - ``wire_compression``: whether and how rows are compressed on the network.
-    - ``encryption``: False sends rows between machines unencrypted.
+    - ``encryption``: pass False to send rows between machines unencrypted.
     """
 
     workers: int | None
@@ -52,15 +53,15 @@ class WorkerKeywords(TypedDict, total=False):
 
 
 class ReadKeywords(TypedDict, total=False):
-    """Options of the inputs. Most take one value for all inputs, or a mapping by input name.
+    """Input options. Most take one value for all inputs, or a mapping by input name.
 
     - ``select``: the columns to read.
-    - ``where``: a SQL condition for the rows to read.
-    - ``union_by_name``: accept files that lack some columns, which are null there.
+    - ``where``: a SQL condition that filters the rows, such as ``"year = 2026"``.
+    - ``union_by_name``: accept files that lack some columns, and fill those columns with nulls.
     - ``input_format``: the format of files without a known extension.
     - ``csv``: the dialect and types of CSV files, as ``laminar.CsvOptions``.
     - ``folder_types``: types of the columns in folder names, such as ``{"t": {"day": "date"}}``.
-    - ``json_types``: types of JSON fields, in the same form.
+    - ``json_types``: types of JSON fields, in the same form as ``folder_types``.
     - ``bad_rows``: skip malformed CSV and JSON rows, and list them at this path.
     - ``staging``: a shared folder or URI for tables, and for inputs that are not files.
     """
@@ -77,7 +78,7 @@ class ReadKeywords(TypedDict, total=False):
 
 
 class RegisterKeywords(TypedDict, total=False):
-    """:class:`ReadKeywords` for one input, so that no value is by input name."""
+    """The options of ``Context.register``: :class:`ReadKeywords` with the values of one input."""
 
     select: Columns | None
     where: str | None
@@ -91,19 +92,19 @@ class RegisterKeywords(TypedDict, total=False):
 
 
 class WriteKeywords(TypedDict, total=False):
-    """Options of the files in ``out``.
+    """Output options, for the files in ``out``.
 
     - ``output_format``: ``"parquet"`` or ``"arrow"``.
-    - ``compression``: a codec of that format, such as ``"zstd"``.
+    - ``compression``: a codec of the output format, such as ``"zstd"``.
     - ``sort_by``: the columns that order the rows within each file.
     - ``partition_by``: the columns that become folders, such as ``day=2026-01-14/``.
-    - ``row_group_rows``: the rows of each Parquet row group.
+    - ``row_group_rows``: the number of rows per Parquet row group.
     - ``file_bytes``: the size at which a new file starts.
-    - ``overwrite``: replace an earlier output.
-    - ``append``: add files to an earlier output.
+    - ``overwrite``: replace an existing output.
+    - ``append``: add files to an existing output.
     - ``table``: also commit the files to ``"delta:PATH"`` or ``"iceberg:CATALOG.NAMESPACE.NAME"``.
-    - ``replace_rows``: remove all earlier rows of ``table`` in that commit.
-    - ``replace_partitions``: remove the earlier rows of each partition that gets new ones.
+    - ``replace_rows``: replace all existing rows of ``table``, in the same commit.
+    - ``replace_partitions``: replace the existing rows of each partition that gets new rows.
     """
 
     output_format: OutputFormat
@@ -120,13 +121,15 @@ class WriteKeywords(TypedDict, total=False):
 
 
 class JobKeywords(TypedDict, total=False):
-    """Options for failures and reports.
+    """Retry and report options.
 
-    - ``idempotent``: a slow call of a function may get a second attempt while it runs.
-    - ``retries``: how often a call that raises or times out is repeated: 0, or 3 if ``idempotent``.
-    - ``task_timeout_s``: end a call, or a task of a query, that computes for longer than this.
-    - ``report``: an ``.html`` file for a page on the job, which is also written if it fails.
-    - ``dashboard``: True, or ``"HOST:PORT"``, serves that page during the job, and prints its URL.
+    - ``idempotent``: declare your functions safe to repeat, so that a slow call may get a second,
+      concurrent attempt.
+    - ``retries``: how often a function call that raises or times out is repeated. The default is 0,
+      or 3 with ``idempotent``.
+    - ``task_timeout_s``: stop a function call, or a query's task, that computes for longer.
+    - ``report``: the path of an ``.html`` report on the job, written even if the job fails.
+    - ``dashboard``: pass True or ``"HOST:PORT"`` to serve the report live, and print its URL.
     """
 
     idempotent: bool
@@ -141,23 +144,24 @@ class ContextKeywords(WorkerKeywords, ReadKeywords):
 
 
 class DataKeywords(ReadKeywords, WriteKeywords, JobKeywords):
-    """The options of inputs, output, failures and reports."""
+    """The input, output, retry and report options, which every call takes."""
 
 
 class SingleCallKeywords(DataKeywords, WorkerKeywords):
-    """Those, and the options of the workers."""
+    """The options of every call, and the worker options for a call without a context."""
 
 
 class QueryKeywords(DataKeywords, total=False):
-    """Options of the query.
+    """Query options.
 
-    - ``out``: a folder or URI for the result.
-    - ``explain``: return the stages as text, and run nothing.
-    - ``params``: the values of ``$name``, or as a list those of ``$1``, ``$2`` and so on.
-    - ``time_zone``: the zone of all timestamps that have one, such as ``"Europe/Berlin"``.
+    - ``out``: a folder or URI to write the result to, instead of returning its rows.
+    - ``explain``: return the query's stages as text, without running it.
+    - ``params``: a mapping with the values of ``$name``, or a list for ``$1``, ``$2`` and so on.
+    - ``time_zone``: the time zone of all zone-aware timestamps, such as ``"Europe/Berlin"``.
     - ``udfs``: functions made with ``datafusion.udf``, ``udaf`` or ``udwf``.
-    - ``partitions``: the partitions of each shuffle. By default they fit the memory limit.
-    - ``on_progress``: a function that is called with each ``laminar.Snapshot``.
+    - ``partitions``: the number of partitions per shuffle. By default each fits the memory limit.
+    - ``on_progress``: a callback that periodically receives a
+      :class:`~laminar.repartition.summary.Snapshot` of the job.
     """
 
     params: Parameters | None
@@ -168,14 +172,15 @@ class QueryKeywords(DataKeywords, total=False):
 
 
 class FunctionKeywords(DataKeywords, total=False):
-    """Options of the function.
+    """Function options.
 
-    - ``by``: the key columns, or a mapping of them by input name.
-    - ``out``: a folder or URI for the results.
-    - ``broadcast``: inputs that every call receives whole, or further data by name.
+    - ``by``: the key columns, or a mapping from each input's name to its key columns.
+    - ``out``: a folder or URI to write the result to, instead of returning its rows.
+    - ``broadcast``: inputs that every call receives whole: their names, or names mapped to data.
     - ``resume``: keep the partitions that an interrupted run into ``out`` has finished.
-    - ``partitions``: the number of calls. By default each partition fits the memory limit.
-    - ``on_progress``: a function that is called with each ``laminar.Snapshot``.
+    - ``partitions``: the number of partitions. By default each partition fits the memory limit.
+    - ``on_progress``: a callback that periodically receives a
+      :class:`~laminar.repartition.summary.Snapshot` of the job.
     """
 
     broadcast: Columns | Mapping[str, Data]
@@ -192,12 +197,12 @@ class MapKeywords(FunctionKeywords, WorkerKeywords):
     """All options of ``laminar.map_partitions``."""
 
 
-def explains(*groups: type) -> Callable[[F], F]:
-    """Append the docstrings of ``groups`` to that of a function or class."""
+def append_option_docs(*groups: type) -> Callable[[F], F]:
+    """Return a decorator that appends the docstrings of ``groups`` to a function's or class's."""
 
-    def with_options(function: F) -> F:
-        texts = (inspect.cleandoc(owner.__doc__ or "") for owner in (function, *groups))
-        function.__doc__ = "\n\n".join(texts)
+    def decorate(function: F) -> F:
+        sections = [inspect.cleandoc(source.__doc__ or "") for source in (function, *groups)]
+        function.__doc__ = "\n\n".join(sections)
         return function
 
-    return with_options
+    return decorate

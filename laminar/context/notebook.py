@@ -1,4 +1,4 @@
-"""The progress bar of a call in a Jupyter kernel."""
+"""The progress bar that a call shows in a Jupyter notebook, unless it has ``on_progress``."""
 
 from __future__ import annotations
 
@@ -8,54 +8,80 @@ from typing import Any, Final
 
 from laminar.batch.summary import Snapshot
 
-EVENTS_SHOWN: Final = 3
+LOSSES_SHOWN: Final = 3
+"""The number of recent messages on losses that are listed below the bar."""
 
 
 class ProgressBar:
-    """Snapshots arrive in another thread. Only the cell's own knows where its output belongs."""
+    """Shows the latest snapshot of a job with IPython's ``display`` function.
+
+    Snapshots arrive in the context's background thread, but only the cell's own thread knows where
+    its output belongs. So :meth:`record` stores a snapshot, and the cell calls :meth:`draw`.
+    """
 
     def __init__(self, display: Any) -> None:
         self._display = display
         self._latest: Snapshot | None = None
-        self._handle: Any = None
+        self._display_handle: Any = None
+        """IPython's handle to update the bar; ``None`` until the bar is first drawn."""
 
     @classmethod
     def in_kernel(cls) -> ProgressBar | None:
-        """None in other programs, for which IPython is not imported."""
-        shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
-        return cls(sys.modules["IPython.display"].display) if hasattr(shell, "kernel") else None
+        """Return a bar in a Jupyter kernel, and ``None`` elsewhere. Never imports IPython."""
+        get_ipython = getattr(sys.modules.get("IPython"), "get_ipython", None)
+        if get_ipython is None or not hasattr(get_ipython(), "kernel"):
+            return None
+        return cls(sys.modules["IPython.display"].display)
 
     def record(self, snapshot: Snapshot) -> None:
-        """The progress callback."""
+        """Store ``snapshot`` for the next :meth:`draw`; this is the job's progress callback."""
         self._latest = snapshot
 
     def draw(self, outcome: str = "") -> None:
-        """Show the latest snapshot, or how the call has ended if the bar is visible."""
-        if (snapshot := self._latest) is None or (outcome and self._handle is None):
+        """Show the latest snapshot. The last call passes an ``outcome``, such as "finished"."""
+        snapshot = self._latest
+        if snapshot is None:
             return
-        share, what = _state(snapshot)
-        share = 1.0 if outcome == "finished" else share
-        lines = [f"{outcome or what}, {snapshot.seconds:.1f} s", *snapshot.losses[-EVENTS_SHOWN:]]
-        value = "" if share is None and not outcome else f' value="{share or 0:.3f}"'
-        bundle = {
-            "text/plain": "\n".join(lines),
-            "text/html": f"<progress{value}></progress> {'<br>'.join(map(html.escape, lines))}",
-        }
-        if self._handle is None:
-            self._handle = self._display(bundle, raw=True, display_id=True)
-        else:
-            self._handle.update(bundle, raw=True)
+        if self._display_handle is not None:
+            self._display_handle.update(_render(snapshot, outcome), raw=True)
+        elif not outcome:  # a job that ends before its bar is visible shows none
+            bundle = _render(snapshot, outcome)
+            self._display_handle = self._display(bundle, raw=True, display_id=True)
 
 
-def _state(snapshot: Snapshot) -> tuple[float | None, str]:
-    """A query plans its stages as it runs, so its bar is that of the running ones."""
-    if running := [stage for stage in snapshot.stages if not stage.is_finished]:
-        done, tasks = sum(it.tasks_finished for it in running), sum(it.tasks for it in running)
+def _render(snapshot: Snapshot, outcome: str) -> dict[str, str]:
+    """Return the bar as a MIME bundle."""
+    fraction, label = _progress_of(snapshot)
+    if outcome == "finished":
+        fraction = 1.0
+    elif outcome and fraction is None:
+        fraction = 0.0
+    # Without a value, the browser draws an indeterminate bar.
+    value_attribute = "" if fraction is None else f' value="{fraction:.3f}"'
+    lines = [f"{outcome or label}, {snapshot.seconds:.1f} s", *snapshot.losses[-LOSSES_SHOWN:]]
+    html_text = "<br>".join(map(html.escape, lines))
+    return {
+        "text/plain": "\n".join(lines),
+        "text/html": f"<progress{value_attribute}></progress> {html_text}",
+    }
+
+
+def _progress_of(snapshot: Snapshot) -> tuple[float | None, str]:
+    """Return the finished fraction of the job (``None`` if unknown), and a label."""
+    # A query plans its stages as it runs, so its bar covers only the running stages.
+    running = [stage for stage in snapshot.stages if not stage.is_finished]
+    if running:
+        finished_tasks = sum(stage.tasks_finished for stage in running)
+        tasks = sum(stage.tasks for stage in running)
         numbers = ", ".join(str(stage.number) for stage in running)
-        return done / tasks, f"stage {numbers}: {done:,} of {tasks:,} tasks"
+        return finished_tasks / tasks, f"stage {numbers}: {finished_tasks:,} of {tasks:,} tasks"
     if snapshot.computed is None:
         return None, snapshot.phase
-    done, partitions = snapshot.computed
-    read = min(1.0, snapshot.bytes_read / snapshot.bytes_total) if snapshot.bytes_total else 1.0
-    what = f"{snapshot.rows_read:,} rows read, {done:,} of {partitions:,} partitions computed"
-    return (read + done / partitions) / 2, what
+
+    # For a function, reading and computing each fill half of the bar.
+    computed, partitions = snapshot.computed
+    read_fraction = 1.0
+    if snapshot.bytes_total:
+        read_fraction = min(1.0, snapshot.bytes_read / snapshot.bytes_total)
+    label = f"{snapshot.rows_read:,} rows read, {computed:,} of {partitions:,} partitions computed"
+    return (read_fraction + computed / partitions) / 2, label

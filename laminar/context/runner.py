@@ -1,4 +1,8 @@
-"""Plans the jobs of a context, and runs each on workers of the right size."""
+"""Runs the jobs of a context, each on workers of the right size.
+
+By default, queries run on multi-threaded workers, and functions on one worker per core. Workers are
+reused from job to job, and restart if the user's modules or the environment have changed.
+"""
 
 from __future__ import annotations
 
@@ -21,74 +25,84 @@ from laminar.batch.summary import Summary, log_notes
 from laminar.compute.function import WORKER_MODULES, PackedFunction
 from laminar.compute.program import FunctionProgram
 from laminar.context.notebook import ProgressBar
-from laminar.context.workers import Workers
+from laminar.context.workers import WorkerPools
 from laminar.hosting.user_modules import module_versions
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
     from laminar.query.job import QueryPlan, SqlJob
 
-TEXT_HASHING: Final = ("polars", "polars_hash")
-"""A worker otherwise imports these at its first text key, which would delay that call."""
+TEXT_HASHING_MODULES: Final = ("polars", "polars_hash")
+"""Modules that a worker imports at its start, so that they do not delay its first text key."""
 
 
-class Runner:
-    """``is_kept`` tells whether the workers outlast one call."""
+class JobRunner:
+    """Runs queries and functions. With ``is_persistent``, the workers outlast one call."""
 
-    def __init__(self, options: WorkerOptions, *, is_kept: bool) -> None:
-        self._options, self._is_kept = options, is_kept
+    def __init__(self, options: WorkerOptions, *, is_persistent: bool) -> None:
+        self._options = options
+        self._is_persistent = is_persistent
         self._is_remote = options.on is not None
-        size = options.workers, options.threads, options.memory_limit_bytes
-        self.for_queries = Sizing(*size)
-        # A call of a function has a worker to itself, and by default each core has one.
-        self.for_functions = Sizing.of_function(*size)
-        # Pods end with their workers, so there is no second set.
-        if is_kept and (size[:2] != (None, None) or options.on == "kubernetes"):
-            self.for_functions = self.for_queries
-        self.workers, self.cache = Workers(options), InputCache()
-        self._state: dict[str, object] = {}
-        """What the workers may have taken from this process."""
+        self.query_sizing = Sizing(options.workers, options.threads, options.memory_limit_bytes)
+        # A call of a function has a worker to itself, so by default each core has a worker.
+        self.function_sizing = Sizing.of_function(
+            options.workers, options.threads, options.memory_limit_bytes
+        )
+        has_explicit_size = options.workers is not None or options.threads is not None
+        # Pods end with their workers, so Kubernetes cannot have a second set of workers.
+        if is_persistent and (has_explicit_size or options.on == "kubernetes"):
+            self.function_sizing = self.query_sizing
+        self.pools = WorkerPools(options)
+        self.input_cache = InputCache()
+        self._inherited_state: dict[str, object] = {}
+        """The module versions and environment that the workers may have from this process."""
 
-    def start(self) -> None:
-        """Workers on this machine are ready when it returns; those of a cluster are requested."""
+    def start_workers(self) -> None:
+        """Start local workers and wait until they are ready, or request workers of a cluster."""
         from laminar.query import program as query_program
 
         has_sql = find_spec("datafusion") is not None
-        sizing = self.for_queries if has_sql else self.for_functions
-        modules = [*(query_program.WORKER_MODULES if has_sql else WORKER_MODULES), *TEXT_HASHING]
-        self._restart_if_changed(runs_user_code=False)
-        self.workers.size(sizing)
-        self.workers.run(sizing, modules, Pool.start)
+        if has_sql:
+            sizing = self.query_sizing
+            modules = [*query_program.WORKER_MODULES, *TEXT_HASHING_MODULES]
+        else:
+            sizing = self.function_sizing
+            modules = [*WORKER_MODULES, *TEXT_HASHING_MODULES]
+        self._stop_stale_workers(runs_user_code=False)
+        self.pools.reserve(sizing)
+        self.pools.run(sizing, modules, Pool.start)
         if has_sql:
             import_module("datafusion")  # while the workers start, rather than in the first query
         if not self._is_remote:
-            self.workers.run(sizing, modules, Pool.wait_ready)
+            self.pools.run(sizing, modules, Pool.wait_ready)
 
-    def spec(
+    def build_spec(
         self,
-        named: tuple[NamedInput, ...],
+        inputs: tuple[NamedInput, ...],
         partitions: int | None,
         sizing: Sizing,
         out: Name,
-        writing: WriteOptions,
+        write_options: WriteOptions,
     ) -> JobSpec:
-        """A cluster chooses the size later, once the inputs are staged."""
+        """Build the specification of a job, without reserving workers."""
+        # On a cluster this size is a placeholder, until the inputs are staged and workers reserved.
         size = sizing.on_cluster([1]) if self._is_remote else sizing.on_this_machine()
-        fields = writing.spec_fields() | {"spill_dirs": self._options.spill_dirs}
+        fields = write_options.spec_fields() | {"spill_dirs": self._options.spill_dirs}
         return JobSpec.of_named(
-            named, partitions, size, sizing=sizing, out=os.fspath(out), **fields
+            inputs, partitions, size, sizing=sizing, out=os.fspath(out), **fields
         )
 
-    def with_workers(self, job: SqlJob) -> SqlJob:
-        """Reserve the workers of a query, whose plan depends on their size."""
-        self._restart_if_changed(runs_user_code=bool(job.functions))
-        return replace(job, spec=job.spec.resized(self.workers.size(self.for_queries)))
+    def reserve_query_workers(self, job: SqlJob) -> SqlJob:
+        """Reserve workers, and return ``job`` with their size, on which its plan depends."""
+        self._stop_stale_workers(runs_user_code=bool(job.functions))
+        size = self.pools.reserve(self.query_sizing)
+        return replace(job, spec=job.spec.resized(size))
 
     def run_query(self, job: SqlJob, plan: QueryPlan, monitor: Monitor) -> Summary:
-        """``job`` is a result of :meth:`with_workers`."""
+        """Run a planned query on the workers that :meth:`reserve_query_workers` has reserved."""
         from laminar.query import program as query_program
 
-        program = query_program.QueryProgram(job, plan, self.cache, self._is_remote)
-        return self._run(program, self.for_queries, query_program.WORKER_MODULES, monitor)
+        program = query_program.QueryProgram(job, plan, self.input_cache, self._is_remote)
+        return self._run(program, self.query_sizing, query_program.WORKER_MODULES, monitor)
 
     def run_function(
         self,
@@ -97,53 +111,63 @@ class Runner:
         monitor: Monitor,
         *,
         writes_files: bool,
-        calls: CallOptions,
+        call_options: CallOptions,
         is_resumable: bool,
     ) -> Summary:
-        """Reserve the workers of a function, and call it on each partition."""
-        self._restart_if_changed(runs_user_code=True)
+        """Reserve workers, and call ``function`` on each partition."""
+        self._stop_stale_workers(runs_user_code=True)
+        size = self.pools.reserve(self.function_sizing)
         program = FunctionProgram.of(
-            spec.resized(self.workers.size(self.for_functions)),
+            spec.resized(size),
             function,
             writes_files=writes_files,
             is_remote=self._is_remote,
-            calls=calls,
+            calls=call_options,
             is_resumable=is_resumable,
         )
-        return self._run(program, self.for_functions, WORKER_MODULES, monitor)
+        return self._run(program, self.function_sizing, WORKER_MODULES, monitor)
 
-    def _restart_if_changed(self, *, runs_user_code: bool) -> None:
-        """A worker cannot forget a module that it has imported, nor its environment variables."""
-        if not self._is_kept:
+    def _stop_stale_workers(self, *, runs_user_code: bool) -> None:
+        """Stop the workers if a user's module or the environment has changed since they got it.
+
+        A worker cannot unload a module that it has imported, nor its environment variables.
+        """
+        if not self._is_persistent:
             return
-        state: dict[str, object] = {**module_versions()} if runs_user_code else {}
+        current: dict[str, object] = {}
+        if runs_user_code:
+            current.update(module_versions())
         if not self._is_remote:
             # pytest changes this variable for each test, which would restart a fixture's workers.
-            state["os.environ"] = {**os.environ, "PYTEST_CURRENT_TEST": ""}
-        if any(state.get(key, old) != old for key, old in self._state.items()):
-            self.workers.stop()
-        self._state |= state
+            current["os.environ"] = {**os.environ, "PYTEST_CURRENT_TEST": ""}
+        for key, inherited in self._inherited_state.items():
+            if key in current and current[key] != inherited:
+                self.pools.stop()
+                break
+        self._inherited_state.update(current)
 
     def _run(
-        self,
-        program: Program,
-        sizing: Sizing,
-        modules: Sequence[str],
-        monitor: Monitor,
+        self, program: Program, sizing: Sizing, modules: Sequence[str], monitor: Monitor
     ) -> Summary:
-        bar, outcome = None if monitor.on_progress else ProgressBar.in_kernel(), "stopped"
-        show = bar.record if bar else monitor.on_progress
-        run = partial(
+        """Run ``program``, and report its progress to the user's callback or a notebook's bar."""
+        on_progress = monitor.on_progress
+        on_wait = None
+        progress_bar = None if on_progress else ProgressBar.in_kernel()
+        if progress_bar is not None:
+            on_progress = progress_bar.record
+            on_wait = progress_bar.draw
+        run_on_pool = partial(
             run_program,
             program,
-            on_progress=show,
+            on_progress=on_progress,
             wants_totals=program.writes_files,
             monitor=monitor,
         )
+        outcome = "stopped"
         try:
-            summary = self.workers.run(sizing, modules, run, bar.draw if bar else None)
+            summary = self.pools.run(sizing, modules, run_on_pool, on_wait)
             outcome = "finished"
         finally:
-            if bar:
-                bar.draw(outcome)
+            if progress_bar is not None:
+                progress_bar.draw(outcome)
         return log_notes(monitor.finished(summary), monitor.snapshot.losses)

@@ -1,4 +1,9 @@
-"""Runs the statements of one call of ``Context.sql``."""
+"""Runs the SQL statements of one call: CREATE, DROP, SHOW TABLES, and the final query.
+
+``CREATE TABLE`` runs its query as a job that writes to the context's storage. ``CREATE VIEW`` plans
+its query to check it, and stores the text. The statements change only the runner's own copy of the
+catalog, so a call that fails leaves the context unchanged.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +20,8 @@ from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.options import Name
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.summary import Summary
-from laminar.context.catalog import Catalog, Entry, is_mentioned
-from laminar.context.runner import Runner
+from laminar.context.catalog import Catalog, CatalogEntry, is_mentioned
+from laminar.context.runner import JobRunner
 from laminar.context.storage import Storage
 from laminar.errors import FunctionError, OutputError, QueryError
 from laminar.io.output_options import OutputOptions
@@ -27,92 +32,102 @@ from laminar.query.corrections.binding import syntax
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.statements import Statement, all_of, listing
 
-_DROPPED_KINDS: Final = {
+_KINDS_BY_OBJECT_TYPE: Final = {
     "Table": ("table", "input"),
     "View": ("view", "materialized view"),
     "MaterializedView": ("materialized view",),
 }
+"""For each object type of the SQL parser, the catalog kinds that it can drop or replace."""
 
 
-class SqlCall:
-    """``job`` has the options of the call, and its inputs with those of the context."""
+class StatementRunner:
+    """Runs statements, in order, against a copy of the context's catalog.
+
+    ``job`` is the template for the job of each statement. It has the options of the call, and the
+    inputs of both the call and the context.
+    """
 
     def __init__(
         self,
         job: SqlJob,
         catalog: Catalog,
-        runner: Runner,
+        job_runner: JobRunner,
         storage: Storage,
         staging: Name | None,
         monitor: Monitor,
     ) -> None:
         self.catalog = catalog
-        """With the changes of the statements so far. The context adopts it if the call succeeds."""
-        self._job, self._runner, self._storage = job, runner, storage
-        self._staging, self._monitor = staging, monitor
-        self._inputs = {given.name: given for given in job.spec.named_inputs}
+        """The catalog after the statements so far. The context adopts it if the call succeeds."""
+        self._job = job
+        self._job_runner = job_runner
+        self._storage = storage
+        self._staging = staging
+        self._monitor = monitor
+        self._inputs = {named_input.name: named_input for named_input in job.spec.named_inputs}
+        """The inputs and tables that the next statement can read, with the call's read options."""
 
-    def apply(self, statement: Statement) -> None:
-        """Run ``CREATE`` or ``DROP``."""
+    def run(self, statement: Statement) -> Summary | None:
+        """Run any statement. Return the summary of a query, or ``None`` for CREATE and DROP."""
+        if not statement.has_result:
+            self.run_ddl(statement)
+            return None
+        job = self._job_for(self._query_of(statement))
+        return self._job_runner.run_query(job, self._plan(job), self._monitor)
+
+    def run_ddl(self, statement: Statement) -> None:
+        """Run a ``CREATE`` or ``DROP`` statement."""
         if statement.kind == "Drop":
             self._drop(statement.tree)
             return
         name = syntax.defined_name(statement.tree["name"])
-        if not self._may_create(name, statement):
+        if not self._should_create(name, statement):
             return
         if statement.stores_rows:
             self._create_table(name, statement)
-            return
-        if name in self.catalog.entries:
-            self._remove([name])
-        self.catalog = replace(self.catalog, views=self.catalog.views.adding(name, statement))
-        self._check_view(name)
-
-    def run(self, statement: Statement) -> Summary | None:
-        """Run the last statement of the call; None if it has no result."""
-        if not statement.has_result:
-            self.apply(statement)
-            return None
-        job = self._job_for(self._query_of(statement))
-        return self._runner.run_query(job, self._plan(job), self._monitor)
+        else:
+            self._create_view(name, statement)
 
     def explain(self, statement: Statement) -> str:
-        """The stages of the query of ``statement``."""
+        """Return the stages of the statement's query as text."""
         job = self._job_for(self._query_of(statement))
-        with self._blaming_views(job):
-            return planning.explain(job, self._runner.cache)
+        with self._report_invalid_view(job):
+            return planning.explain(job, self._job_runner.input_cache)
 
-    def schema(self) -> pa.Schema:
-        """The columns of the result of the call's query."""
-        return physical_schema(self._plan(self._job_for(self._job.text)).schema, ())
+    def result_schema(self) -> pa.Schema:
+        """Plan the call's query, and return the schema of its result."""
+        plan = self._plan(self._job_for(self._job.text))
+        return physical_schema(plan.schema, ())
 
-    def stored(self, name: str, query: str) -> NamedInput:
-        """Have the workers write the rows of ``query`` to files of the context."""
+    def materialize(self, name: str, query: str) -> NamedInput:
+        """Run ``query`` into the context's storage, and return its files as the input ``name``."""
 
         def write(folder: str) -> Summary:
             job = self._job_for(query)
             spec = replace(job.spec, out=folder, writing=OutputOptions(), overwrite=False)
+            # The file format depends on the result's schema, so the query is planned first.
             plan = self._plan(replace(job, spec=spec, writes_files=False))
-            job = replace(job, spec=_in_exact_format(spec, plan.schema), writes_files=True)
-            return self._runner.run_query(job, plan, self._monitor)
+            job = replace(job, spec=_with_lossless_format(spec, plan.schema), writes_files=True)
+            return self._job_runner.run_query(job, plan, self._monitor)
 
-        return self._storage.table(name, self._staging, write)[0]
+        table, _ = self._storage.create_table(name, self._staging, write)
+        return table
 
-    def _query_of(self, statement: Statement) -> str:
-        if statement.kind == "ShowTables":
-            kinds = dict.fromkeys(self._inputs, "input") | self.catalog.kinds
-            return listing(["table_name", "table_type"], sorted(kinds.items()))
-        return statement.text if statement.has_result else statement.query
+    # -- CREATE ----------------------------------------------------------------------------
 
-    def _may_create(self, name: str, statement: Statement) -> bool:
-        """False if the name exists, and ``IF NOT EXISTS`` leaves it at that."""
-        tree, is_view = statement.tree, statement.kind == "CreateView"
-        known, kind = self.catalog.find(name)
-        if kind is None or (kind == "view" and known != name and not statement.stores_rows):
+    def _should_create(self, name: str, statement: Statement) -> bool:
+        """Return ``False`` if ``IF NOT EXISTS`` applies. Raises ``QueryError`` on a conflict."""
+        existing_name, kind = self.catalog.find(name)
+        if kind is None:
             return True
-        if kind not in _DROPPED_KINDS["View" if is_view else "Table"] or known != name:
+        differs_in_case = existing_name != name
+        if differs_in_case and kind == "view" and not statement.stores_rows:
+            return True  # only two views may have names that differ just in case
+
+        tree = statement.tree
+        object_type = "View" if statement.kind == "CreateView" else "Table"
+        if differs_in_case or kind not in _KINDS_BY_OBJECT_TYPE[object_type]:
             article = "an" if kind == "input" else "a"
-            problem = f"{known} is {article} {kind} of the context"
+            problem = f"{existing_name} is {article} {kind} of the context"
             syntax.refuse(tree["name"], f"{problem}: use another name, or drop it first")
         if tree["or_replace"] or tree.get("or_alter"):
             return True
@@ -121,74 +136,118 @@ class SqlCall:
         return False
 
     def _create_table(self, name: str, statement: Statement) -> None:
+        """Create a table or a materialized view."""
         if statement.kind == "CreateTable":
-            entry = Entry(self.stored(name, statement.query), "table")
-        else:  # read through the view, which may rename its columns
+            entry = CatalogEntry(self.materialize(name, statement.query), "table")
+        else:
+            # The rows are read through the view, because a view can rename its query's columns.
             script = f"{statement.text}\n; {all_of(name)}"
-            entry = Entry(self.stored(name, script), "materialized view")
-        self.catalog = self.catalog.without([name]).adding([entry])
+            entry = CatalogEntry(self.materialize(name, script), "materialized view")
+        self.catalog = self.catalog.without([name]).with_entries([entry])
         self._inputs[name] = entry.input
 
+    def _create_view(self, name: str, statement: Statement) -> None:
+        if name in self.catalog.entries:  # the view replaces a materialized view
+            self._remove([name])
+        views = self.catalog.views.adding(name, statement)
+        self.catalog = replace(self.catalog, views=views)
+        self._check_view(name)
+
+    # -- DROP ------------------------------------------------------------------------------
+
     def _drop(self, tree: syntax.Node) -> None:
-        what = syntax.keywords(tree["object_type"])
-        if (kinds := _DROPPED_KINDS.get(tree["object_type"])) is None:
-            syntax.refuse(tree, f"DROP {what} is not supported: a context has tables and views")
-        names = set()
-        for given in tree["names"]:
-            written = syntax.defined_name(given)
-            name, kind = self.catalog.find(written)
-            if kind is None or (name != written and (kind == "view" or written != name.lower())):
-                if not tree["if_exists"]:
-                    syntax.refuse(given, f"there is no {what.lower()} {written}: see SHOW TABLES")
-            elif kind in kinds:
-                names |= {name, written}
-            elif kind != "input" or not tree["if_exists"]:
-                other = "VIEW" if kind in _DROPPED_KINDS["View"] else "TABLE"
-                syntax.refuse(given, f"there is no {what.lower()} {written}: use DROP {other}")
-        readers = self.catalog.views.readers_of(names)
+        keyword = syntax.keywords(tree["object_type"])
+        if tree["object_type"] not in _KINDS_BY_OBJECT_TYPE:
+            syntax.refuse(tree, f"DROP {keyword} is not supported: a context has tables and views")
+        names: set[str] = set()
+        for name_node in tree["names"]:
+            names |= self._resolve_drop_target(tree, name_node, keyword)
+
+        dependent_views = self.catalog.views.readers_of(names)
+        # A plain DROP TABLE keeps its views, because a table is often dropped to be created again.
         if tree["cascade"]:
-            names.update(readers)
-        elif what != "TABLE" or tree["restrict"]:  # a table is often dropped to be created again
-            for view in (view for view in readers if view not in names):
-                syntax.refuse(tree, f"the view {view} reads {readers[view]}: drop both, or CASCADE")
+            names.update(dependent_views)
+        elif keyword != "TABLE" or tree["restrict"]:
+            for view, source in dependent_views.items():
+                if view not in names:
+                    syntax.refuse(tree, f"the view {view} reads {source}: drop both, or CASCADE")
         self._remove(list(names))
 
+    def _resolve_drop_target(
+        self, tree: syntax.Node, name_node: syntax.Node, keyword: str
+    ) -> set[str]:
+        """Return one name of a ``DROP``, in the catalog's spelling and in the statement's.
+
+        The set is empty if ``IF EXISTS`` skips the name. Raises ``QueryError``.
+        """
+        sql_name = syntax.defined_name(name_node)
+        catalog_name, kind = self.catalog.find(sql_name)
+        problem = f"there is no {keyword.lower()} {sql_name}"
+        # SQL lowercases an unquoted name, which then also matches an entry such as "Orders".
+        matches_in_lowercase = kind != "view" and sql_name == catalog_name.lower()
+        exists = kind is not None and (sql_name == catalog_name or matches_in_lowercase)
+        if not exists:
+            if tree["if_exists"]:
+                return set()
+            syntax.refuse(name_node, f"{problem}: see SHOW TABLES")
+        if kind not in _KINDS_BY_OBJECT_TYPE[tree["object_type"]]:
+            if kind == "input" and tree["if_exists"]:
+                return set()
+            right_keyword = "VIEW" if kind in _KINDS_BY_OBJECT_TYPE["View"] else "TABLE"
+            syntax.refuse(name_node, f"{problem}: use DROP {right_keyword}")
+        return {catalog_name, sql_name}
+
     def _remove(self, names: list[str]) -> None:
-        for name in filter(self._is_kept, names):
-            del self._inputs[name]
+        for name in names:
+            if self._is_from_catalog(name):
+                del self._inputs[name]
         self.catalog = self.catalog.without(names)
 
-    def _is_kept(self, name: str) -> bool:
-        """Whether the call reads an entry of the context, and not data of its own, by this name."""
-        entry, given = self.catalog.entries.get(name), self._inputs.get(name)
-        return entry is not None and given is not None and entry.input.sources is given.sources
+    def _is_from_catalog(self, name: str) -> bool:
+        """Return whether ``name`` refers to a catalog entry, and not to the call's own data."""
+        if name not in self.catalog.entries or name not in self._inputs:
+            return False
+        return self.catalog.entries[name].input.sources is self._inputs[name].sources
+
+    # -- planning --------------------------------------------------------------------------
+
+    def _query_of(self, statement: Statement) -> str:
+        """Return the query that computes the rows which ``statement`` returns or stores."""
+        if statement.kind == "ShowTables":
+            kinds = dict.fromkeys(self._inputs, "input") | self.catalog.kinds
+            return listing(["table_name", "table_type"], sorted(kinds.items()))
+        if statement.has_result:
+            return statement.text
+        return statement.query
 
     def _job_for(self, query: str) -> SqlJob:
-        """A query depends only on the entries that it names."""
-        views = tuple(self.catalog.views.needed_by(query).values())
+        """Build the job of ``query``, which depends only on the views and entries that it names."""
+        view_statements = tuple(self.catalog.views.needed_by(query).values())
         inputs = []
-        for name, given in self._inputs.items():
-            if not self._is_kept(name):
-                inputs.append(given)
-            elif is_mentioned(name, [*views, query]):
-                self.catalog.entries[name].checked()
-                inputs.append(given)
-        sources = (source for given in inputs for source in given.sources[:1])
-        all_sources = tuple(dict.fromkeys([*self._job.spec.inputs, *sources]))
-        spec = replace(self._job.spec, inputs=all_sources).with_inputs(tuple(inputs))
-        return replace(self._job, text=query, views=views, spec=spec)
+        sources = list(self._job.spec.inputs)
+        for name, named_input in self._inputs.items():
+            if self._is_from_catalog(name):
+                if not is_mentioned(name, [*view_statements, query]):
+                    continue
+                self.catalog.entries[name].check_working_directory()
+            inputs.append(named_input)
+            sources += named_input.sources[:1]
+        distinct_sources = tuple(dict.fromkeys(sources))
+        spec = replace(self._job.spec, inputs=distinct_sources).with_inputs(tuple(inputs))
+        return replace(self._job, text=query, views=view_statements, spec=spec)
 
     def _plan(self, job: SqlJob) -> QueryPlan:
-        with self._blaming_views(job):
-            return planning.plan_query(job, self._runner.cache)
+        with self._report_invalid_view(job):
+            return planning.plan_query(job, self._job_runner.input_cache)
 
     def _check_view(self, name: str) -> None:
+        """Raise ``QueryError`` unless a query of all rows of the view can be planned."""
         job = replace(self._job_for(all_of(name)), writes_files=False)
-        planning.plan_query(job, self._runner.cache)
+        planning.plan_query(job, self._job_runner.input_cache)
 
     @contextmanager
-    def _blaming_views(self, job: SqlJob) -> Iterator[None]:
-        """If the block cannot plan ``job`` because of a view, the error names that view."""
+    def _report_invalid_view(self, job: SqlJob) -> Iterator[None]:
+        """If the block cannot plan ``job`` because of a view, raise an error that names it."""
         try:
             yield
         except QueryError:
@@ -196,26 +255,31 @@ class SqlCall:
                 try:
                     self._check_view(name)
                 except QueryError as error:
+                    cause = str(error).removeprefix("invalid query: ")
                     raise QueryError(
                         f"the view {name} is invalid in this call, which needs its inputs and "
-                        f"udfs; in its statement: {str(error).removeprefix('invalid query: ')}"
+                        f"udfs; in its statement: {cause}"
                     ) from error
             raise
 
 
-def _in_exact_format(spec: JobSpec, schema: pa.Schema) -> JobSpec:
-    """Queries scan Parquet fastest, but only Arrow's own format keeps every type."""
+def _with_lossless_format(spec: JobSpec, schema: pa.Schema) -> JobSpec:
+    """Choose a table's format: Parquet is fastest to scan, but only Arrow IPC keeps every type."""
     schema = physical_schema(schema, ())
-    try:
-        is_exact = not check_writable(schema, (), "parquet", "none")
-    except OutputError:
-        is_exact = False
-    if is_exact:
+    if _parquet_keeps_types(schema):
         spec = replace(spec, output_format="parquet", compression=None)
     else:
         spec = replace(spec, output_format="arrow", compression="lz4")
     try:
         result_layout(spec, empty_batch(schema))
-    except FunctionError as error:  # two columns have one name
+    except FunctionError as error:  # two columns have the same name
         raise QueryError(f"invalid query: {error}") from error
     return spec
+
+
+def _parquet_keeps_types(schema: pa.Schema) -> bool:
+    try:
+        notes_on_changed_types = check_writable(schema, (), "parquet", "none")
+    except OutputError:
+        return False
+    return not notes_on_changed_types

@@ -1,12 +1,17 @@
-"""The files that a context owns: its tables, and its copies of data that was not in files."""
+"""The files that a context owns: its tables, and its *staged* inputs.
+
+Workers read only files, so data in memory, in Ray or in Dask is first written to files (staged).
+After each call, the context deletes the files that its catalog does not refer to.
+"""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
+from typing import NamedTuple
 
-from pyarrow.fs import FileSelector
+from pyarrow.fs import FileInfo, FileSelector, FileSystem
 
 from laminar.batch.request.distributed_input import engine_of
 from laminar.batch.request.inputs import Data, with_staged
@@ -22,86 +27,113 @@ from laminar.io.write.block_files import REMEDY, block_folder
 from laminar.io.write.temporary_folder import temporary_folder
 
 
+class _FileGroup(NamedTuple):
+    """Files that were written together, and are deleted together."""
+
+    first_sources: set[str]
+    """The first path of each input in the group, which identifies that input."""
+    cleanup: ExitStack
+    """Deletes the files when it is closed."""
+
+
 class Storage:
-    """Files stay until :meth:`keep_only` no longer lists their input."""
+    """Creates the files of a context, and keeps them until :meth:`keep_only` omits their input."""
 
-    def __init__(self, workers: WorkerOptions, staging: Name | None) -> None:
-        self._workers = workers
-        self.staging = None if staging is None else os.fspath(staging)
-        if self.staging and not is_uri(self.staging):
-            self.staging = os.path.abspath(self.staging)
-        self._owned: list[tuple[set[str], ExitStack]] = []
-        """The first source of each input in a group of files, and what deletes that group."""
+    def __init__(self, worker_options: WorkerOptions, staging: Name | None) -> None:
+        self._worker_options = worker_options
+        if staging is not None:
+            staging = os.fspath(staging)
+            if staging and not is_uri(staging):
+                staging = os.path.abspath(staging)
+        self._default_staging = staging
+        self._file_groups: list[_FileGroup] = []
 
-    def staged(
+    def stage(
         self,
-        named: Sequence[NamedInput],
+        inputs: Sequence[NamedInput],
         data: Mapping[str, Data],
         staging: Name | None,
         out: Name | None = None,
     ) -> tuple[NamedInput, ...]:
-        """``named`` with files for the ``data`` that is in memory, in Ray or in Dask."""
-        with ExitStack() as files:
-            if out is None and any(map(engine_of, data.values())):
-                out = files.enter_context(temporary_folder()) / "out"
-            inputs = with_staged(
-                named,
+        """Write the ``data`` that is not in files, and return ``inputs`` with the new files."""
+        with ExitStack() as cleanup:
+            if out is None and has_distributed_data(data):
+                out = cleanup.enter_context(temporary_folder()) / "out"
+            staged_inputs = with_staged(
+                inputs,
                 data,
-                files,
+                cleanup,
                 out=out,
-                staging=staging or self.staging,
-                on=self._workers.on,
-                scheduler=self._workers.scheduler,
+                staging=staging or self._default_staging,
+                on=self._worker_options.on,
+                scheduler=self._worker_options.scheduler,
             )
-            self._own([new for old, new in zip(named, inputs, strict=True) if new != old], files)
-        return inputs
+            written_inputs = []
+            for original, staged in zip(inputs, staged_inputs, strict=True):
+                if staged != original:
+                    written_inputs.append(staged)
+            self._take_ownership(written_inputs, cleanup)
+        return staged_inputs
 
-    def table(
+    def create_table(
         self, name: str, staging: Name | None, write: Callable[[str], Summary]
     ) -> tuple[NamedInput, Summary]:
-        """Have ``write`` publish a job's output in a new folder.
+        """Call ``write`` to run a job into a new folder; return the table and the job's summary.
 
-        The input lists each file, so that a deleted one is an error and not a smaller table.
+        The table lists each file, so that a deleted file is an error and not a smaller table.
         """
-        staging = staging or self.staging
-        if self._workers.on is not None and not staging:
+        staging = staging or self._default_staging
+        if self._worker_options.on is not None and not staging:
             raise ConfigError(f"on a cluster, the rows of {name!r} need shared storage: {REMEDY}")
-        with ExitStack() as files:
-            creating = block_folder(os.fspath(staging), "table") if staging else temporary_folder()
-            folder = below(str(files.enter_context(creating)), "rows")
+        with ExitStack() as cleanup:
+            if staging:
+                parent = str(cleanup.enter_context(block_folder(os.fspath(staging), "table")))
+            else:
+                parent = str(cleanup.enter_context(temporary_folder()))
+            folder = below(parent, "rows")
             summary = write(folder)
-            table = NamedInput(name, _files_in(folder), (), InputOptions())
+            table = NamedInput(name, _list_part_files(folder), (), InputOptions())
             if not table.sources:
                 raise FunctionError(
                     f"the table {name!r} would have no columns: return empty data instead of None"
                 )
-            self._own([table], files)
+            self._take_ownership([table], cleanup)
         return table, summary
 
     def keep_only(self, inputs: Iterable[NamedInput]) -> None:
-        """Delete the files of all other inputs."""
+        """Delete each group of files that none of ``inputs`` needs."""
         needed = _first_sources(inputs)
-        owned, self._owned = self._owned, []
-        with ExitStack() as deleting:
-            for sources, files in owned:
-                if needed.isdisjoint(sources):
-                    deleting.push(files)
+        groups = self._file_groups
+        self._file_groups = []
+        with ExitStack() as deletions:  # runs all deletions even if one fails
+            for group in groups:
+                if needed.isdisjoint(group.first_sources):
+                    deletions.push(group.cleanup)
                 else:
-                    self._owned.append((sources, files))
+                    self._file_groups.append(group)
 
-    def _own(self, inputs: Iterable[NamedInput], files: ExitStack) -> None:
-        self._owned.append((_first_sources(inputs), files.pop_all()))
+    def _take_ownership(self, inputs: Iterable[NamedInput], cleanup: ExitStack) -> None:
+        self._file_groups.append(_FileGroup(_first_sources(inputs), cleanup.pop_all()))
+
+
+def has_distributed_data(data: Mapping[str, Data]) -> bool:
+    """Return whether ``data`` includes a Ray Dataset or a Dask DataFrame."""
+    return any(map(engine_of, data.values()))
 
 
 def _first_sources(inputs: Iterable[NamedInput]) -> set[str]:
-    return {given.sources[0] for given in inputs if given.sources}
+    return {named_input.sources[0] for named_input in inputs if named_input.sources}
 
 
-def _files_in(folder: str) -> tuple[str, ...]:
+def _list_part_files(folder: str) -> tuple[str, ...]:
     try:
-        listed = on_filesystem(folder, lambda files, path: files.get_file_info(FileSelector(path)))
+        files = on_filesystem(folder, _list_folder)
     except OSError as error:
         raise OutputError(f"cannot list {display_name(folder)}: {reason(error)}") from error
-    names = (file.base_name for file in listed)
-    parts = sorted((name for name in names if name.startswith("part-")), key=natural_key)
-    return tuple(below(folder, name) for name in parts)
+    names = [file.base_name for file in files if file.base_name.startswith("part-")]
+    names.sort(key=natural_key)
+    return tuple(below(folder, name) for name in names)
+
+
+def _list_folder(filesystem: FileSystem, path: str) -> list[FileInfo]:
+    return filesystem.get_file_info(FileSelector(path))

@@ -1,4 +1,8 @@
-"""The pools of a context, in a background thread that synchronous code waits for."""
+"""The worker pools of a context, and the background thread that runs their event loop.
+
+The pools are asynchronous, but a context's methods are not: each call submits its job to the
+background thread and waits. A context may have two pools, for queries and for functions.
+"""
 
 from __future__ import annotations
 
@@ -29,50 +33,58 @@ THREAD_NAME: Final = "laminar-context"
 
 
 @dataclass(slots=True)
-class _Layout:
-    """Workers of one size. On a cluster they are reserved before the pool starts them."""
+class _WorkerSet:
+    """Workers of one size. On a cluster, they are reserved before their pool starts them."""
 
     size: WorkerSize
     host: Host
-    kept: ExitStack = field(default_factory=ExitStack)
+    cleanup: ExitStack = field(default_factory=ExitStack)
+    """Stops the pool and releases the reservation when it is closed."""
     pool: Pool | None = None
+    """The pool, from the first use of these workers."""
+
+    @property
+    def has_failed(self) -> bool:
+        return self.pool is not None and self.pool.failure is not None
 
 
-class Workers:
-    """One thread at a time may use it."""
+class WorkerPools:
+    """One lazily started pool for each ``Sizing``. Only one thread at a time may use the pools."""
 
     def __init__(self, options: WorkerOptions) -> None:
         self._options = options
-        self._layouts: dict[Sizing, _Layout] = {}
-        self._kept = ExitStack()
+        self._worker_sets: dict[Sizing, _WorkerSet] = {}
+        self._thread_cleanup = ExitStack()
         self._portal: BlockingPortal | None = None
         self._thread: threading.Thread | None = None
 
-    @property
-    def is_calling(self) -> bool:
-        """Whether the caller runs in the background thread, as a progress callback does."""
+    def is_background_thread(self) -> bool:
+        """Return whether the caller runs in the pools' thread, as a progress callback does."""
         return threading.current_thread() is self._thread
 
-    def size(self, sizing: Sizing) -> WorkerSize:
-        """Reserve such workers, unless that is done, and return their size.
+    def reserve(self, sizing: Sizing) -> WorkerSize:
+        """Reserve workers for ``sizing``, unless working ones exist, and return their size.
 
         Raises :class:`~laminar.errors.ConfigError` and :class:`~laminar.errors.WorkerError`.
         """
-        known = self._layouts.get(sizing)
-        if known and known.pool and known.pool.failure is not None:
-            self._layouts.pop(sizing).kept.close()
-        if sizing not in self._layouts:
-            if self._options.on is not None:  # the others would hold the cluster's cores
-                self.stop()
-            if cluster := open_cluster(self._options, sizing, is_elastic=True):
-                self._layouts[sizing] = _Layout(cluster.size, cluster)
-                self._layouts[sizing].kept.callback(cluster.close)
-            else:
-                size = sizing.on_this_machine()
-                self._layouts[sizing] = _Layout(
-                    size, LocalHost(size.workers, self._options.network)
-                )
-        return self._layouts[sizing].size
+        existing = self._worker_sets.get(sizing)
+        if existing is not None:
+            if not existing.has_failed:
+                return existing.size
+            del self._worker_sets[sizing]
+            existing.cleanup.close()
+
+        if self._options.on is not None:
+            self.stop()  # workers of another size would hold the cluster's cores
+        cluster = open_cluster(self._options, sizing, is_elastic=True)
+        if cluster:
+            worker_set = _WorkerSet(cluster.size, cluster)
+            worker_set.cleanup.callback(cluster.close)
+        else:
+            size = sizing.on_this_machine()
+            worker_set = _WorkerSet(size, LocalHost(size.workers, self._options.network))
+        self._worker_sets[sizing] = worker_set
+        return worker_set.size
 
     def run(
         self,
@@ -81,41 +93,49 @@ class Workers:
         work: Callable[[Pool], Awaitable[T]],
         on_wait: Callable[[], None] | None = None,
     ) -> T:
-        """Await ``work`` with the workers that :meth:`size` has reserved; Ctrl-C cancels it.
+        """Run ``work`` on the pool that was reserved for ``sizing``, and wait; Ctrl-C cancels it.
 
-        If they have yet to start, they import ``modules``.
+        Workers that have yet to start import ``modules``. The calling thread calls ``on_wait``
+        periodically while it waits.
         """
-        layout = self._layouts[sizing]
-        if self._portal is None:
-            self._portal = self._kept.enter_context(start_blocking_portal(name=THREAD_NAME))
-            self._thread = self._portal.call(threading.current_thread)
-        if layout.pool is None:
-            opening = open_pool(layout.host, layout.size, modules, self._options.capacity_timeout_s)
-            layout.pool = layout.kept.enter_context(
-                self._portal.wrap_async_context_manager(opening)
-            )
-        ended = threading.Event()
+        worker_set = self._worker_sets[sizing]
+        portal = self._ensure_thread()
+        if worker_set.pool is None:
+            timeout_s = self._options.capacity_timeout_s
+            async_pool = open_pool(worker_set.host, worker_set.size, modules, timeout_s)
+            blocking_pool = portal.wrap_async_context_manager(async_pool)
+            worker_set.pool = worker_set.cleanup.enter_context(blocking_pool)
+        work_ended = threading.Event()
 
-        async def until_ended(pool: Pool) -> T:
+        async def run_work(pool: Pool) -> T:
             try:
                 return await work(pool)
             finally:
-                ended.set()
+                work_ended.set()
 
         try:
-            return cast("T", call_in(self._portal, partial(until_ended, layout.pool), on_wait))
+            return cast("T", call_in(portal, partial(run_work, worker_set.pool), on_wait))
         finally:
-            ended.wait(CANCEL_MAX_S)
+            work_ended.wait(CANCEL_MAX_S)
+
+    def _ensure_thread(self) -> BlockingPortal:
+        if self._portal is None:
+            portal_manager = start_blocking_portal(name=THREAD_NAME)
+            self._portal = self._thread_cleanup.enter_context(portal_manager)
+            self._thread = self._portal.call(threading.current_thread)
+        return self._portal
 
     def stop(self) -> None:
-        """Stop all workers; the next call starts new ones."""
-        while self._layouts:
-            self._layouts.popitem()[1].kept.close()
+        """Stop all workers. The next call starts new workers."""
+        while self._worker_sets:
+            _, worker_set = self._worker_sets.popitem()
+            worker_set.cleanup.close()
 
     def close(self) -> None:
-        """Also end the thread. The garbage collector may call this, in any thread."""
+        """Stop all workers and the background thread."""
         if threading.current_thread().name == THREAD_NAME:
+            # The garbage collector may call this in any thread, and a loop cannot wait for itself.
             threading.Thread(target=self.close).start()
             return
-        with self._kept:
+        with self._thread_cleanup:
             self.stop()

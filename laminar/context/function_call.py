@@ -1,0 +1,140 @@
+"""One call of ``Context.map_partitions``, from its arguments to its result.
+
+Every call is a job that writes files. They go to the user's ``out``, to a new table of the context
+(``into``), or to a temporary folder that the returned reader reads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from functools import partial
+
+import pyarrow as pa
+
+from laminar.batch.output.results import read_result
+from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.inputs import (
+    STREAM,
+    Data,
+    with_options,
+)
+from laminar.batch.request.options import (
+    CallOptions,
+    Columns,
+    Name,
+    PerInput,
+    ReadOptions,
+    WriteOptions,
+)
+from laminar.batch.request.spec import NamedInput
+from laminar.batch.summary import Summary
+from laminar.compute.function import PackedFunction
+from laminar.compute.keys import with_keys
+from laminar.context.catalog import CatalogEntry
+from laminar.context.function_inputs import resolve_function_inputs
+from laminar.context.state import ContextState
+from laminar.errors import ConfigError
+from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query.statements import all_of
+
+
+@dataclass(slots=True, kw_only=True)
+class FunctionCall:
+    """The arguments of :meth:`laminar.Context.map_partitions`, and the context on which they run.
+
+    Raises ``ConfigError`` if the options of the output conflict.
+    """
+
+    state: ContextState
+    monitor: Monitor
+    function: Callable[..., object]
+    inputs: Mapping[str, Data] | Sequence[str] | None
+    by: PerInput[Columns]
+    out: Name | None
+    into: str | None
+    broadcast: Columns | Mapping[str, Data]
+    partitions: int | None
+    resume: bool
+    call_options: CallOptions
+    read_options: ReadOptions
+    write_options: WriteOptions
+
+    def __post_init__(self) -> None:
+        options = self.write_options
+        if self.out is None and (options.table or options.partition_by or options.append):
+            raise ConfigError("table, partition_by and append require out")
+        if self.into is not None and (self.out is not None or not self.state.is_persistent):
+            raise ConfigError("into names a table of a laminar.Context, and excludes out")
+        if self.out is None:
+            # Tables and returned results use Arrow IPC, the only format that keeps every type.
+            default_compression = None if self.into is None else "lz4"
+            compression = options.compression or default_compression
+            self.write_options = replace(options, output_format="arrow", compression=compression)
+
+    def run(self, result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader:
+        """Run the call. The rows of a returned reader are in files that ``result_cleanup`` owns."""
+        state = self.state
+        if self.into is not None:
+            replaceable = ("input", "table") if self.write_options.overwrite else ()
+            state.catalog.check_available(self.into, replaceable, "drop it, or pass overwrite=True")
+        resolved = resolve_function_inputs(state.catalog, self.inputs, self.by, self.broadcast)
+        inputs = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
+        inputs = with_options(inputs, self.read_options.given)
+        inputs = with_keys(inputs, self.by, resolved.broadcast_names)
+        if self.resume and not self._is_resumable(inputs):
+            raise ConfigError("resume requires out, and inputs that are files: write them first")
+        function = PackedFunction.of(self.function, [named_input.name for named_input in inputs])
+        run_into = partial(self._run_job, function, inputs, resolved.data)
+
+        if self.out is not None:
+            return run_into(self.out)
+        if self.into is not None:
+            staging = self.read_options.staging
+            table, summary = state.storage.create_table(self.into, staging, run_into)
+            state.catalog = state.catalog.with_entries([CatalogEntry(table, "table")])
+            return summary
+        folder = result_cleanup.enter_context(temporary_folder())
+        run_into(folder)
+        return read_result(folder, result_cleanup)
+
+    def _is_resumable(self, inputs: Sequence[NamedInput]) -> bool:
+        if self.out is None:
+            return False
+        return all(STREAM not in named_input.sources for named_input in inputs)
+
+    def _run_job(
+        self,
+        function: PackedFunction,
+        inputs: tuple[NamedInput, ...],
+        data: Mapping[str, Data],
+        folder: Name,
+    ) -> Summary:
+        """Put all inputs in files, and run the job that writes the results to ``folder``."""
+        job_runner = self.state.job_runner
+        spec = job_runner.build_spec(
+            inputs, self.partitions, job_runner.function_sizing, folder, self.write_options
+        )
+        staged_inputs = self.state.stage_inputs(inputs, data, self.read_options.staging, self.out)
+        file_inputs = [self._materialize_if_view(named_input) for named_input in staged_inputs]
+        spec = replace(spec.with_inputs(tuple(file_inputs)), resume=self.resume)
+        return job_runner.run_function(
+            spec,
+            function,
+            self.monitor,
+            writes_files=self.out is not None or self.into is not None,
+            call_options=self.call_options,
+            is_resumable=self._is_resumable(inputs),
+        )
+
+    def _materialize_if_view(self, named_input: NamedInput) -> NamedInput:
+        """Write the rows of a view to files, which last until the call ends."""
+        name = named_input.name
+        is_view = named_input.sources == (STREAM,) and name in self.state.catalog.views.names
+        if not is_view:
+            return named_input
+        query = all_of(name)
+        staging = self.read_options.staging
+        runner = self.state.prepare_catalog_query(query, self.monitor, staging=staging)
+        return replace(named_input, sources=runner.materialize(name, query).sources)

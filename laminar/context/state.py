@@ -1,0 +1,103 @@
+"""The state that lasts from one call of a context to the next: catalog, storage and workers.
+
+Queries, functions and ``register`` prepare the user's data in the same two steps. They first
+*describe* it as named inputs, so that their arguments can be checked without reading any rows, and
+then *stage* the data that is not in files.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.inputs import (
+    Data,
+    input_names,
+    reading_inputs,
+)
+from laminar.batch.request.options import (
+    Name,
+    ReadOptions,
+    WorkerOptions,
+    WriteOptions,
+)
+from laminar.batch.request.spec import NamedInput
+from laminar.context.catalog import Catalog, CatalogEntry
+from laminar.context.runner import JobRunner
+from laminar.context.storage import Storage, has_distributed_data
+from laminar.io.input_options import InputOptions
+
+if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
+    from laminar.context.statement_runner import StatementRunner
+
+
+class ContextState:
+    """The catalog, storage and job runner of a context. Only one call at a time may use them."""
+
+    def __init__(
+        self, worker_options: WorkerOptions, read_options: ReadOptions, *, is_persistent: bool
+    ) -> None:
+        self.is_persistent = is_persistent
+        """False for the single call of ``laminar.sql`` or ``laminar.map_partitions``."""
+        self.catalog = Catalog()
+        self.job_runner = JobRunner(worker_options, is_persistent=is_persistent)
+        self.storage = Storage(worker_options, read_options.staging)
+        self._runs_on_ray = worker_options.on == "ray"
+        self._default_read_options: dict[str, Any] = {}
+        """The context's read options that are not per input, and so apply to later inputs too."""
+        for option, value in read_options.given.items():
+            if not isinstance(value, Mapping):
+                self._default_read_options[option] = value
+
+    def describe_inputs(self, data: Mapping[str, Data]) -> tuple[NamedInput, ...]:
+        """Describe ``data`` as inputs with the context's read options, without reading it.
+
+        Data that is not in files has the placeholder ``STREAM`` as its source until it is staged.
+        """
+        sources = {name: input_names(value) for name, value in data.items()}
+        return reading_inputs(sources, InputOptions(), **self._default_read_options)
+
+    def stage_inputs(
+        self,
+        inputs: Sequence[NamedInput],
+        data: Mapping[str, Data],
+        staging: Name | None,
+        out: Name | None = None,
+    ) -> tuple[NamedInput, ...]:
+        """Write the ``data`` that is not in files, and return ``inputs`` with the new files."""
+        if self._runs_on_ray and has_distributed_data(data):
+            self.job_runner.pools.stop()  # Ray's own tasks need the cores
+        return self.storage.stage(inputs, data, staging, out)
+
+    def register_inputs(
+        self, inputs: Sequence[NamedInput], data: Mapping[str, Data], staging: Name | None
+    ) -> None:
+        """Stage ``inputs``, and add them to the catalog."""
+        staged_inputs = self.stage_inputs(inputs, data, staging)
+        self.catalog = self.catalog.with_entries(map(CatalogEntry.of_input, staged_inputs))
+
+    def prepare_catalog_query(
+        self,
+        query: str,
+        monitor: Monitor,
+        *,
+        udfs: tuple[object, ...] = (),
+        staging: Name | None = None,
+    ) -> StatementRunner:
+        """Prepare a query on the catalog alone, with default options and no output folder."""
+        from laminar.context.statement_runner import StatementRunner
+        from laminar.query.job import SqlJob
+
+        job_runner = self.job_runner
+        spec = job_runner.build_spec(
+            self.catalog.inputs,
+            partitions=None,
+            sizing=job_runner.query_sizing,
+            out=os.devnull,
+            write_options=WriteOptions(),
+        )
+        job = SqlJob.of(query, spec, writes_files=False, functions=udfs)
+        job = job_runner.reserve_query_workers(job)
+        return StatementRunner(job, self.catalog, job_runner, self.storage, staging, monitor)
