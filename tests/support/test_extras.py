@@ -14,7 +14,7 @@ from packaging.requirements import Requirement
 import laminar
 from laminar.support.extras import install_command
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
 
 
