@@ -7,6 +7,8 @@ import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from laminar.errors import ConfigError
+
 
 def install_command(extra: str) -> str:
     """A command that installs the requirements of ``extra``.
@@ -20,17 +22,29 @@ def install_command(extra: str) -> str:
     except metadata.PackageNotFoundError:
         requirements = []
     marker = re.compile(rf"""extra == ['"]{re.escape(extra)}['"]""")
-    wanted = [it.partition(";")[0].strip() for it in requirements if marker.search(it)]
+    wanted = [line.partition(";")[0].strip() for line in requirements if marker.search(line)]
     if not wanted:
         return f"pip install '.[{extra}]' in a clone of Laminar"
     return shlex.join(["pip", "install", *wanted])
 
 
+def missing_extra(feature: str, extra: str, cause: ImportError) -> ConfigError:
+    """The error to raise when ``feature`` cannot import a library of ``extra``."""
+    return ConfigError(f"{_requirement(feature, extra)} ({cause})")
+
+
 @contextmanager
 def imports_of(extra: str) -> Iterator[None]:
-    """Add the remedy to the error of an import that needs ``extra``."""
+    """Add the remedy to the error of a package's own imports.
+
+    The error stays an ``ImportError``, which programs catch around an optional import.
+    """
     try:
         yield
     except ModuleNotFoundError as error:
-        error.add_note(f"This requires the extra `{extra}`: {install_command(extra)}")
+        error.add_note(_requirement("This", extra))
         raise
+
+
+def _requirement(feature: str, extra: str) -> str:
+    return f"{feature} requires the extra `{extra}`: {install_command(extra)}"

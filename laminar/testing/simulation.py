@@ -28,7 +28,7 @@ from typing import Any, Generic, TypeVar
 import anyio
 
 from laminar.errors import ConfigError
-from laminar.support.extras import install_command
+from laminar.support.extras import missing_extra
 from laminar.testing.faults import NO_FAULTS, FaultCounts, Faults
 from laminar.testing.network import SimulatedNetwork
 from laminar.testing.trace import Trace
@@ -147,7 +147,7 @@ def _load_trio() -> tuple[ModuleType, ModuleType]:
         import trio.testing
         from trio._core import _run
     except ImportError as error:
-        raise ConfigError(f"simulations require trio: {install_command('testing')}") from error
+        raise missing_extra("a simulation", "testing", error) from error
     # trio has no public API for deterministic scheduling; Hypothesis uses the same hook.
     if not (hasattr(_run, "_r") and hasattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING")):
         raise ConfigError(

@@ -22,7 +22,9 @@ def test_a_store_is_returned_unchanged(tmp_path):
 
 def test_a_bucket_requires_obstore(monkeypatch):
     monkeypatch.setitem(sys.modules, "obstore", None)
-    with pytest.raises(ConfigError, match=r"s3://bucket requires obstore.*pip install .*'obstore"):
+    with pytest.raises(
+        ConfigError, match=r"s3://bucket requires the extra `objects`: pip install .*'obstore"
+    ):
         open_store("s3://bucket")
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from laminar.errors import ConfigError
 from laminar.hosting.agents.capacity import IMPATIENT, Patience
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions
-from laminar.support.extras import install_command
+from laminar.support.extras import missing_extra
 
 if TYPE_CHECKING:
     from laminar.hosting.agents.remote import Cluster, RemoteHost
@@ -84,5 +84,5 @@ def cluster_host(
         else:
             raise ConfigError(f"--on must be one of {', '.join(KINDS)}, got {on!r}")
     except ImportError as error:
-        raise ConfigError(f"{on} requires an extra ({install_command(on)}): {error}") from error
+        raise missing_extra(on, on, error) from error
     return RemoteHost(cluster, advertise, options=options, patience=patience)

@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
-from laminar.errors import ConfigError, LaminarError, OutputError
+from laminar.errors import LaminarError, OutputError
 from laminar.io.commit.replacement import LiveFile, Removal
 from laminar.io.library_errors import library_reason
 from laminar.io.naming import IN_A_TABLE
@@ -28,7 +28,7 @@ from laminar.io.target import File, Target
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.retries import with_retries
 from laminar.support.backoff import backoff_s
-from laminar.support.extras import install_command
+from laminar.support.extras import missing_extra
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -85,9 +85,7 @@ def table_errors(writing: OutputOptions) -> Iterator[None]:
         yield
     except ImportError as error:
         extra = name.partition(":")[0]
-        raise ConfigError(
-            f"{name} requires the extra `{extra}` ({install_command(extra)}): {error}"
-        ) from error
+        raise missing_extra(name, extra, error) from error
     except LaminarError:
         raise
     except Exception as error:  # they have no common base class

@@ -6,9 +6,8 @@ import random
 
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.config import EtcdConfig
-from laminar.errors import ConfigError
 from laminar.model import NodeId
-from laminar.support.extras import install_command
+from laminar.support.extras import missing_extra
 
 
 async def published(config: EtcdConfig) -> dict[NodeId, str]:
@@ -24,9 +23,7 @@ async def published(config: EtcdConfig) -> dict[NodeId, str]:
         from laminar.cluster.etcd.snapshot import read_all
         from laminar.cluster.etcd.statistics import EtcdCounters
     except ImportError as error:
-        raise ConfigError(
-            f"etcd requires the extra `etcd` ({install_command('etcd')}): {error}"
-        ) from error
+        raise missing_extra("etcd", "etcd", error) from error
     counters = EtcdCounters()
     async with EtcdClient(config, None, random.Random(), counters) as client:
         found = await read_all(client, Layout(config.prefix), config.page_keys_max, counters)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from laminar.errors import ConfigError
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.bucket import Bucket
-from laminar.support.extras import install_command
+from laminar.support.extras import missing_extra
 from laminar.support.redaction import with_escaped_password
 
 
@@ -32,5 +32,5 @@ def open_bucket(uri: str, *, known: bool = False) -> Bucket:
 
             return AzureBucket(uri, known=known)
     except ImportError as error:
-        raise ConfigError(f"{uri} requires {error.name}: {install_command(extra)}") from error
+        raise missing_extra(uri, extra, error) from error
     raise ConfigError(f"{uri}: unsupported URI scheme for output")

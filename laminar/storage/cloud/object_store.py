@@ -18,7 +18,7 @@ from laminar.storage.cloud.clients import open_obstore
 from laminar.storage.cloud.failures import Failure, by_words
 from laminar.storage.cloud.retries import mark_reached, with_retries
 from laminar.storage.store import Data, check_name, check_same, parts_of
-from laminar.support.extras import install_command
+from laminar.support.extras import missing_extra
 from laminar.support.redaction import without_secrets
 
 T = TypeVar("T")
@@ -41,7 +41,7 @@ class ObjectStore:
             import obstore
             from obstore.exceptions import AlreadyExistsError, BaseError
         except ImportError as error:
-            raise ConfigError(f"{bucket} requires obstore: {install_command('objects')}") from error
+            raise missing_extra(str(bucket), "objects", error) from error
         self._api: Any = obstore
         self._exists: type[Exception] = AlreadyExistsError
         self._failed: tuple[type[Exception], ...] = (BaseError, OSError)

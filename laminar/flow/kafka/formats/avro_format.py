@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.errors import ConfigError, InputError, OutputError
+from laminar.errors import InputError, OutputError
 from laminar.flow.kafka.conversion import convert, interleave
 from laminar.flow.kafka.formats.avro_decoder import RecordDecoder
 from laminar.flow.kafka.formats.avro_encoder import RecordEncoder
@@ -26,7 +26,7 @@ from laminar.flow.kafka.formats.interface import (
     required,
 )
 from laminar.flow.kafka.formats.schema_registry import SchemaRegistry, client_settings
-from laminar.support.extras import install_command
+from laminar.support.extras import missing_extra
 
 _HEADER: Final = struct.Struct("!BI")
 _TOMBSTONE: Final = -1
@@ -111,7 +111,7 @@ def avro(
         import_module("confluent_kafka.schema_registry")
         import_module("fastavro")
     except ImportError as error:
-        raise ConfigError(f"kafka.avro requires {error.name}: {install_command('avro')}") from error
+        raise missing_extra("kafka.avro", "avro", error) from error
     text = json.dumps(dict(writer_schema)) if isinstance(writer_schema, Mapping) else writer_schema
     client = client_settings({"url": registry, **(settings or {})})
     return AvroFormat(as_schema(schema), text, client)

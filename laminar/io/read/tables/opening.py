@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from laminar.errors import ConfigError, InputError, LaminarError
+from laminar.errors import InputError, LaminarError
 from laminar.io.library_errors import library_reason
 from laminar.io.read.tables.versions import TableKind, TableLog, TableVersion, Version
 from laminar.storage.cloud.retries import with_retries
-from laminar.support.extras import install_command
+from laminar.support.extras import missing_extra
 
 T = TypeVar("T")
 
@@ -52,9 +52,7 @@ def guarded(kind: TableKind, table: str, read: Callable[[], T]) -> T:
     try:
         return with_retries(table, read)
     except ImportError as error:
-        raise ConfigError(
-            f"{table} requires an extra ({install_command(kind.lower())}): {error}"
-        ) from error
+        raise missing_extra(table, kind.lower(), error) from error
     except LaminarError:
         raise
     except Exception as error:  # the libraries have no common base class
