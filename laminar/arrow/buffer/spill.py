@@ -6,138 +6,23 @@ import logging
 import mmap
 import os
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from itertools import pairwise
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 from threading import Lock
-from typing import Any, Final
+from typing import Final
 
 import pyarrow as pa
 
 from laminar.arrow.buffer.mapped import MappedFile
-from laminar.arrow.compression.codec import Compressed, Level, compress
-from laminar.arrow.compression.layout import buffer_widths
-from laminar.arrow.compression.rule import CompressionRule
 from laminar.errors import SpillError
 
 _log = logging.getLogger(__name__)
 
-MEASUREMENT_S: Final = 0.25
-"""Write time per measurement. The kernel throttles a writer with pauses of up to 0.2 s."""
-
-COMPRESSED_BYTES_MAX: Final = 64 << 20
-"""A larger block is not compressed, because that copies it."""
-
 PREFETCH_BYTES: Final = 32 << 20
-WRITE_BYTES: Final = 64 << 10
 
 
-class Spill:
-    """Tables in a file without a name, which are read in order through a memory mapping."""
-
-    def __init__(self, folder: Path | None) -> None:
-        self._file = TemporaryFile(dir=folder)  # noqa: SIM115 - closed by close()
-        self._ends = [0]
-
-    @property
-    def size_bytes(self) -> int:
-        """Bytes written so far."""
-        return self._ends[-1]
-
-    def close(self) -> None:
-        """Close the file; tables that were read stay readable."""
-        with suppress(OSError):  # closing retries the write of an append that has already raised
-            self._file.close()
-
-    def append(self, batches: Iterator[pa.RecordBatch]) -> int:
-        """Write one table, of at least one batch, and return its index."""
-        first = next(batches)
-        # Without Arrow's own buffer, each array of a wide table would need the GIL.
-        arrow: Any = pa
-        sink = arrow.BufferedOutputStream(arrow.PythonFile(self._file, "w"), WRITE_BYTES)
-        with pa.ipc.new_stream(sink, first.schema) as writer:
-            writer.write_batch(first)
-            for batch in batches:
-                writer.write_batch(batch)
-        sink.detach()
-        self._file.flush()
-        self._ends.append(self._file.tell())
-        return len(self._ends) - 2
-
-    def prefetch(self) -> None:
-        """Ask the system to load the start of the file into its cache, without waiting for it."""
-        if sys.platform == "linux":
-            with suppress(OSError, ValueError):  # only a hint; another thread may have closed it
-                os.posix_fadvise(self._file.fileno(), 0, PREFETCH_BYTES, os.POSIX_FADV_WILLNEED)
-
-    def read(self) -> tuple[MappedFile, SpilledTables]:
-        """Return the mapping, for releasing pages already read, and all tables in order."""
-        mapped = MappedFile(self._file)
-        parts = [mapped.buffer.slice(start, end - start) for start, end in pairwise(self._ends)]
-        return mapped, SpilledTables(parts)
-
-
-class SpilledTables(Sequence[pa.Table]):
-    """The tables of a spill. Each access builds the arrays of a table again, but copies no rows."""
-
-    def __init__(self, parts: Sequence[pa.Buffer]) -> None:
-        self._parts = parts
-
-    def __len__(self) -> int:
-        return len(self._parts)
-
-    def __getitem__(self, index: Any) -> Any:
-        return pa.ipc.open_stream(self._parts[index]).read_all()
-
-    def __iter__(self) -> Iterator[pa.Table]:
-        # The inherited method would take an ``ArrowIndexError`` for the end.
-        return (self[index] for index in range(len(self)))
-
-
-class DiskCompression:
-    """Applies the compression rule to one disk, whose capacity is the rate of its writes.
-
-    Not thread-safe.
-    """
-
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._rule = CompressionRule()
-        self._written_bytes = 0
-        self._writing_s = 0.0
-
-    def compress(
-        self,
-        buffers: list[bytes | pa.Buffer],
-        size: int,
-        schema: pa.Schema,
-        *,
-        saves_space: bool = False,
-    ) -> Compressed | None:
-        """The compressed form of an IPC stream of ``size`` bytes, if that should be written."""
-        level = Level.ZSTD if saves_space else self._rule.choose(size, self._clock())
-        if not level or size > COMPRESSED_BYTES_MAX:
-            return None
-        result = compress(buffers, buffer_widths(schema), level)
-        self._rule.observe(result)
-        return result if result.worthwhile else None
-
-    @contextmanager
-    def writing(self, size: int) -> Iterator[None]:
-        """Measure a write of ``size`` bytes."""
-        began = self._clock()
-        yield
-        self._written_bytes += size
-        self._writing_s += self._clock() - began
-        if self._writing_s >= MEASUREMENT_S:
-            self._rule.measure(self._written_bytes / self._writing_s)
-            self._written_bytes, self._writing_s = 0, 0.0
-
-
-class BlockFile:
+class SpillFile:
     """A file without a name, in extents that are freed singly. Writing raises ``OSError``."""
 
     def __init__(self, folder: Path) -> None:
@@ -196,6 +81,16 @@ class BlockFile:
         finally:
             self._lock.release()
         return data if count == size else None
+
+    def prefetch(self) -> None:
+        """Ask the system to load the start of the file into its cache, without waiting for it."""
+        if sys.platform == "linux":
+            with suppress(OSError, ValueError):  # only a hint; another thread may have closed it
+                os.posix_fadvise(self._file.fileno(), 0, PREFETCH_BYTES, os.POSIX_FADV_WILLNEED)
+
+    def map(self) -> MappedFile:
+        """Map all bytes written so far into memory; the mapping outlasts :meth:`close`."""
+        return MappedFile(self._file)
 
     def free_bytes(self) -> int:
         """The space that is left on the disk of this file."""

@@ -16,8 +16,9 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from laminar.arrow.buffer.blocks import Block, Run
+from laminar.arrow.buffer.disk_compression import DiskCompression
 from laminar.arrow.buffer.segments import PartitionIndex
-from laminar.arrow.buffer.spill import BlockFile, DiskCompression
+from laminar.arrow.buffer.spill import SpillFile
 from laminar.errors import ConfigError, SpillError
 
 _log = logging.getLogger(__name__)
@@ -36,7 +37,7 @@ UNCOMPRESSED_SHARE: Final = 0.5
 class Extent(NamedTuple):
     """What one write has stored in one file."""
 
-    file: BlockFile
+    file: SpillFile
     start: int
 
 
@@ -49,12 +50,12 @@ class SpillArea:
         self.compression = DiskCompression()
         self._folders = list(dict.fromkeys(folders))
         self._failed_at: dict[Path, float] = {}
-        self._files: list[BlockFile] = []
+        self._files: list[SpillFile] = []
         self._free_bytes_max: dict[Path, int] = {}
         failures: dict[Path, OSError] = {}
         for folder in self._folders:
             try:
-                with closing(BlockFile(folder)) as file:
+                with closing(SpillFile(folder)) as file:
                     self._free_bytes_max[folder] = file.free_bytes()
             except OSError as error:
                 self._note_failure(folder, error, failures)
@@ -90,7 +91,7 @@ class SpillArea:
         folders = sorted(self._folders, key=lambda it: self._failed_at.get(it, recently) > recently)
         self._folders.append(self._folders.pop(0))
         failures: dict[Path, OSError] = {}
-        file: BlockFile | None = None
+        file: SpillFile | None = None
         plain_bytes = 0
         for block in blocks:
             data = block.stored(0, block.stored_bytes)
@@ -112,21 +113,21 @@ class SpillArea:
                     self._note_failure(folders[len(failures)], error, failures)
             yield Block(file, offset, len(content), *block[3:])
 
-    def _uncompressed_room(self, file: BlockFile) -> int:
+    def _uncompressed_room(self, file: SpillFile) -> int:
         """The bytes that the disk of ``file`` may still take without compression."""
         free = file.free_bytes()
         most = max(free, self._free_bytes_max.get(file.folder, 0))
         self._free_bytes_max[file.folder] = most
         return free - int(most * (1 - UNCOMPRESSED_SHARE))
 
-    def _begin(self, folder: Path, extents: list[Extent]) -> BlockFile:
+    def _begin(self, folder: Path, extents: list[Extent]) -> SpillFile:
         """Start an extent in the buffer's own file, in a new one, or else in the least used."""
         file = next((it.file for it in reversed(extents) if it.file.folder == folder), None)
         if file is None and len(self._files) >= FILES_MAX:
             there = (it for it in self._files if it.folder == folder)
             file = min(there, key=lambda it: len(it.extents), default=None)
         if file is None:
-            self._files.append(file := BlockFile(folder))
+            self._files.append(file := SpillFile(folder))
         extents.append(Extent(file, file.begin()))
         return file
 

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from laminar.arrow.buffer.spill import Spill
+from laminar.arrow.buffer.table_spill import TableSpill
 from laminar.errors import OutputError
 from laminar.io.hive import folders
 from laminar.io.naming import numbered
@@ -64,7 +64,7 @@ class PartitionOutput:
         self._budget = budget
         self._options = options
         self._keys = (*map(SortKey, options.partition_by), *encoding.order)
-        self._spill: Spill | None = None
+        self._spill: TableSpill | None = None
         self._written: list[Written] = []
         self._file: PartitionFile | None = None
         self._place = ""
@@ -88,7 +88,7 @@ class PartitionOutput:
                 self._arrange(self._sorted(batches[0]))
                 return
             for batch in batches:
-                self._spill = self._spill or Spill(self._files.scratch)
+                self._spill = self._spill or TableSpill(self._files.scratch)
                 self._spill.append(self._sorted(batch))
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(f"{self._files}/{self._name}", error) from error
@@ -114,7 +114,7 @@ class PartitionOutput:
     def _sorted(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         return in_order(batch, self._keys, self._rows_max(batch))
 
-    def _merged(self, spill: Spill) -> Iterator[pa.RecordBatch]:
+    def _merged(self, spill: TableSpill) -> Iterator[pa.RecordBatch]:
         """Read back all spilled rows, in order."""
         mapped, tables = spill.read()
         spill.close()

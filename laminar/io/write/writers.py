@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from laminar.arrow.buffer.spill import Spill
+from laminar.arrow.buffer.table_spill import TableSpill
 from laminar.errors import OutputError
 from laminar.io.allocators import release_freed_memory
 from laminar.io.dialects.logical_types import is_ordered, name_of
@@ -163,7 +163,7 @@ class ParquetFile:
         self._encoding = encoding
         self._budget = budget
         self._writer: ParquetWriter | None = None
-        self._spill: Spill | None = None
+        self._spill: TableSpill | None = None
         self._batch_rows = long_values.WRITE_BATCH_ROWS
         self._retained_bytes = 0
 
@@ -173,7 +173,7 @@ class ParquetFile:
             if self._spill is None and (last or self._is_admitted(rows)):
                 self._append(rows)
             elif rows.num_rows:
-                self._spill = self._spill or Spill(self._scratch)
+                self._spill = self._spill or TableSpill(self._scratch)
                 self._spill.append(iter(rows.to_batches()))
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(self._file, error) from error
@@ -203,7 +203,7 @@ class ParquetFile:
             self._writer.write(unified(rows))
         self._file.appended(self._sink)
 
-    def _append_spilled(self, spill: Spill) -> None:
+    def _append_spilled(self, spill: TableSpill) -> None:
         mapped, tables = spill.read()
         spill.close()
         held: list[pa.Table] = []

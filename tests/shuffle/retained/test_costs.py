@@ -9,7 +9,7 @@ import pytest
 
 import laminar
 from laminar.arrow.buffer import partition_buffer
-from laminar.arrow.buffer.spill import BlockFile
+from laminar.arrow.buffer.spill import SpillFile
 from tests.shuffle.retained.nodes import members, table
 
 ROWS = 40_000
@@ -125,15 +125,15 @@ def test_no_call_does_more_when_the_node_holds_more(nodes):
 
 def test_blocks_are_compressed_before_the_disk_fills(nodes, monkeypatch):
     rows = pa.table({"id": np.arange(100_000) % 200})
-    capacity, append, used = 8 * rows.nbytes, BlockFile.append, []
+    capacity, append, used = 8 * rows.nbytes, SpillFile.append, []
 
     def append_within_capacity(file, data):
         used.append(len(data))
         assert sum(used) <= capacity
         return append(file, data)
 
-    monkeypatch.setattr(BlockFile, "append", append_within_capacity)
-    monkeypatch.setattr(BlockFile, "free_bytes", lambda _: capacity - sum(used))
+    monkeypatch.setattr(SpillFile, "append", append_within_capacity)
+    monkeypatch.setattr(SpillFile, "free_bytes", lambda _: capacity - sum(used))
     with laminar.BufferPool(0) as pool:
         outputs = [nodes[0].write_shuffle("s", rows, memory_limit=pool) for _ in range(20)]
         assert min(used[:3]) >= rows.nbytes

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 import laminar
 from laminar.arrow.buffer import blocks, merging, partition_buffer
-from laminar.arrow.buffer.spill import BlockFile
+from laminar.arrow.buffer.spill import SpillFile
 from laminar.shuffle.retained import output as stored_output
 from laminar.shuffle.retained.options import ReadOptions
 from tests.arrow_memory import reachable_bytes
@@ -189,7 +189,7 @@ def test_a_damaged_source_is_lost_and_not_merged(nodes, monkeypatch):
     sources = [
         a.write_shuffle("s", table(900), by="id", memory_limit=limit) for limit in ("1GiB", 0)
     ]
-    monkeypatch.setattr(BlockFile, "read", lambda _, __, size: pa.py_buffer(bytes(size)))
+    monkeypatch.setattr(SpillFile, "read", lambda _, __, size: pa.py_buffer(bytes(size)))
     with pytest.raises(laminar.OutputLostError, match="damaged") as failure:
         a.merge_outputs(sources)
     assert failure.value.outputs == sources[1:]
@@ -207,14 +207,14 @@ def test_a_merge_reads_forwards_in_large_calls_within_its_memory(nodes, monkeypa
     numbers = np.arange(len(rows)) % (1 if hot else 1000)
     options = {"partition": numbers, "partitions": 1000, "memory_limit": 0}
     outputs = [a.write_shuffle("s", rows, **options) for _ in range(sources)]
-    read, offsets, held = BlockFile.read, defaultdict(list), []
+    read, offsets, held = SpillFile.read, defaultdict(list), []
 
     def recorded(file, offset, size):
         offsets[file].append(offset)
         held.append(pa.total_allocated_bytes())
         return read(file, offset, size)
 
-    monkeypatch.setattr(BlockFile, "read", recorded)
+    monkeypatch.setattr(SpillFile, "read", recorded)
     before = reachable_bytes()
     merged = a.merge_outputs(outputs, memory_limit=0)
     assert max(held) - before < 4 * run_bytes

@@ -9,7 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from laminar.arrow.buffer.spill import Spill
+from laminar.arrow.buffer.table_spill import TableSpill
 from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.access.read_ahead import ReadAhead
@@ -115,7 +115,7 @@ class RowGroupReader:
 
         Each bundle of columns is decoded into a spill file in turn, which is then read by rows.
         """
-        spill, rows = Spill(self._folder), self._budget.batch_rows(row_bytes / len(bundles))
+        spill, rows = TableSpill(self._folder), self._budget.batch_rows(row_bytes / len(bundles))
         for names in bundles:
             spill.append(file.batches(group, rows, names, target))
         mapped, tables = spill.read()

@@ -40,7 +40,10 @@ _KEYS: Final = ""
 
 
 class _Spool:
-    """Tables that are written once and read many times. Thread-safe."""
+    """Tables that are written once and read many times. Thread-safe.
+
+    This is not a ``TableSpill``, because a table with few deletes must be readable without a disk.
+    """
 
     def __init__(self) -> None:
         self._file = SpooledTemporaryFile(IN_MEMORY_BYTES)  # noqa: SIM115 - closed with this object

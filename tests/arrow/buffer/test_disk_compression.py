@@ -6,8 +6,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from laminar.arrow.buffer.disk_compression import DiskCompression
 from laminar.arrow.buffer.partition_buffer import BufferPool
-from laminar.arrow.buffer.spill import DiskCompression
 
 BATCH = pa.record_batch({"n": np.arange(50_000) % 100, "text": ["a", None] * 25_000})
 TABLES = 40
