@@ -34,6 +34,7 @@ from laminar.batch.report.stage_record import KeySample
 from laminar.batch.scheduling.stages import Input, TaskId
 from laminar.batch.summary import WorkerProgress
 from laminar.batch.worker.user_code import UserCode
+from laminar.hosting.pipes import encode_frame, read_frame
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.support.task_times import TaskTimes
 
@@ -358,13 +359,11 @@ def decode_report(line: bytes) -> FromWorker:
 
 
 def encode_command(message: ToWorker) -> bytes:
-    """The length of the pickle on a line, and the pickle."""
-    data = pickle.dumps(message)
-    return b"%d\n%b" % (len(data), data)
+    """Encode a command as one frame for a worker's standard input."""
+    return encode_frame(pickle.dumps(message))
 
 
 def read_command(source: BinaryIO) -> ToWorker | None:
-    """The next command; None once the driver has closed the pipe."""
-    size = int(source.readline() or 0)
-    data = source.read(size)
-    return pickle.loads(data) if size and len(data) == size else None
+    """Read the next command; returns None once the driver has closed the pipe."""
+    payload = read_frame(source)
+    return None if payload is None else pickle.loads(payload)

@@ -6,14 +6,13 @@ standard output. EOF on its input tells it to exit.
 
 from __future__ import annotations
 
-import os
 import resource
 import signal
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import BinaryIO, Final, Protocol, Self
+from typing import Final, Protocol, Self
 
 from laminar.hosting.links.network import WorkerNetwork
 from laminar.support.redaction import without_secrets
@@ -26,17 +25,6 @@ LIKELY_CAUSES: Final[dict[int, str]] = {
     signal.SIGKILL: " (by the out-of-memory killer or another process)",
     signal.SIGABRT: " (probably out of memory: add memory, or run fewer workers)",
 }
-
-
-def take_stdin() -> BinaryIO:
-    """Return a worker's standard input, before it is read, and leave an empty one in its place.
-
-    Otherwise a ``breakpoint()`` or a subprocess in user code would hang, or consume messages.
-    """
-    source = os.fdopen(os.dup(0), "rb")
-    with open(os.devnull, "rb") as empty:
-        os.dup2(empty.fileno(), 0)
-    return source
 
 
 def raise_file_limit() -> None:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final, NoReturn
+from typing import Final, NoReturn
 
 import pyarrow as pa
 
@@ -22,16 +22,17 @@ from laminar.batch import protocol
 from laminar.batch.protocol import Draining, FromWorker, LinkFailure, Ready
 from laminar.batch.summary import report_interval_min_s
 from laminar.batch.worker.attempt import Resources
-from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES, leave
+from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES
 from laminar.batch.worker.executor import Executor
 from laminar.batch.worker.process_memory import rss_bytes
 from laminar.blocking.node import BlockingNode, connect
 from laminar.cluster.memory import InMemoryKv
 from laminar.config.shuffle import NETWORK_MEMORY_BYTES, ShuffleConfig
 from laminar.errors import SpillError
-from laminar.hosting.host import raise_file_limit, take_stdin
+from laminar.hosting.host import raise_file_limit
 from laminar.hosting.links.network import WorkerNetwork
 from laminar.hosting.links.reports import report_links
+from laminar.hosting.pipes import DriverPipes, exit_now
 from laminar.io.allocators import release_freed_memory
 from laminar.io.memory_budget import LIBRARY_BYTES, MIB
 from laminar.io.write.temporary_folder import temporary_folder, temporary_place
@@ -67,11 +68,11 @@ def worker_node(name: str, cluster: str, limit_bytes: int, network: WorkerNetwor
 class _Process:
     """The threads of a worker other than those of its tasks."""
 
-    def __init__(self, out: BinaryIO, limit_bytes: int) -> None:
+    def __init__(self, pipes: DriverPipes, limit_bytes: int) -> None:
         self._folder: Path | None = None
         self._kept, self._creating = ExitStack(), threading.Lock()
-        self._out, self._limit_bytes = out, limit_bytes
-        self._sending = threading.Lock()
+        self._pipes = pipes
+        self._limit_bytes = limit_bytes
         self._is_leaving = False
 
     def folder(self, place: str | None) -> Path:
@@ -89,13 +90,10 @@ class _Process:
             return self._folder
 
     def send(self, message: FromWorker) -> None:
-        line = protocol.encode_report(message)
-        with self._sending:
-            try:
-                self._out.write(line)
-                self._out.flush()
-            except BrokenPipeError:  # the driver is gone
-                self.exit(0)
+        try:
+            self._pipes.send(protocol.encode_report(message))
+        except BrokenPipeError:  # the driver is gone
+            self.exit(0)
 
     def start(self, function: Callable[[], object]) -> None:
         def run() -> None:
@@ -116,7 +114,7 @@ class _Process:
         # The parent has the lock file, by which another job finds what a kill leaves here.
         for folder in (self._folder, self._folder.parent) if self._folder else ():
             shutil.rmtree(folder, ignore_errors=True)
-        leave(code)
+        exit_now(code)
 
     async def watch(self, node: Node) -> None:
         await report_links(node.sender, lambda *report: self.send(LinkFailure(*report)))
@@ -156,9 +154,9 @@ def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
     raise_file_limit()
     bytes(HEAP_BLOCK_BYTES)
     logging.getLogger("laminar").setLevel(logging.ERROR)  # the driver reports links and stalls
-    source, process = take_stdin(), _Process(os.fdopen(os.dup(1), "wb"), limit_bytes)
-    os.dup2(2, 1)  # keep stray output out of the protocol stream
-    with worker_node(name, cluster, limit_bytes, WorkerNetwork.read(source) or leave(0)) as node:
+    pipes = DriverPipes()
+    process = _Process(pipes, limit_bytes)
+    with worker_node(name, cluster, limit_bytes, pipes.read_network()) as node:
         signal.signal(signal.SIGTERM, lambda *_: process.start(partial(process.send, Draining())))
         worker = Resources(node, process.folder, process.send)
         executor = Executor(worker, threads, process.fail)
@@ -168,7 +166,7 @@ def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
         process.start(partial(process.report_periodically, executor, worker))
         process.start(partial(process.release_memory, executor, worker))
         try:
-            while (command := protocol.read_command(source)) is not None:
+            while (command := protocol.read_command(pipes.commands)) is not None:
                 executor.handle(command)
         except Exception as error:  # noqa: BLE001 - closing the node would wait for the tasks
             process.fail(error)

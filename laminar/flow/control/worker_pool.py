@@ -22,6 +22,7 @@ from laminar.flow.runtime.worker import EXIT_FAILED, Assignment
 from laminar.hosting.agents.remote import RemoteHost
 from laminar.hosting.host import Host, WorkerProcess
 from laminar.hosting.links.reports import CHECKS_PER_TIMEOUT
+from laminar.hosting.pipes import encode_frame
 from laminar.hosting.supervisor import (
     Exited,
     Message,
@@ -129,10 +130,10 @@ class JobWorkers:
 
     async def _start(self, supervisor: WorkerSupervisor, name: str) -> None:
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
-        head = {"path": sys.path, "modules": self._modules, "logs": log_levels(), "size": len(body)}
+        head = {"path": sys.path, "modules": self._modules, "logs": log_levels()}
         self.workers[name] = worker = WorkerStatus(await supervisor.spawn(name))
         self._running.add(name)
-        await worker.process.write(json.dumps(head).encode() + b"\n" + body)
+        await worker.process.write(encode_frame(json.dumps(head).encode()) + encode_frame(body))
 
     async def _handle_events(
         self, supervisor: WorkerSupervisor, links: WorkerLinks, tasks: TaskGroup

@@ -10,7 +10,6 @@ from __future__ import annotations
 import gc
 import json
 import logging
-import os
 import pickle
 import sys
 import threading
@@ -19,7 +18,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
-from typing import BinaryIO, Final, NoReturn
+from typing import Final, NoReturn
 
 import anyio
 import pyarrow as pa
@@ -31,9 +30,8 @@ from laminar.errors import LaminarError, StreamBrokenError
 from laminar.flow.execution_plan import Plan
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.runtime.job_executor import Runtime
-from laminar.hosting.host import take_stdin
-from laminar.hosting.links.network import WorkerNetwork
 from laminar.hosting.links.reports import report_links
+from laminar.hosting.pipes import DriverPipes, exit_now
 from laminar.hosting.user_modules import install_modules
 from laminar.hosting.worker_output import set_log_levels
 from laminar.io.allocators import set_malloc_thresholds
@@ -77,32 +75,31 @@ def main() -> NoReturn:
     logging.getLogger(Job.__module__).addFilter(lambda record: record.levelno < logging.ERROR)
     # A standby worker waits for work by design; the supervisor reports real stalls.
     logging.getLogger(f"{Job.__module__}.stalls").disabled = True
-    out = os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # keep stray output out of the protocol stream
-    source = take_stdin()
-    network = WorkerNetwork.read(source) or leave(0)
+    pipes = DriverPipes()
+    network = pipes.read_network()
     warm_up()
     gc.freeze()  # exclude the loaded modules from garbage collection
     gc.set_threshold(GC_OBJECTS)
     gc.enable()
-    head = json.loads(source.readline() or leave(0))
+    head = json.loads(pipes.receive())
     # Where the user's modules are found; on another machine the libraries may be elsewhere.
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
     install_modules(head["modules"])
     set_log_levels(head.get("logs", {}))
-    assignment: Assignment = pickle.loads(source.read(head["size"]))
+    assignment: Assignment = pickle.loads(pipes.receive())
     shuffle = network.configure(assignment.node.shuffle, assignment.node.node)
     node = replace(assignment.node, listen=network.listen, shuffle=shuffle)
     assignment = replace(assignment, node=node)
-    threading.Thread(target=wait_for_end, args=(source,), daemon=True).start()
+    # No command follows. The thread exits with the supervisor, even if the event loop is blocked.
+    threading.Thread(target=pipes.receive, daemon=True).start()
     try:
-        anyio.run(serve, assignment, out)
+        anyio.run(serve, assignment, pipes)
     except StreamBrokenError as error:  # it cannot listen, which only this process knows
         sys.stderr.write(f"{error}\n")
-        leave(1)
+        exit_now(1)
     except Exception:  # noqa: BLE001 - reported by the failed worker and the supervisor
-        leave(EXIT_FAILED)
-    leave(0)
+        exit_now(EXIT_FAILED)
+    exit_now(0)
 
 
 def retain_freed_memory() -> None:
@@ -121,7 +118,7 @@ def warm_up() -> None:
     state.get(counts)
 
 
-async def serve(assignment: Assignment, out: BinaryIO) -> None:
+async def serve(assignment: Assignment, pipes: DriverPipes) -> None:
     """Take part in the job until it is finished."""
     async with Node(assignment.node) as node, anyio.create_task_group() as tasks:
         runtime = Runtime(assignment.plan, node.id)
@@ -132,10 +129,10 @@ async def serve(assignment: Assignment, out: BinaryIO) -> None:
             coordinator=assignment.coordinator,
             config=assignment.config,
         )
-        tasks.start_soon(report, runtime, node, out)
-        tasks.start_soon(report_links, node.sender, partial(report_link, out))
+        tasks.start_soon(report, runtime, node, pipes)
+        tasks.start_soon(report_links, node.sender, partial(report_link, pipes))
         await job.run(partial(work, runtime, node))
-        send(out, progress(runtime, node))
+        send(pipes, progress(runtime, node))
         tasks.cancel_scope.cancel()
 
 
@@ -162,16 +159,16 @@ def user_frames(frames: TracebackType | None) -> TracebackType | None:
     return frames
 
 
-async def report(runtime: Runtime, node: Node, out: BinaryIO) -> None:
+async def report(runtime: Runtime, node: Node, pipes: DriverPipes) -> None:
     """Report this worker's progress to the supervisor periodically."""
     while True:
-        send(out, progress(runtime, node))
+        send(pipes, progress(runtime, node))
         await anyio.sleep(REPORT_INTERVAL_S)
 
 
-def report_link(out: BinaryIO, peer: str, reason: str, lost: bool) -> None:
+def report_link(pipes: DriverPipes, peer: str, reason: str, lost: bool) -> None:
     """Report that this worker's rows do not reach ``peer``."""
-    send(out, {"unreachable": peer, "reason": reason, "lost": lost})
+    send(pipes, {"unreachable": peer, "reason": reason, "lost": lost})
 
 
 def progress(runtime: Runtime, node: Node) -> dict[str, object]:
@@ -180,19 +177,6 @@ def progress(runtime: Runtime, node: Node) -> dict[str, object]:
     return {"counts": runtime.counts, "watermark": runtime.watermark, "links": links}
 
 
-def send(out: BinaryIO, message: Mapping[str, object]) -> None:
-    """Send one message. It is small enough for an atomic write to a pipe."""
-    out.write(json.dumps(message).encode() + b"\n")
-    out.flush()
-
-
-def wait_for_end(source: BinaryIO) -> None:
-    """Exit when the supervisor closes the pipe, even if the event loop is blocked."""
-    source.read()
-    leave(0)
-
-
-def leave(code: int) -> NoReturn:
-    """Exit immediately, without waiting for threads."""
-    sys.stderr.flush()
-    os._exit(code)
+def send(pipes: DriverPipes, message: Mapping[str, object]) -> None:
+    """Send one report to the supervisor."""
+    pipes.send(json.dumps(message).encode() + b"\n")

@@ -8,6 +8,7 @@ from typing import TypeAlias, cast
 
 from laminar.batch.request.hosts import TIMEOUTS
 from laminar.hosting.host import Host
+from laminar.hosting.pipes import encode_frame
 from laminar.hosting.supervisor import (
     Exited,
     Message,
@@ -55,7 +56,7 @@ class Member:
 
     async def send(self, message: ToWorker) -> None:
         """Send a message; it is dropped if the worker has exited, which is reported as an event."""
-        await self.process.write(encode(message))
+        await self.process.write(encode_frame(encode(message)))
 
 
 class WorkerSlots:

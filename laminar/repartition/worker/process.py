@@ -7,13 +7,12 @@ speaks :mod:`laminar.repartition.protocol` on its standard input and output.
 from __future__ import annotations
 
 import logging
-import os
 import sys
 import threading
 import traceback
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, NoReturn
+from typing import NoReturn
 
 import anyio
 import anyio.to_thread
@@ -27,13 +26,12 @@ from laminar.batch.worker.environment import (
     FRAME_BYTES_MAX,
     HEAP_BLOCK_BYTES,
     check_shared,
-    leave,
 )
 from laminar.config import ShuffleConfig
 from laminar.errors import InputError, LaminarError, WorkerError
-from laminar.hosting.host import raise_file_limit, take_stdin
-from laminar.hosting.links.network import WorkerNetwork
+from laminar.hosting.host import raise_file_limit
 from laminar.hosting.links.reports import report_links
+from laminar.hosting.pipes import DriverPipes, exit_now
 from laminar.io.memory_budget import Budget, divide
 from laminar.io.read.sources import reason
 from laminar.io.write.part_files import part_files
@@ -71,47 +69,44 @@ def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
     )
 
 
-def admitted(source: BinaryIO) -> Identity:
+def read_identity(pipes: DriverPipes) -> Identity:
     """Read the coordinator's first message."""
-    message = decode(source.readline() or leave(0))
+    message = decode(pipes.receive())
     if not isinstance(message, Identity):
         raise WorkerError(f"{type(message).__name__} before Identity")
     return message
 
 
-def write_message(out: BinaryIO, message: FromWorker) -> None:
-    """Send a message to the coordinator, in one small write that is atomic on a pipe."""
-    out.write(encode(message))
-    out.flush()
+def write_message(pipes: DriverPipes, message: FromWorker) -> None:
+    """Send a message to the coordinator."""
+    pipes.send(encode(message))
 
 
-def report_link(out: BinaryIO, peer: NodeId, reason: str, lost: bool) -> None:
+def report_link(pipes: DriverPipes, peer: NodeId, reason: str, lost: bool) -> None:
     """Report a failing link. The fabric reports a loss, since it knows the peer's incarnation."""
     if not lost:
-        write_message(out, LinkFailing(worker_number(peer), reason))
+        write_message(pipes, LinkFailing(worker_number(peer), reason))
 
 
 def listen(
-    source: BinaryIO, portal: BlockingPortal, messages: MemoryObjectSendStream[AnyMessage]
+    pipes: DriverPipes, portal: BlockingPortal, messages: MemoryObjectSendStream[AnyMessage]
 ) -> None:
     """Forward the coordinator's messages, and exit when it closes the pipe or dies.
 
     Runs in a dedicated thread, so that EOF is noticed even if the event loop is blocked.
     """
-    for line in source:
-        portal.call(messages.send_nowait, decode(line))
-    leave(0)
+    while True:
+        portal.call(messages.send_nowait, decode(pipes.receive()))
 
 
 async def serve(number: int, run_id: str, budget: Budget) -> None:
     """Run as worker ``number`` of one job, then exit the process."""
-    source, out = take_stdin(), os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # keep stray output out of the protocol stream
+    pipes = DriverPipes()
     send, messages = anyio.create_memory_object_stream[AnyMessage](float("inf"))
     try:
         # Blocking is safe: nothing else runs yet. Slow imports are complete before the reply.
-        network = WorkerNetwork.read(source) or leave(0)
-        identity = admitted(source)
+        network = pipes.read_network()
+        identity = read_identity(pipes)
         node, incarnation = node_name(number), identity.incarnation
         config = network.configure(shuffle_config(run_id, network.key, budget), node)
         async with (
@@ -122,17 +117,17 @@ async def serve(number: int, run_id: str, budget: Budget) -> None:
             ShuffleSender(node, config=config, incarnation=incarnation) as sender,
             anyio.create_task_group() as tasks,
         ):
-            tasks.start_soon(report_links, sender, partial(report_link, out))
-            arguments = (source, portal, send)
+            tasks.start_soon(report_links, sender, partial(report_link, pipes))
+            arguments = (pipes, portal, send)
             threading.Thread(target=listen, args=arguments, daemon=True).start()
-            forward_warnings(lambda text: write_message(out, Notice(text)))
-            write_message(out, Ready(receiver.local_addr))
+            forward_warnings(lambda text: write_message(pipes, Notice(text)))
+            write_message(pipes, Ready(receiver.local_addr))
             try:
-                await work(number, sender, receiver, messages, out)
+                await work(number, sender, receiver, messages, pipes)
             except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - reported by fail
-                fail(error, out)  # before disconnecting, or peers would report it first
+                fail(error, pipes)  # before disconnecting, or peers would report it first
     except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - reported by fail
-        fail(error, out)
+        fail(error, pipes)
 
 
 async def work(
@@ -140,7 +135,7 @@ async def work(
     sender: ShuffleSender,
     receiver: ShuffleReceiver,
     messages: MemoryObjectReceiveStream[AnyMessage],
-    out: BinaryIO,
+    pipes: DriverPipes,
 ) -> None:
     """Handle the coordinator's plan request and assignment."""
     async for message in messages:
@@ -152,26 +147,26 @@ async def work(
             planning = partial(
                 make_plan, message.spec, whole_csv=message.whole_csv, resumed=resumed
             )
-            write_message(out, Planned(await anyio.to_thread.run_sync(planning)))
+            write_message(pipes, Planned(await anyio.to_thread.run_sync(planning)))
         elif isinstance(message, Assignment):
             if isinstance(message.place, Path):
                 check_shared(message.place)
-            await ShuffleWorker(number, message, partial(write_message, out)).run(
+            await ShuffleWorker(number, message, partial(write_message, pipes)).run(
                 sender, receiver, messages
             )
 
 
-def fail(error: BaseException, out: BinaryIO) -> NoReturn:
+def fail(error: BaseException, pipes: DriverPipes) -> NoReturn:
     """Report the error and exit. Threads may still be reading or writing."""
     cause = root_cause(error)
     if isinstance(cause, LaminarError | MemoryError):
-        write_message(out, failure_of(cause))
+        write_message(pipes, failure_of(cause))
     elif isinstance(cause, pa.ArrowException | ArithmeticError | UnicodeError):
         # The data caused it, so a replacement worker would fail in the same way.
-        write_message(out, failure_of(InputError(f"cannot process the input: {reason(cause)}")))
+        write_message(pipes, failure_of(InputError(f"cannot process the input: {reason(cause)}")))
     else:
         traceback.print_exception(cause)  # a bug: the traceback is the only report
-    leave(1)
+    exit_now(1)
 
 
 def main() -> None:

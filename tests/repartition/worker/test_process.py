@@ -13,6 +13,7 @@ from laminar.batch.request.spec import JobSpec
 from laminar.config import ShuffleConfig
 from laminar.hosting.links.network import WorkerNetwork
 from laminar.hosting.local import environment
+from laminar.hosting.pipes import encode_frame
 from laminar.io.memory_budget import divide
 from laminar.repartition.protocol import Failure, Identity, Ready, decode, encode
 from laminar.repartition.worker.process import shuffle_config
@@ -41,7 +42,9 @@ def run_failing_worker(error):
         env=environment(),
     ) as process:
         # Its standard input stays open: a thread of the worker is reading it when it ends.
-        process.stdin.write(NETWORK.encode() + encode(Identity()) + encode(REQUEST))
+        process.stdin.write(NETWORK.encode())
+        for command in (Identity(), REQUEST):
+            process.stdin.write(encode_frame(encode(command)))
         process.stdin.flush()
         messages = [decode(line) for line in process.stdout]
         stderr = process.stderr.read().decode()
