@@ -40,7 +40,7 @@ from laminar.support.task_times import TaskTimes
 
 WORKER_MODULE: Final = "laminar.batch"
 
-_HANDLE: Final = ("laminar.shuffle.retained.handle", "_unpickled")
+_HANDLE_CONSTRUCTOR: Final = ("laminar.shuffle.retained.handle", "_unpickled")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -50,12 +50,12 @@ class Output:
     rows: int = 0
     size_bytes: int = 0
     handle: ShuffleOutput | None = None
-    """None in a durable stage."""
+    """Where the rows are retained; None if the stage writes durable files instead."""
     digest: bytes = b""
     """Equal for two outputs of a task only if they have the same rows."""
     spilled_bytes: int = 0
     value: Any = None
-    """For the job; made of built-in types and Laminar's data classes."""
+    """A result for the job's program, made of built-in types and Laminar's data classes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +72,9 @@ class RunningCall:
     """A call of the user's code that has not returned."""
 
     partition: int | None
-    """None if the call is the whole task."""
+    """The partition that the call processes; None if the call is the whole task."""
     seconds: float = 0.0
-    """Without the time for its input and its output."""
+    """How long the call has run, without the time to read its input and write its output."""
     stack: str = ""
 
 
@@ -93,7 +93,7 @@ class JobSettings:
     """The memory for the outputs that a worker holds."""
     code: UserCode | None = None
     spill_dir: Path | None = None
-    """Used without ``spill_dirs``. If a worker does not have it, its temporary folder is used."""
+    """The folder to use if ``spill_dirs`` is empty. A worker without it uses a temporary one."""
     spill_dirs: tuple[str, ...] = ()
     """The folders that the user has chosen for all scratch files."""
     reports_partitions: bool = False
@@ -101,7 +101,7 @@ class JobSettings:
     samples_keys: bool = False
     call_timeout_s: float | None = None
     excessive_bytes: float = math.inf
-    """A worker of this size reports its calls, however short."""
+    """A worker whose resident memory reaches this size reports even its short calls."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,14 +116,14 @@ class BeginJob:
 
 @dataclass(frozen=True, slots=True)
 class DefineStage:
-    """``work`` is a :class:`~laminar.batch.worker.attempt.Work`."""
+    """Gives a worker the :class:`~laminar.batch.worker.attempt.Work` that a stage's tasks run."""
 
     stage: int
     work: Any
     ranging: Ranging | None = None
     """Set if the outputs of the stage will be merged."""
     keeps_thread: bool = False
-    """Whether its tasks run in the one thread that a worker has for users' functions."""
+    """Whether the tasks run in the one thread that a worker has for users' functions."""
     prefetches: bool = False
     """Whether ``work`` is :class:`~laminar.batch.worker.attempt.Prefetching`."""
 
@@ -139,19 +139,19 @@ class DefinePlan:
 
 @dataclass(frozen=True, slots=True)
 class Inputs:
-    """The outputs that later tasks read, until further notice."""
+    """The outputs that tasks read for ``source``, until another such message replaces them."""
 
     source: Input
     is_whole: bool
     """Whether the handles describe all partitions; otherwise they describe none."""
     outputs: tuple[ShuffleOutput, ...]
     digest: bytes
-    """It stays the same when outputs move, or are computed again with the same rows."""
+    """A digest of the rows; unchanged when outputs move, or are recomputed with the same rows."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunTask:
-    """``argument`` is passed to the stage's work."""
+    """Start an attempt of a task, and pass ``argument`` to the stage's work."""
 
     attempt: int
     task: TaskId
@@ -165,7 +165,7 @@ class RunTask:
 
 @dataclass(frozen=True, slots=True)
 class CancelTask:
-    """The attempt still reports its end."""
+    """Stop an attempt. The worker still answers with :class:`Finished` or :class:`Failed`."""
 
     attempt: int
 
@@ -199,7 +199,7 @@ class Ready:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The worker's totals in a job; without one, only a sign of life."""
+    """The worker's totals in a job. Between jobs, the report is only a heartbeat."""
 
     job: int = 0
     progress: WorkerProgress | None = None
@@ -213,7 +213,7 @@ class Draining:
 
 @dataclass(frozen=True, slots=True)
 class LinkFailure:
-    """See :func:`~laminar.hosting.links.reports.report_links`."""
+    """The worker cannot reach ``peer``; see :func:`~laminar.hosting.links.reports.report_links`."""
 
     peer: str
     reason: str
@@ -239,7 +239,11 @@ class FilePiece:
 
 @dataclass(frozen=True, slots=True)
 class Calling:
-    """Sent periodically for a long call. With a timeout, also at each start and end."""
+    """The call of the user's code that an attempt is in, if any.
+
+    A worker reports a long call periodically. If the job has a timeout, the worker also reports the
+    start and the end of every call.
+    """
 
     attempt: int
     call: RunningCall | None
@@ -274,32 +278,32 @@ class Finished:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """An attempt has ended without one. ``kind`` names a class in :mod:`laminar.errors`."""
+    """An attempt has ended with an error. ``kind`` names a class in :mod:`laminar.errors`."""
 
     attempt: int
     kind: str
     message: str
     lost: tuple[ShuffleOutput, ...] = ()
-    """The inputs that it could not read, if that is the cause."""
+    """The inputs that the attempt could not read, if that is the cause."""
     is_disk_full: bool = False
     raised_by: RunningCall | None = None
     """The call, if the user's code has raised the error."""
 
     def error(self, context: str = "") -> errors.LaminarError:
         """The exception for the caller; classes with further arguments become ``WorkerError``."""
-        kind = getattr(errors, self.kind, errors.WorkerError)
-        known = (
+        error_class = getattr(errors, self.kind, errors.WorkerError)
+        takes_only_a_message = (
             errors.JobError | errors.ConfigError | errors.SpillError | errors.UnsupportedKeyError
         )
-        error: errors.LaminarError = (kind if issubclass(kind, known) else errors.WorkerError)(
-            self.message + context
-        )
+        if not issubclass(error_class, takes_only_a_message):
+            error_class = errors.WorkerError
+        error: errors.LaminarError = error_class(self.message + context)
         return error
 
 
 @dataclass(frozen=True, slots=True)
 class Copied:
-    """``output`` is None if the copy has failed."""
+    """The answer to :class:`CopyOutput`; ``output`` is None if the copy has failed."""
 
     copy: int
     output: ShuffleOutput | None
@@ -334,23 +338,29 @@ FromWorker: TypeAlias = (
 
 
 class _ValueUnpickler(pickle.Unpickler):
+    """Builds only output handles and Laminar's value classes, and imports no module."""
+
     def find_class(self, module: str, name: str) -> Any:
-        found: Any = getattr(sys.modules.get(module), name, None)
-        is_own = isinstance(found, type) and found.__module__.startswith("laminar.")
-        if (module, name) == _HANDLE or (
-            is_own and (is_dataclass(found) or issubclass(found, tuple) or type(found) is EnumType)
-        ):
-            return found
+        constructor = getattr(sys.modules.get(module), name, None)
+        if (module, name) == _HANDLE_CONSTRUCTOR or _is_value_class(constructor):
+            return constructor
         raise pickle.UnpicklingError(f"{module}.{name} is not a value of Laminar")
 
 
+def _is_value_class(candidate: object) -> bool:
+    """Whether ``candidate`` is a data class, named tuple or enumeration of Laminar."""
+    if not isinstance(candidate, type) or not candidate.__module__.startswith("laminar."):
+        return False
+    return is_dataclass(candidate) or issubclass(candidate, tuple) or type(candidate) is EnumType
+
+
 def encode_report(message: FromWorker) -> bytes:
-    """One line."""
+    """Encode a worker's message as one line, including the newline."""
     return b64encode(pickle.dumps(message)) + b"\n"
 
 
 def decode_report(line: bytes) -> FromWorker:
-    """Raises :class:`~laminar.errors.WorkerError`."""
+    """Decode a worker's line. Raises :class:`~laminar.errors.WorkerError` if it is invalid."""
     try:
         message: FromWorker = _ValueUnpickler(io.BytesIO(b64decode(line, validate=True))).load()
     except (ValueError, TypeError, EOFError, pickle.UnpicklingError) as error:

@@ -1,4 +1,9 @@
-"""The worker process. It exits at once when the driver closes its standard input."""
+"""The main loop and the background threads of a worker process.
+
+The main thread passes the driver's commands to the executor, which runs the tasks. Other threads
+report progress and failing links, and return freed memory to the system. The process exits at once
+when the driver closes its standard input.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +60,7 @@ NETWORK_BYTES_MIN: Final = 16 * MIB
 
 
 def worker_node(name: str, cluster: str, limit_bytes: int, network: WorkerNetwork) -> BlockingNode:
-    """Its peers come from the driver, so it needs no discovery."""
+    """Create a worker's node. The driver sends the peers' addresses, so there is no discovery."""
     config = ShuffleConfig(
         cluster=cluster,
         max_frame_bytes=FRAME_BYTES_MAX,
@@ -66,20 +71,22 @@ def worker_node(name: str, cluster: str, limit_bytes: int, network: WorkerNetwor
 
 
 class _Process:
-    """The threads of a worker other than those of its tasks."""
+    """Owns a worker's background threads and its temporary folder, and ends the process."""
 
     def __init__(self, pipes: DriverPipes, limit_bytes: int) -> None:
         self._folder: Path | None = None
-        self._kept, self._creating = ExitStack(), threading.Lock()
+        self._folder_context = ExitStack()
+        self._folder_lock = threading.Lock()
         self._pipes = pipes
         self._limit_bytes = limit_bytes
-        self._is_leaving = False
+        self._is_exiting = False
 
     def folder(self, place: str | None) -> Path:
-        with self._creating:
+        """Return the worker's temporary folder; the first call creates it in ``place``."""
+        with self._folder_lock:
             if self._folder is None:
                 try:
-                    self._folder = self._kept.enter_context(temporary_folder(place))
+                    self._folder = self._folder_context.enter_context(temporary_folder(place))
                 except OSError as error:
                     raise SpillError(
                         f"cannot spill to {place or temporary_place()}: {error.strerror}; set "
@@ -95,7 +102,9 @@ class _Process:
         except BrokenPipeError:  # the driver is gone
             self.exit(0)
 
-    def start(self, function: Callable[[], object]) -> None:
+    def start_thread(self, function: Callable[[], object]) -> None:
+        """Run ``function`` in the background; an error in it ends the process."""
+
         def run() -> None:
             try:
                 function()
@@ -105,18 +114,23 @@ class _Process:
         threading.Thread(target=run, daemon=True).start()
 
     def fail(self, error: BaseException) -> None:
-        if not self._is_leaving:  # which deletes the folder under the other threads
+        if not self._is_exiting:  # an exit deletes the folder, which makes other threads fail
             traceback.print_exception(error)
             self.exit(1)
 
     def exit(self, code: int) -> NoReturn:
-        self._is_leaving = True
-        # The parent has the lock file, by which another job finds what a kill leaves here.
-        for folder in (self._folder, self._folder.parent) if self._folder else ():
-            shutil.rmtree(folder, ignore_errors=True)
+        self._is_exiting = True
+        if self._folder is not None:
+            # The parent goes last. Its lock file lets another job find what a kill leaves here.
+            shutil.rmtree(self._folder, ignore_errors=True)
+            shutil.rmtree(self._folder.parent, ignore_errors=True)
         exit_now(code)
 
-    async def watch(self, node: Node) -> None:
+    def on_sigterm(self, *_: object) -> None:
+        # A thread sends the report, because the signal may have interrupted another send.
+        self.start_thread(partial(self.send, Draining()))
+
+    async def watch_links(self, node: Node) -> None:
         await report_links(node.sender, lambda *report: self.send(LinkFailure(*report)))
 
     def report_periodically(self, executor: Executor, worker: Resources) -> NoReturn:
@@ -127,24 +141,41 @@ class _Process:
 
     def release_memory(self, executor: Executor, worker: Resources) -> NoReturn:
         """Return freed memory whenever the process grows beyond its limit, and when it is idle."""
-        lowest, clocks = 0, (time.monotonic(), time.process_time())
+        lowest_bytes = 0
+        wall_s = time.monotonic()
+        cpu_s = time.process_time()
         while True:
             if not executor.is_busy.wait(IDLE_RELEASE_S):
                 pa.default_memory_pool().release_unused()
                 continue
-            lowest = min(lowest, size := rss_bytes())
-            # Counting the libraries against a small limit would return the pages of every batch,
-            # only to fault them in again. An engine with an allocator of its own needs that room.
-            limit = self._limit_bytes + (0 if worker.memory_releases else LIBRARY_BYTES)
-            if size > max(limit, lowest + GROWTH_BYTES):
+            size_bytes = rss_bytes()
+            lowest_bytes = min(lowest_bytes, size_bytes)
+            if size_bytes > max(self._release_threshold(worker), lowest_bytes + GROWTH_BYTES):
                 release_freed_memory()  # engines cannot reuse what the other allocators keep
                 for release in worker.memory_releases.copy().values():
                     release()
-                lowest = rss_bytes()
-            before, clocks = clocks, (time.monotonic(), time.process_time())
-            elapsed_s, cpu_s = (b - a for a, b in zip(before, clocks, strict=True))
-            wait_s = MEMORY_POLL_INTERVAL_S * (1 if 2 * size > self._limit_bytes else 5)
-            time.sleep(min(MEMORY_POLL_MAX_S, wait_s * max(1, elapsed_s / (cpu_s or 1e-9))))
+                lowest_bytes = rss_bytes()
+            elapsed_wall_s = time.monotonic() - wall_s
+            elapsed_cpu_s = time.process_time() - cpu_s
+            wall_s += elapsed_wall_s
+            cpu_s += elapsed_cpu_s
+            time.sleep(self._poll_interval_s(size_bytes, elapsed_wall_s, elapsed_cpu_s))
+
+    def _release_threshold(self, worker: Resources) -> int:
+        """The resident bytes above which freed memory is returned to the system."""
+        if worker.memory_releases:  # an engine with its own allocator needs the libraries' room
+            return self._limit_bytes
+        # Counting the libraries against a small limit would return the pages of every batch, only
+        # to fault them in again.
+        return self._limit_bytes + LIBRARY_BYTES
+
+    def _poll_interval_s(self, size_bytes: int, wall_s: float, cpu_s: float) -> float:
+        """The pause between polls: longer while the process is small, or gets little CPU time."""
+        interval_s = MEMORY_POLL_INTERVAL_S
+        if 2 * size_bytes <= self._limit_bytes:
+            interval_s *= 5
+        slowdown = max(1, wall_s / max(cpu_s, 1e-9))
+        return min(MEMORY_POLL_MAX_S, interval_s * slowdown)
 
 
 def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
@@ -152,19 +183,19 @@ def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
     pa.set_cpu_count(1)
     pa.set_io_thread_count(2)
     raise_file_limit()
-    bytes(HEAP_BLOCK_BYTES)
+    bytes(HEAP_BLOCK_BYTES)  # freeing this block makes glibc reuse smaller ones
     logging.getLogger("laminar").setLevel(logging.ERROR)  # the driver reports links and stalls
     pipes = DriverPipes()
     process = _Process(pipes, limit_bytes)
     with worker_node(name, cluster, limit_bytes, pipes.read_network()) as node:
-        signal.signal(signal.SIGTERM, lambda *_: process.start(partial(process.send, Draining())))
+        signal.signal(signal.SIGTERM, process.on_sigterm)
         worker = Resources(node, process.folder, process.send)
         executor = Executor(worker, threads, process.fail)
         forward_warnings(executor.warn)
         process.send(Ready(node.local_addr))
-        process.start(partial(node.call, process.watch))
-        process.start(partial(process.report_periodically, executor, worker))
-        process.start(partial(process.release_memory, executor, worker))
+        process.start_thread(partial(node.call, process.watch_links))
+        process.start_thread(partial(process.report_periodically, executor, worker))
+        process.start_thread(partial(process.release_memory, executor, worker))
         try:
             while (command := protocol.read_command(pipes.commands)) is not None:
                 executor.handle(command)
