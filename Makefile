@@ -240,7 +240,7 @@ simulate-consensus: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.consensus_simulation $(CONSENSUS_SEEDS) --jobs $(JOBS)
 
 simulate-tasks: $(VENV)/dev/.ready
-	$(DEV)/python -m tests.task_simulation $(TASK_SEEDS)
+	$(DEV)/python -m tests.task_simulation $(TASK_SEEDS) --jobs $(JOBS)
 
 compare-sql: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.query.generated $(SQL_SEEDS) --jobs $(JOBS)

@@ -3,7 +3,6 @@
 It fails if a result differs, or if 1 % of the queries that DuckDB runs are refused.
 """
 
-import argparse
 import multiprocessing
 import sys
 import tempfile
@@ -15,16 +14,14 @@ from pathlib import Path
 from tests.query.generated.comparison import compare_all, print_failure
 from tests.query.generated.queries import query
 from tests.query.generated.tables import write_tables
+from tests.seed_runner import seed_parser
 
 SEEDS_PER_TASK = 100
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("first", type=int)
-    parser.add_argument("end", type=int, nargs="?")
-    parser.add_argument("--jobs", type=int, default=1)
-    arguments = parser.parse_args()
+    # Not run_simulator: the seeds of a task share their engines, whose threads forbid a fork.
+    arguments = seed_parser(__doc__).parse_args()
     seeds = range(arguments.first, arguments.end or arguments.first + 1)
     if len(seeds) == 1:
         sys.stdout.write(f"{query(seeds[0]).text}\n")
