@@ -11,8 +11,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks import data, headlines, saved
+from benchmarks import data, headlines, plot, saved
 from benchmarks.contest import Outcome
+from benchmarks.large import share
 from benchmarks.saved import Result
 from benchmarks.settings import Settings
 from benchmarks.tables import to_markdown
@@ -99,7 +100,7 @@ README_TABLE = re.compile(r"(?<=<!-- from benchmarks/results -->\n)(\|.*\n)*")
 
 
 def build(results: Path, project: Path) -> dict[Path, str]:
-    """The new text of each page of ``project``, with the results in that folder."""
+    """The new text of each page and plot of ``project``, with the results in that folder."""
     bottlenecks = tomllib.loads(BOTTLENECKS.read_text())
     pages, index, sections, links = {}, [], {}, {}
     for topic, headings in TOPICS.items():
@@ -116,7 +117,10 @@ def build(results: Path, project: Path) -> dict[Path, str]:
     contents = "\n".join(f"benchmarks/{topic.name}" for topic in TOPICS)
     text = TEMPLATE.read_text().format(index="\n".join(index), contents=contents)
     table, readme = headlines.table(sections, links), project / "README.md"
+    sizes = [shape.gib for shape in share.SHAPES]
+    costs = dict(zip(sizes, sections["large.share"], strict=True))
     return pages | {
+        project / "docs" / share.PLOT: plot.cost_by_size(costs),
         project / "docs" / "benchmarks.md": text,
         readme: README_TABLE.sub(lambda _: f"{table}\n", readme.read_text()),
     }

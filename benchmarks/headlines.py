@@ -17,7 +17,11 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
     layouts, loss, *_ = sections["batch.sql_clusters"]
     rows = [
         ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(sections["parquet"][0])),
-        ("fabric.join", "Join in Ray tasks on retained output, TPC-H SF 1", _speed(ray)),
+        (
+            "fabric.join",
+            "Join in Ray tasks on retained output, TPC-H SF 1",
+            f"{_speed(ray)}; the join engines differ too: polars against Ray Data's own",
+        ),
         ("batch.sql", "SQL, the 22 queries of TPC-H SF 10, start-up excluded", _speed(tpch, 2)),
         (
             "streaming.long",

@@ -19,6 +19,7 @@ OURS, PLAIN = "Laminar", "plain loop"
 READ_CALLS = "read calls per GiB"
 TASK_BYTES = 128 << 20
 TIMEOUT_SECONDS = 1800
+PLOT = "images/cost-per-byte.svg"
 
 
 class Shape(NamedTuple):
@@ -44,7 +45,9 @@ a `memory_limit` of {MEMORY_LIMIT}, and merges them with `merge_outputs`. Anothe
 {SAMPLED_PARTITIONS} partitions, one per call. The value is the CPU time of both processes. The
 plain loop sorts 16 such outputs into {PLAIN_PARTITIONS} partitions, whatever the job's size, and
 passes them through a checksum, a file and a socket. Both are checked by the count and the sum of
-the keys of each partition that is read."""
+the keys of each partition that is read.
+
+![CPU seconds per GiB against the size of the job](../{PLOT})"""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
