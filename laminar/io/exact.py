@@ -7,6 +7,7 @@ Text with a leading zero or a plus sign, such as ``00123``, is not a number.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from decimal import Context, Decimal, DecimalException, Inexact, InvalidOperation
 from typing import Any, Final, NamedTuple
 
@@ -36,17 +37,17 @@ class Digits(NamedTuple):
 
 
 def is_number(kind: pa.DataType) -> bool:
-    """Whether it is an integer, floating-point or decimal type."""
+    """Whether ``kind`` is an integer, floating-point or decimal type."""
     return pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_decimal(kind)
 
 
 def is_moment(kind: pa.DataType) -> bool:
-    """Whether it is a date, a time or a timestamp."""
+    """Whether ``kind`` is a date, a time or a timestamp."""
     return pa.types.is_date(kind) or pa.types.is_time(kind) or pa.types.is_timestamp(kind)
 
 
 def is_parsed(kind: pa.DataType) -> bool:
-    """Whether :func:`text_as` supports it."""
+    """Whether :func:`text_as` supports ``kind``."""
     return (is_number(kind) and kind != pa.float16()) or is_moment(kind) or kind == pa.bool_()
 
 
@@ -79,10 +80,8 @@ def text_as(text: Any, kind: Any) -> Any:
     if pa.types.is_floating(kind):
         values = doubles(text)
         return values if kind == pa.float64() else _narrowed(values)
-    if pa.types.is_time(kind):  # Arrow formats times, but does not parse them
-        compute: Any = pc
-        moments = compute.utf8_replace_slice(text, 0, 0, "1970-01-01 ").cast(pa.timestamp("ns"))
-        return moments.cast(pa.time64("ns")).cast(kind)
+    if pa.types.is_time(kind):
+        return times_of_day(text, kind)
     if not is_number(kind):
         return text.cast(pa.date32()).cast(kind) if pa.types.is_date(kind) else text.cast(kind)
     if pa.types.is_integer(kind):
@@ -93,7 +92,33 @@ def text_as(text: Any, kind: Any) -> Any:
     if not pc.match_substring_regex(text, _SHORT_DECIMAL).false_count:
         return text.cast(pa.decimal128(38, 18)).cast(kind)
     _require(text, pc.match_substring_regex(text, f"^{NUMBER}$"), _A_NUMBER)
-    return pa.array([it and _decimal(it, kind) for it in text.to_pylist()], kind)
+    return decimal_array(text.to_pylist(), kind)
+
+
+def times_of_day(text: Any, kind: Any) -> Any:
+    """Parse a ``string`` column as the time type ``kind``; Arrow parses only timestamps."""
+    compute: Any = pc
+    timestamps = compute.utf8_replace_slice(text, 0, 0, "1970-01-01 ").cast(pa.timestamp("ns"))
+    return timestamps.cast(pa.time64("ns")).cast(kind)
+
+
+def decimal_array(values: Iterable[Decimal | str | None], kind: Any) -> Any:
+    """Build an array of the decimal type ``kind``. Raises ``pyarrow.ArrowInvalid``."""
+    context = Context(prec=kind.precision, traps=[Inexact, InvalidOperation])
+    unit = Decimal((0, (1,), -kind.scale))
+    scaled: list[Decimal | None] = []
+    for value in values:
+        if value is None:
+            scaled.append(None)
+            continue
+        try:
+            number = Decimal(value)
+            if not number.is_finite():
+                raise InvalidOperation
+            scaled.append(context.quantize(number, unit))
+        except DecimalException:
+            raise pa.ArrowInvalid(f"{value} does not fit {kind}") from None
+    return pa.array(scaled, kind)
 
 
 def doubles(text: Any) -> Any:
@@ -125,7 +150,7 @@ def double_keeps(number: str) -> bool:
 
 
 def significant_digits(number: str) -> int:
-    """Those between the first and the last digit that is not zero."""
+    """Count the digits from the first to the last that is not zero."""
     return len(number.lower().partition("e")[0].replace(".", "").strip("-0"))
 
 
@@ -163,14 +188,6 @@ def _narrowed(values: Any) -> Any:
     printed = compute.equal(narrow.cast(pa.string()).cast(pa.float64()), values)
     _require(values, compute.or_(same, printed), "a 32-bit float")
     return narrow
-
-
-def _decimal(number: str, kind: Any) -> Decimal:
-    context = Context(kind.precision, traps=[Inexact, InvalidOperation])
-    try:
-        return Decimal(number).quantize(Decimal(1).scaleb(-kind.scale), context=context)
-    except DecimalException:
-        raise pa.ArrowInvalid(f"{number} does not fit {kind}") from None
 
 
 def _require(values: Any, holds: Any, what: str) -> None:

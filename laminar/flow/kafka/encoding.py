@@ -13,7 +13,6 @@ import pyarrow.compute as pc
 
 from laminar.arrow.codec import concat
 from laminar.errors import OutputError
-from laminar.flow.kafka.conversion import convert, in_field, unwrap
 from laminar.flow.kafka.dead_letters import (
     DEAD_LETTERS,
     as_base64,
@@ -23,6 +22,8 @@ from laminar.flow.kafka.dead_letters import (
 )
 from laminar.flow.kafka.formats.interface import Encoder, Format
 from laminar.flow.kafka.formats.json_format import JsonFormat
+from laminar.io.conversion.arrays import in_field, unwrap
+from laminar.io.conversion.messages import convert
 
 FRAMING_BYTES: Final = 100
 """Upper bound for the headers of a record batch (61 bytes) and of one record (36)."""

@@ -12,18 +12,18 @@ from typing import Any
 
 import pyarrow as pa
 
-from laminar.flow.kafka.conversion import (
+from laminar.flow.kafka.formats.avro_schema import DECIMAL_DIGITS_MAX, AvroType, physical_schema
+from laminar.flow.operators.zones import in_zone
+from laminar.io.conversion.arrays import (
     build,
-    convert,
-    decimal_array,
     interleave,
     is_binary,
     list_array,
     map_array,
     struct_array,
 )
-from laminar.flow.kafka.formats.avro_schema import DECIMAL_DIGITS_MAX, AvroType, physical_schema
-from laminar.flow.operators.zones import in_zone
+from laminar.io.conversion.messages import convert
+from laminar.io.exact import decimal_array
 from laminar.io.nested import Field, is_list, is_text, storage
 
 

@@ -13,9 +13,10 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.flow.kafka.conversion import convert, flatten, in_field, is_binary, split_nulls, unwrap
 from laminar.flow.kafka.formats.avro_schema import AvroType, physical_schema
 from laminar.flow.operators.zones import wall_clock
+from laminar.io.conversion.arrays import flatten, in_field, is_binary, split_nulls, unwrap
+from laminar.io.conversion.messages import convert
 from laminar.io.nested import is_list, is_text, storage
 
 _FALLBACKS: Final = {

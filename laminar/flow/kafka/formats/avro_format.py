@@ -14,7 +14,6 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import InputError, OutputError
-from laminar.flow.kafka.conversion import convert, interleave
 from laminar.flow.kafka.formats.avro_decoder import RecordDecoder
 from laminar.flow.kafka.formats.avro_encoder import RecordEncoder
 from laminar.flow.kafka.formats.interface import (
@@ -26,6 +25,8 @@ from laminar.flow.kafka.formats.interface import (
     required,
 )
 from laminar.flow.kafka.formats.schema_registry import SchemaRegistry, client_settings
+from laminar.io.conversion.arrays import interleave
+from laminar.io.conversion.messages import convert
 from laminar.support.extras import missing_extra
 
 _HEADER: Final = struct.Struct("!BI")

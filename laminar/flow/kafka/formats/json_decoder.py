@@ -17,15 +17,9 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.errors import ConfigError
-from laminar.flow.kafka.conversion import (
-    build,
-    convert,
-    decimal_array,
-    interleave,
-    list_array,
-    map_array,
-    struct_array,
-)
+from laminar.io.conversion.arrays import build, interleave, list_array, map_array, struct_array
+from laminar.io.conversion.messages import convert
+from laminar.io.exact import decimal_array
 from laminar.io.nested import is_bytes, is_list, is_text, storage
 from laminar.partition.gather import array_of
 

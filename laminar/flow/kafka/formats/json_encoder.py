@@ -10,8 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.flow.kafka.conversion import (
-    convert,
+from laminar.io.conversion.arrays import (
     flatten,
     in_field,
     is_binary,
@@ -20,6 +19,7 @@ from laminar.flow.kafka.conversion import (
     unwrap,
     with_nulls,
 )
+from laminar.io.conversion.messages import convert
 from laminar.io.nested import is_list, is_text, storage, walk
 
 _TEXT: Any = pa.large_string()
