@@ -174,3 +174,8 @@ def with_tag(field: Field, key: bytes, value: bytes | None) -> Field:
     entries = {**(field.metadata or {}), key: value}
     metadata: Any = {name: entry for name, entry in entries.items() if entry is not None}
     return field.with_metadata(metadata) if metadata else field.remove_metadata()
+
+
+def paths_of(schema: pa.Schema) -> set[FieldPath]:
+    """The paths of all fields of ``schema``, at every depth."""
+    return {path for path, _ in walk(schema)}

@@ -20,7 +20,7 @@ from laminar.io.dialects.variant import unshredded
 from laminar.io.hive import keys_of, recorded_types
 from laminar.io.input_options import InputOptions
 from laminar.io.location import below
-from laminar.io.nested import Field, is_text
+from laminar.io.nested import Field, is_text, paths_of
 from laminar.io.read.dataset import unify
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.inspection import inspect_all
@@ -29,7 +29,6 @@ from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text.csv_types import DATE_ORDERS
-from laminar.io.read.text.json_fields import paths_of
 from laminar.io.read.text.records import EmptyFileError
 from laminar.io.schema import selected, without
 

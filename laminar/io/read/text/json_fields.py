@@ -19,7 +19,7 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io.memory_budget import FIXED_PART_BYTES, LIBRARY_BYTES, MIB
-from laminar.io.nested import FieldPath, walk
+from laminar.io.nested import FieldPath, paths_of
 from laminar.io.read.text.json_blocks import blocks_of, is_too_deep
 from laminar.io.read.text.json_parser import VERBATIM, objects_in
 from laminar.io.read.text.records import TextFile
@@ -54,11 +54,6 @@ class TooManyFieldsError(Exception):
 def count(text: bytes, mark: str) -> int:
     """An upper bound on the number of objects for ``{``, and of fields for ``:``."""
     return int(np.count_nonzero(np.frombuffer(text, np.uint8) == ord(mark)))
-
-
-def paths_of(schema: pa.Schema) -> set[FieldPath]:
-    """All fields, at every depth."""
-    return {path for path, _ in walk(schema)}
 
 
 def always_accepted(widest: int) -> int:

@@ -21,7 +21,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.errors import ColumnTypeError, InputError
-from laminar.io.nested import FieldPath
+from laminar.io.nested import FieldPath, paths_of
 from laminar.io.read.text import json_fields, json_numbers, json_parser, json_types
 from laminar.io.read.text.json_blocks import TOO_DEEP, Block, blocks_of, is_too_deep, lines_before
 from laminar.io.read.text.json_fields import CELLS_MAX, SPARSE_FIELDS_ACCEPTED, TooManyFieldsError
@@ -59,7 +59,7 @@ class JsonReader:
         """Whether the fields of the whole file had to be checked against the memory limit."""
         self._file, self._piece, self._wanted = file, piece, wanted
         self._ignored: Collection[str] = ()
-        self._fields = self._widest = self._given = len(json_fields.paths_of(schema))
+        self._fields = self._widest = self._given = len(paths_of(schema))
         self._drops_unwanted = False
         """Whether unwanted fields are removed before parsing, because there are too many."""
 
@@ -117,7 +117,7 @@ class JsonReader:
             except TooManyFieldsError:
                 self._drops_unwanted = self._wanted is not None
                 kept = pa.schema([field for field in before[0] if self._is_wanted(field.name)])
-                before = kept, len(json_fields.paths_of(kept))
+                before = kept, len(paths_of(kept))
             self.schema, self._fields = before
         cleaned: dict[Record, Record] = {}
         records = []
@@ -213,7 +213,7 @@ class JsonReader:
             )
         schema = pa.unify_schemas([self.schema, found], promote_options="permissive")
         if schema != self.schema:
-            paths = json_fields.paths_of(schema)
+            paths = paths_of(schema)
             if len(paths) > self._widest + SPARSE_FIELDS_ACCEPTED:
                 self._check_fields(text, paths)
             self.schema, self._fields = schema, len(paths)
