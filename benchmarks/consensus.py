@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
+from benchmarks import release
 from benchmarks.contest import Contest, Contestant, Measure, Sample, Trial
 from benchmarks.replicas import EtcdReplicas, LaminarReplicas, Replicas
 from benchmarks.settings import Settings
@@ -59,6 +60,13 @@ def contests(settings: Settings) -> Iterator[Contest]:
     )
 
 
+def writes_of(settings: Settings, code: Path) -> Contestant:
+    """The write contest's Laminar, imported from the folder ``code``."""
+    kind = partial(LaminarReplicas, inside=release.importing(code))
+    trial = partial(_write, seconds=SECONDS)
+    return Contestant(OURS, partial(_start_replicas, code.name, kind, trial, settings))
+
+
 def _contest(
     title: str,
     unit: str,
@@ -76,8 +84,10 @@ def _contest(
         higher_is_better=higher_is_better,
         groups=[
             [
-                Contestant(name, partial(_start_replicas, name, trial, settings), ours=name == OURS)
-                for name in KINDS
+                Contestant(
+                    name, partial(_start_replicas, name, kind, trial, settings), ours=name == OURS
+                )
+                for name, kind in KINDS.items()
             ]
         ],
         targets={(OURS, ETCD): target},
@@ -89,11 +99,14 @@ def _contest(
 
 @contextmanager
 def _start_replicas(
-    name: str, trial: Callable[[Replicas], Sample], settings: Settings
+    name: str,
+    kind: Callable[[Path, Settings], Replicas],
+    trial: Callable[[Replicas], Sample],
+    settings: Settings,
 ) -> Iterator[Trial]:
     folder = settings.scratch / "consensus" / name.partition("'")[0]
     shutil.rmtree(folder, ignore_errors=True)
-    replicas = KINDS[name](folder, settings)
+    replicas = kind(folder, settings)
     try:
         replicas.start()
         yield partial(trial, replicas)

@@ -46,8 +46,10 @@ def cost_by_size(by_size: Mapping[int, Outcome]) -> str:
     axes = _Axes(by_size)
     contest = next(iter(by_size.values())).contest
     elements = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" viewBox="0 0 {WIDTH} {HEIGHT}" '
-        'font-family="sans-serif" font-size="13">',
+        (
+            f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" viewBox="0 0 {WIDTH} {HEIGHT}" '
+            'font-family="sans-serif" font-size="13">'
+        ),
         '<rect width="100%" height="100%" fill="white"/>',
         _text(LEFT, TOP - 20, f"{contest.unit}: median and range", "start"),
         _text(WIDTH // 2, BOTTOM + 45, "job size, on a logarithmic scale", "middle"),

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks import data, parquet, release, stream
+from benchmarks import consensus, data, parquet, release, stream
 from benchmarks.batch import join, sql, sql_clusters
 from benchmarks.contest import Contest, Contestant, Sample, log, run_contest
 from benchmarks.process import PeerMissing, descendants, terminate_all
@@ -47,6 +47,8 @@ def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
     elif part == "loss":
         title = f"TPC-H query {LOSS_QUERY} at SF 10 loses one of eight workers"
         yield replace(contest(title, "CPU seconds", partial(_loss, settings)), warm_ups=0)
+    elif part == "consensus":
+        yield contest("Replicated log", "writes/s", partial(consensus.writes_of, settings))
     elif part == "tpch":
         yield contest("TPC-H SF 1", "seconds", partial(_tpch, settings))
     else:
@@ -120,7 +122,7 @@ def arguments() -> argparse.Namespace:
     parts = f"repeatable; default: {', '.join(DEFAULT_PARTS)}"
     add(
         "--only",
-        choices=("connection", "files", "join", "readme", "loss", "tpch", *QUERIES),
+        choices=("connection", "files", "join", "readme", "loss", "tpch", "consensus", *QUERIES),
         action="append",
         help=parts,
     )

@@ -9,7 +9,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 from urllib.error import URLError
@@ -66,8 +66,10 @@ def _until(found: Callable[[], Any], description: str) -> Any:
 class LaminarReplicas:
     """Nodes with a replicated log. Writers share one client process."""
 
-    def __init__(self, folder: Path, settings: Settings) -> None:
+    def __init__(self, folder: Path, settings: Settings, inside: Sequence[str] = ()) -> None:
+        """``inside`` is a command prefix for each process, which can select a release."""
         self._folder, self._logs = folder, settings.logs
+        self._inside = inside
         self._addresses = dict(zip(NAMES, free_addresses(len(NAMES)), strict=True))
         self._nodes: dict[str, Child] = {}
         self._leader = ""
@@ -84,6 +86,7 @@ class LaminarReplicas:
         self._nodes[name] = Child(
             "laminar_log:replica",
             self._logs,
+            inside=self._inside,
             me=name,
             listen=self._addresses[name],
             seeds=[address for other, address in self._addresses.items() if other != name],
@@ -107,7 +110,10 @@ class LaminarReplicas:
     def write(self, writers: int, seconds: float) -> dict[str, float]:
         if self._client is None:
             self._client = Child(
-                "laminar_log:client", self._logs, seeds=[*self._addresses.values()]
+                "laminar_log:client",
+                self._logs,
+                inside=self._inside,
+                seeds=[*self._addresses.values()],
             )
         self._client.send(leader=self._leader, writers=writers, seconds=seconds)
         return self._client.expect(START_SECONDS + seconds)
