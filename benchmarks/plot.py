@@ -47,8 +47,8 @@ def cost_by_size(by_size: Mapping[int, Outcome]) -> str:
     contest = next(iter(by_size.values())).contest
     elements = [
         (
-            f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" viewBox="0 0 {WIDTH} {HEIGHT}" '
-            'font-family="sans-serif" font-size="13">'
+            f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" '
+            f'viewBox="0 0 {WIDTH} {HEIGHT}" font-family="sans-serif" font-size="13">'
         ),
         '<rect width="100%" height="100%" fill="white"/>',
         _text(LEFT, TOP - 20, f"{contest.unit}: median and range", "start"),

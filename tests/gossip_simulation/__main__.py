@@ -9,7 +9,7 @@ from tests.seed_runner import Simulator, run_simulator, seed_parser
 def run(seed):
     scenario = Scenario(seed)
     scenario.run()
-    return scenario.injected
+    return {fault: count for fault, count in scenario.injected.items() if count}
 
 
 def replay(seed):
