@@ -47,9 +47,9 @@ from laminar.partition.partitioner import Partitioner, Parts
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
+from laminar.shuffle.failure_class import classified
 from laminar.shuffle.offload import advance, in_thread, offload
 from laminar.shuffle.partitioned.collector import Collector, Rows
-from laminar.shuffle.partitioned.failure_class import classified
 from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.wire.messages import Data, End
 

@@ -1,0 +1,36 @@
+"""A pickle names the module of each class, so the values that programs keep must not move."""
+
+import pickle
+
+from tests.compat.releases import RELEASES, release
+
+PICKLE_VALUE_CLASSES = """
+import dataclasses, enum, importlib, pickle, sys, warnings
+import laminar
+
+warnings.simplefilter("ignore")
+exported = []
+for name in ("laminar", "laminar.flow", "laminar.repartition.summary"):
+    module = importlib.import_module(name)
+    exported += [getattr(module, name) for name in module.__all__]
+
+def is_kept(cls):
+    if issubclass(cls, laminar.LaminarError) or cls.__name__.endswith("Statistics"):
+        return True
+    is_value = dataclasses.is_dataclass(cls) or issubclass(cls, (tuple, enum.Enum))
+    return cls in exported and (is_value or cls.__name__.endswith("Partitioner"))
+
+for name, module in list(sys.modules.items()):
+    if name.startswith("laminar."):
+        for value in vars(module).values():
+            if isinstance(value, type) and value.__module__ == name and is_kept(value):
+                print(value.__name__, pickle.dumps(value).hex())
+"""
+
+
+def test_the_settings_results_statistics_and_errors_of_the_last_release_are_found():
+    lines = release(RELEASES[-1]).run("-c", PICKLE_VALUE_CLASSES).splitlines()
+    pickles = [line.split() for line in lines]
+    assert {"NodeConfig", "Summary", "ReloadStatistics", "PeerSchemaError"} <= dict(pickles).keys()
+    for name, data in pickles:
+        assert pickle.loads(bytes.fromhex(data)).__name__ == name
