@@ -47,23 +47,23 @@ TESTS = {
     "A worker process gets SIGTERM": {
         TASKS: "batch/test_faults.py::test_after_sigterm_the_outputs_move_and_no_task_runs_again",
         SHUFFLE: """
-            hosting/test_remote_jobs.py::test_reclaimed_machines_do_not_count_against_a_shuffle""",
+            hosting/agents/test_remote_jobs.py::test_reclaimed_machines_do_not_count_against_a_shuffle""",
         STREAM: "flow/test_faults.py::test_a_terminated_or_frozen_worker_is_replaced",
     },
     "A Ray node drains, or a Dask worker retires": {
         TASKS: """
-            hosting/test_changing_clusters.py::test_a_machine_that_gets_notice_hands_over_its_work
+            hosting/clusters/test_changing_clusters.py::test_a_machine_that_gets_notice_hands_over_its_work
         """,
         SHUFFLE: """
-            hosting/test_remote_jobs.py::test_reclaimed_machines_do_not_count_against_a_shuffle""",
+            hosting/agents/test_remote_jobs.py::test_reclaimed_machines_do_not_count_against_a_shuffle""",
         STREAM: "flow/test_faults.py::test_a_terminated_or_frozen_worker_is_replaced",
     },
     "A machine is added": {
         TASKS: """
-            hosting/test_changing_clusters.py::test_a_query_starts_on_one_machine_and_asks_for_the_next
-            hosting/test_changing_clusters.py::test_a_job_of_the_default_size_grows_with_the_cluster
+            hosting/clusters/test_changing_clusters.py::test_a_query_starts_on_one_machine_and_asks_for_the_next
+            hosting/clusters/test_changing_clusters.py::test_a_job_of_the_default_size_grows_with_the_cluster
         """,
-        SHUFFLE: "hosting/test_remote_jobs.py::test_a_late_worker_gets_its_partitions",
+        SHUFFLE: "hosting/agents/test_remote_jobs.py::test_a_late_worker_gets_its_partitions",
         STREAM: """
             flow/control/test_worker_membership.py::test_a_job_starts_without_late_workers_and_adds_them_later
             flow/test_random_jobs.py::test_random_jobs_match_their_oracles_after_rescaling_real_workers
