@@ -40,6 +40,9 @@ from laminar.support.task_times import TaskTimes
 
 WORKER_MODULE: Final = "laminar.batch"
 
+EXIT_COMMAND: Final = encode_frame(b"")
+"""Makes a worker exit after the commands that were queued before."""
+
 _HANDLE_CONSTRUCTOR: Final = ("laminar.shuffle.retained.handle", "_unpickled")
 
 
@@ -374,6 +377,6 @@ def encode_command(message: ToWorker) -> bytes:
 
 
 def read_command(source: BinaryIO) -> ToWorker | None:
-    """Read the next command; returns None once the driver has closed the pipe."""
+    """Read the next command; returns None for :data:`EXIT_COMMAND` and at the end of the input."""
     payload = read_frame(source)
-    return None if payload is None else pickle.loads(payload)
+    return pickle.loads(payload) if payload else None

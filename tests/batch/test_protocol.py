@@ -29,6 +29,10 @@ def test_stray_output_is_an_error(line):
         decode_report(line)
 
 
+def test_the_exit_command_ends_the_input():
+    assert protocol.read_command(io.BytesIO(protocol.EXIT_COMMAND)) is None
+
+
 def test_a_command_that_is_cut_off_ends_the_input():
     data = protocol.encode_command(protocol.CancelTask(3))
     assert protocol.read_command(io.BytesIO(data)) == protocol.CancelTask(3)

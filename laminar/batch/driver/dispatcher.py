@@ -338,7 +338,7 @@ class Dispatcher:
             case orders.Retire():
                 member.is_retired = True
                 self._draining.discard(member)
-                member.send(b"0\n")  # reads as the end of its input
+                member.send(protocol.EXIT_COMMAND)
 
     def _send_job_once(self, member: Member, job: Job) -> None:
         if member.job != job.number:

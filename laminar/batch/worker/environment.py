@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import os
 import platform
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import NoReturn
 
 from laminar.errors import OutputError, SpillError
 
@@ -63,11 +61,3 @@ def usable_spill_dirs(folders: Sequence[str], warn: Callable[[str], object]) -> 
         warn(f"warning: {message}; it uses the other folders of --spill-dir")
     first = os.getpid() % max(1, len(usable))
     return usable[first:] + usable[:first]
-
-
-def leave(code: int) -> NoReturn:
-    """Exit immediately, without waiting for threads."""
-    with suppress(OSError, ValueError):  # the driver is gone, or user code has closed the stream
-        sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(code)
