@@ -1,4 +1,7 @@
-"""One process of a shard, as its parent sees it."""
+"""One process of a shard, as its parent sees it.
+
+:mod:`laminar.hosting.pool` says why shards are not the workers of a pool.
+"""
 
 from __future__ import annotations
 

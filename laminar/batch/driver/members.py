@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import count
 
 import anyio
@@ -16,21 +17,19 @@ from laminar.batch.protocol import Peers, Report, RunningCall, ToWorker, encode_
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.summary import WorkerProgress
 from laminar.hosting.cores import WorkerSize
+from laminar.hosting.pool import PoolMember, WorkerPool
 from laminar.hosting.supervisor import SupervisedWorker, WorkerSupervisor
 
 
-class Member:
+class Member(PoolMember):
     """The driver's record of one worker process.
 
     A replacement has the same ``number``, which users see, but another ``node`` id.
     """
 
     def __init__(self, number: int, node: str, worker: SupervisedWorker) -> None:
-        self.number = number
+        super().__init__(number, worker)
         self.node = node
-        self.worker = worker
-        self.address = ""
-        """Where other workers fetch this worker's outputs; empty until the worker is ready."""
         self.attempts: dict[int, float] = {}
         """The deadline of each attempt that has not ended. The worker is killed if one passes."""
         self.calls: dict[int, tuple[RunningCall, float]] = {}
@@ -49,11 +48,6 @@ class Member:
         self.input_versions: dict[tuple[Input, bool], int] = {}
         """The version of the handles that the worker has been sent, by ``(input, is_whole)``."""
         self.progress: WorkerProgress | None = None
-
-    @property
-    def name(self) -> str:
-        """The worker's name in messages, with its pid and machine."""
-        return self.worker.process.name
 
     def begin_job(self, number: int) -> None:
         """Forget what the worker was sent and has reported in its previous job."""
@@ -100,7 +94,7 @@ class Member:
         self._unsent.close()
 
 
-class Members:
+class Members(WorkerPool[Member]):
     """Starts workers that import ``modules``, and sends each the addresses of its peers."""
 
     def __init__(
@@ -110,11 +104,9 @@ class Members:
         size: WorkerSize,
         modules: Sequence[str],
     ) -> None:
+        super().__init__(supervisor)
         self.by_node: dict[str, Member] = {}
-        self.by_worker: dict[SupervisedWorker, Member] = {}
-        self.slots: list[Member] = []
-        """The latest process with each number; it may have exited."""
-        self._supervisor = supervisor
+        """The members that have not exited."""
         self._tasks = tasks
         cluster = f"laminar-batch-{secrets.token_hex(4)}"
         self._arguments = [
@@ -143,14 +135,10 @@ class Members:
     async def _spawn(self, number: int) -> None:
         node = f"worker-{number}-{next(self._serials)}"
         with anyio.CancelScope(shield=True):  # the caller's job may end before the pool
-            worker = await self._supervisor.spawn(f"worker {number}", [node, *self._arguments])
-        member = Member(number, node, worker)
+            member = await self.fill_slot(
+                number, [node, *self._arguments], partial(Member, number, node)
+            )
         self.by_node[node] = member
-        self.by_worker[worker] = member
-        if number < len(self.slots):
-            self.slots[number] = member
-        else:
-            self.slots.append(member)
         self._tasks.start_soon(member.deliver)
 
     def mark_ready(self, member: Member, address: str) -> None:
@@ -162,7 +150,6 @@ class Members:
     def remove(self, member: Member) -> None:
         """Forget a worker that has exited, and notify its peers."""
         del self.by_node[member.node]
-        del self.by_worker[member.worker]
         member.close()
         if member.address:
             self._broadcast(Peers({member.node: None}))

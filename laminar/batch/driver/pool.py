@@ -25,7 +25,6 @@ from laminar.hosting.supervisor import (
     Exited,
     Message,
     Unresponsive,
-    WorkerSupervisor,
     supervise,
 )
 from laminar.io.write.temporary_folder import delete_abandoned
@@ -150,14 +149,14 @@ class Pool:
                 supervisor.on_warning = self._warn
                 self._members = Members(supervisor, tasks, self.size, self._modules)
                 self._dispatcher = Dispatcher(self._members, supervisor, self.size.threads)
-                tasks.start_soon(self._follow, supervisor)
+                tasks.start_soon(self._handle_events)
                 tasks.start_soon(self._check_periodically)
                 self._opened.set()
                 await self._closing.wait()
                 self._fail(failure)
                 tasks.cancel_scope.cancel()
                 with anyio.CancelScope(shield=True):
-                    await supervisor.stop(it.worker for it in self._members if it.worker.ready)
+                    await self._members.stop()
         except Exception as error:  # noqa: BLE001 - raised by the current job and the later ones
             failure = most_relevant(error)
         finally:
@@ -177,11 +176,9 @@ class Pool:
         if self._job is not None:
             self._job.warn(text)
 
-    async def _follow(self, supervisor: WorkerSupervisor) -> None:
+    async def _handle_events(self) -> None:
         while True:
-            event = await supervisor.next_event()
-            if (member := self._members.by_worker.get(event.worker)) is None:
-                continue
+            member, event = await self._members.next_event()
             if isinstance(event, Message):
                 self._dispatcher.receive(member, decode_report(event.line))
             elif isinstance(event, Unresponsive):

@@ -1,4 +1,7 @@
-"""The workers of a streaming job: their assignments, reports and replacement."""
+"""The workers of a streaming job: their assignments, reports and replacement.
+
+A standby replaces a lost worker, so they have none of the slots of :mod:`laminar.hosting.pool`.
+"""
 
 from __future__ import annotations
 

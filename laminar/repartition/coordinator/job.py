@@ -83,15 +83,15 @@ async def _attempt(
 
         workers, _, limit = (requested()[0].spec if spec.resume else spec).size
         try:
-            async with start_workers(host, workers, limit, run_id) as slots:
+            async with start_workers(host, workers, limit, run_id) as pool:
                 # Opened while the workers load, and cleaned up after all have stopped writing.
                 request, before = requested()
-                run = Run(request, output, run_id, started, slots, on_progress, before, monitor)
+                run = Run(request, output, run_id, started, pool, on_progress, before, monitor)
                 try:
                     await run.through(opened)
                 finally:
                     run.show()  # report the checkpointed rows even if the run fails
-                await slots.stop()
+                await pool.stop()
         except BaseExceptionGroup as group:
             raise_most_relevant(group)
         run.show("publishing")

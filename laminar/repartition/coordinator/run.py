@@ -27,8 +27,8 @@ from laminar.repartition.coordinator.stages import ShuffleStages
 from laminar.repartition.coordinator.stragglers import Stragglers
 from laminar.repartition.coordinator.worker_slots import (
     Member,
+    ShufflePool,
     SlotEvent,
-    WorkerSlots,
 )
 from laminar.repartition.manifest import Manifest
 from laminar.repartition.placement import owned
@@ -72,7 +72,7 @@ class Run:
         output: Output,
         run_id: str,
         started: float,
-        slots: WorkerSlots,
+        pool: ShufflePool,
         on_progress: OnProgress | None,
         before: Manifest | None,
         monitor: Monitor | None,
@@ -86,7 +86,7 @@ class Run:
         self._checkpoints = ResumeCheckpoints(request, started, output.save)
         self._run_id = run_id
         self._started = started
-        self._slots = slots
+        self._pool = pool
         self._on_progress = on_progress
         self._plan: Plan | None = None
         """The plan for progress reports; excludes splits that an earlier run completed."""
@@ -102,7 +102,7 @@ class Run:
         self._stages = ShuffleStages(request.spec)
         self._written: dict[int, list[File]] = defaultdict(list)
         """By worker."""
-        slots.supervisor.on_warning = self._warn
+        pool.supervisor.on_warning = self._warn
 
     async def through(self, open_output: Callable[[], object]) -> None:
         """Plan the job and run it until every worker has finished its files."""
@@ -110,7 +110,7 @@ class Run:
         self._plan = plan = (await self._prepare_beside(open_output)).plan
         self._packs = list(pack(plan.splits, self._request.readers))
         self._stragglers = Stragglers([sum(one.size_bytes for one in of) for of in self._packs])
-        absent = [member.number for member in self._slots.members if not member.address]
+        absent = [member.number for member in self._pool.slots if not member.address]
         schedule = partial(
             Scheduler,
             len(self._packs),
@@ -131,14 +131,14 @@ class Run:
             )
         self._stages.planned(sum(map(scheduler.owes, range(len(self._packs)))), self._seconds)
         self.show("shuffling")
-        self._slots.supervisor.watching = True
+        self._pool.supervisor.watching = True
         begun = self._begun()
-        for member in self._slots.members:
+        for member in self._pool.slots:
             if member.address:
                 await member.send(self._assignment(member, plan, begun))
         await self._carry_out(scheduler.begin())
         while not scheduler.done:
-            member, message = await self._slots.next_event()
+            member, message = await self._pool.receive()
             if isinstance(message, Ready):
                 member.address = message.address
                 await member.send(self._assignment(member, plan, self._begun(), scheduler.reads))
@@ -158,7 +158,7 @@ class Run:
         return begun
 
     def _assignment(self, to: Member, plan: Plan, begun: Counts, since: int = 0) -> Assignment:
-        members = self._slots.members
+        members = self._pool.slots
         partitions = owned(to.number, self._spec.partitions, self._spec.workers)
         return Assignment(
             self._spec,
@@ -191,7 +191,7 @@ class Run:
             case Failure():
                 raise error_of(message, member.name)
             case LinkFailing() | Unreachable():
-                self._slots.link_failed(member, message)
+                self._pool.link_failed(member, message)
             case Notice(text):
                 self._warn(text)
             case Unresponsive():
@@ -239,14 +239,14 @@ class Run:
                 splits = self._packs[order.split]
                 self._losses.reads(order.split, splits)
                 self._stages.read_assigned(number, order, self._seconds)
-                await self._slots.members[number].send(Work(order, splits))
+                await self._pool.slots[number].send(Work(order, splits))
             elif isinstance(order, Replace):
                 self._losses.replaced(sum(len(self._packs[one]) for one in order.again))
                 spread = self._plan.layout.spread if self._plan else ()
                 partitions = set(owned(number, self._spec.partitions, self._spec.workers))
                 await self._delete_begun(partitions.difference(spread))
                 self.show("shuffling")
-                await self._slots.start(number)
+                await self._pool.start(number)
             elif isinstance(order, GiveUp):
                 raise self._losses.too_many_losses(
                     () if order.split is None else self._packs[order.split]
@@ -254,7 +254,7 @@ class Run:
             else:
                 if isinstance(order, Finish):
                     self._stages.finishing(number, self._seconds)
-                await self._slots.members[number].send(order)
+                await self._pool.slots[number].send(order)
 
     async def _delete_begun(self, partitions: Container[int]) -> None:
         await anyio.to_thread.run_sync(self._output.delete_begun, partitions, frozenset(self.files))
@@ -274,8 +274,8 @@ class Run:
         plan: Planned | None = None
         overdue, crashes = False, 0
         planner: Member | None = None
-        while plan is None or not (overdue or all(one.address for one in self._slots.members)):
-            member, message = await self._slots.next_event()
+        while plan is None or not (overdue or all(one.address for one in self._pool.slots)):
+            member, message = await self._pool.receive()
             match message:
                 case Failure():
                     raise error_of(message, member.name)
@@ -294,9 +294,9 @@ class Run:
                         raise self._losses.too_many_losses()
                     self._losses.replaced(0)
                     self.show("starting")
-                    await self._slots.start(member.number)
+                    await self._pool.start(member.number)
             if planner is None or not planner.address:
-                planner = next((one for one in self._slots.members if one.address), None)
+                planner = next((one for one in self._pool.slots if one.address), None)
                 if planner is not None and plan is None:
                     await planner.send(self._request)
         return plan
@@ -339,8 +339,8 @@ class Run:
             bytes_total=plan.size_bytes + self._losses.bytes_again if plan else 0,
             files=plan.files if plan else 0,
             workers=tuple(self._progress),
-            pids=tuple(member.process.pid for member in self._slots.members),
-            silent_s=tuple(member.unresponsive_s for member in self._slots.members),
+            pids=tuple(member.process.pid for member in self._pool.slots),
+            silent_s=tuple(member.unresponsive_s for member in self._pool.slots),
             lost=tuple(self._losses.progress),
             losses=tuple(self._losses.messages),
             rows_saved=self._checkpoints.rows,

@@ -1,14 +1,16 @@
-"""The workers of a batch job by slot, and their decoded messages."""
+"""The workers of a file shuffle, and their decoded messages."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TypeAlias, cast
 
 from laminar.batch.request.hosts import TIMEOUTS
 from laminar.hosting.host import Host
 from laminar.hosting.pipes import encode_frame
+from laminar.hosting.pool import PoolMember, WorkerPool
 from laminar.hosting.supervisor import (
     Exited,
     Message,
@@ -31,22 +33,14 @@ from laminar.repartition.protocol import (
 SlotEvent: TypeAlias = FromWorker | Exited | Unresponsive | WaitExpired
 
 
-class Member:
-    """One worker process in its slot."""
+class Member(PoolMember):
+    """One worker process of a shuffle. Its address is cleared when it exits."""
 
     def __init__(self, number: int, worker: SupervisedWorker, incarnation: int) -> None:
-        self.number = number
-        self.worker = worker
+        super().__init__(number, worker)
         self.process = worker.process
         self.incarnation = incarnation
         """The processes of a slot are numbered from 1."""
-        self.address = ""
-        """Its listen address; empty before it is ready and after it exits."""
-
-    @property
-    def name(self) -> str:
-        """Its name in user-facing messages."""
-        return self.process.name
 
     @property
     def unresponsive_s(self) -> float:
@@ -59,28 +53,23 @@ class Member:
         await self.process.write(encode_frame(encode(message)))
 
 
-class WorkerSlots:
+class ShufflePool(WorkerPool[Member]):
     """All workers of a job."""
 
     def __init__(self, supervisor: WorkerSupervisor, arguments: Sequence[str]) -> None:
-        self.members: list[Member] = []
-        """The current process of each slot."""
-        self.supervisor = supervisor
+        super().__init__(supervisor)
         self._arguments = arguments
-        self._by_worker: dict[SupervisedWorker, Member] = {}
 
     async def start(self, number: int) -> None:
         """Start a process in slot ``number``, either its first or a replacement."""
-        incarnation = self.members[number].incarnation + 1 if number < len(self.members) else 1
-        worker = await self.supervisor.spawn(f"worker {number}", [str(number), *self._arguments])
-        member = self._by_worker[worker] = Member(number, worker, incarnation)
-        self.members[number : number + 1] = [member]
+        incarnation = self.slots[number].incarnation + 1 if number < len(self.slots) else 1
+        create_member = partial(Member, number, incarnation=incarnation)
+        member = await self.fill_slot(number, [str(number), *self._arguments], create_member)
         await member.send(Identity(incarnation))
 
-    async def next_event(self) -> tuple[Member, SlotEvent]:
-        """Wait for the next event. Raises :class:`~laminar.errors.WorkerError`."""
-        event = await self.supervisor.next_event()
-        member = self._by_worker[event.worker]
+    async def receive(self) -> tuple[Member, SlotEvent]:
+        """Wait for a message or another event. Raises :class:`~laminar.errors.WorkerError`."""
+        member, event = await self.next_event()
         if isinstance(event, Message):
             return member, cast(FromWorker, decode(event.line))
         if isinstance(event, Exited):
@@ -89,25 +78,21 @@ class WorkerSlots:
 
     def link_failed(self, reporter: Member, report: LinkFailing | Unreachable) -> None:
         """Pass a report to the supervisor. Raises :class:`~laminar.errors.WorkerError`."""
-        other = self.members[report.worker]
+        other = self.slots[report.worker]
         if isinstance(report, LinkFailing):
             self.supervisor.link_failed(reporter.worker, other.worker, report.reason)
         elif other.incarnation == report.incarnation:
             self.supervisor.link_failed(reporter.worker, other.worker, report.reason, lost=True)
 
-    async def stop(self) -> None:
-        """Shut down the finished workers."""
-        await self.supervisor.stop(member.worker for member in self.members)
-
 
 @asynccontextmanager
 async def start_workers(
     host: Host, count: int, memory_limit_bytes: int, run_id: str
-) -> AsyncIterator[WorkerSlots]:
+) -> AsyncIterator[ShufflePool]:
     """Start ``count`` workers on ``host``; leaving the block kills those that still run."""
     async with supervise(host, "laminar.repartition", TIMEOUTS) as supervisor:
         supervisor.watching = False  # a worker sends nothing until it has its assignment
-        slots = WorkerSlots(supervisor, [str(count), str(memory_limit_bytes), run_id])
+        pool = ShufflePool(supervisor, [str(count), str(memory_limit_bytes), run_id])
         for number in range(count):
-            await slots.start(number)
-        yield slots
+            await pool.start(number)
+        yield pool

@@ -25,23 +25,23 @@ def anyio_backend():
 
 
 async def test_workers_report_their_addresses_and_exit_on_stop():
-    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
+    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as pool:
         addresses = {}
         for _ in range(2):
-            member, message = await slots.next_event()
+            member, message = await pool.receive()
             assert isinstance(message, Ready)
             addresses[message.address] = member
-        assert set(addresses.values()) == set(slots.members)
-        await slots.stop()
-        assert [member.process.process.returncode for member in slots.members] == [0, 0]
+        assert set(addresses.values()) == set(pool.slots)
+        await pool.stop()
+        assert [member.process.process.returncode for member in pool.slots] == [0, 0]
 
 
 @pytest.mark.fresh_processes
 async def test_the_run_key_is_required_and_not_exposed():
     """Other users of this machine can read command lines, and some can read environments."""
     host = LocalHost(1)
-    async with start_workers(host, 1, LIMIT, "00ff") as slots:
-        member, ready = await slots.next_event()
+    async with start_workers(host, 1, LIMIT, "00ff") as pool:
+        member, ready = await pool.receive()
         process = psutil.Process(member.process.pid)
         assert host.network.key not in " ".join(process.cmdline())
         assert host.network.key not in repr(process.environ())
@@ -53,8 +53,8 @@ async def test_the_run_key_is_required_and_not_exposed():
 
 
 async def test_exiting_the_context_kills_all_workers():
-    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
-        members = slots.members
+    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as pool:
+        members = pool.slots
     assert [member.process.process.returncode for member in members] == [-signal.SIGKILL] * 2
 
 
@@ -103,15 +103,15 @@ async def test_writing_to_a_dead_worker_does_not_raise():
 
 
 async def test_a_restarted_slot_has_a_new_incarnation():
-    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as slots:
-        first = slots.members[0]
+    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as pool:
+        first = pool.slots[0]
         first.process.kill("was in the way")
-        while not isinstance((event := await slots.next_event())[1], Exited):
+        while not isinstance((event := await pool.receive())[1], Exited):
             pass
         assert (event[0], event[1].reason) == (first, f"{first.name} was in the way")
-        await slots.start(0)
-        assert slots.members[0] is not first
-        assert [member.incarnation for member in slots.members] == [2, 1]
+        await pool.start(0)
+        assert pool.slots[0] is not first
+        assert [member.incarnation for member in pool.slots] == [2, 1]
 
 
 def test_workers_import_this_package(monkeypatch, tmp_path):
