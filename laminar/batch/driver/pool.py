@@ -1,10 +1,15 @@
-"""``Pool``: worker processes that run one job after another, and are replaced as they are lost."""
+"""Runs one job after another on the same worker processes, and replaces those that are lost.
+
+Two background tasks drive the :class:`~laminar.batch.driver.dispatcher.Dispatcher`: one passes it
+the workers' events, and one checks timeouts and starts replacements.
+"""
 
 from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count
 from typing import Final
 
@@ -40,19 +45,23 @@ LAST_REPORTS_MAX_S: Final = 2.0
 
 
 class Pool:
-    """Created by :func:`open_pool`."""
+    """The workers of a context or of a single job; :func:`open_pool` creates it."""
 
     def __init__(
         self, host: Host, size: WorkerSize, modules: Sequence[str], timeout_s: float
     ) -> None:
         self.size = size
         self.failure: BaseException | None = None
-        """Why it has stopped; it then fails every job."""
-        self._host, self._modules, self._timeout_s = host, modules, timeout_s
-        self._numbers = count(1)
-        self._turn = anyio.Lock()
-        self._opened, self._closing = anyio.Event(), anyio.Event()
-        self._changed, self._has_job = anyio.Event(), anyio.Event()
+        """Why the pool has stopped. Every later job fails with this error."""
+        self._host = host
+        self._modules = modules
+        self._timeout_s = timeout_s
+        self._job_numbers = count(1)
+        self._job_lock = anyio.Lock()
+        self._opened = anyio.Event()
+        self._closing = anyio.Event()
+        self._changed = anyio.Event()
+        self._has_job = anyio.Event()
         self._job: Job | None = None
         self._last_warning = ""
         self._spill_dirs: set[str] = set()
@@ -64,11 +73,11 @@ class Pool:
 
     @property
     def workers(self) -> int:
-        """As many as were requested, or as the cluster has room for."""
+        """The number of workers that was requested, or else that the cluster has room for."""
         return self._host.workers
 
     async def start(self) -> None:
-        """Request the workers."""
+        """Start the missing workers, without waiting until they are ready."""
         await self._opened.wait()
         if self.failure is not None:
             raise self.failure
@@ -76,20 +85,23 @@ class Pool:
 
     async def wait_ready(self) -> None:
         """Wait until the workers that :meth:`start` has requested can take tasks, or are late."""
-        await self._until(
-            lambda: any(it.address for it in self._members) or not self._members.by_node
-        )
+
+        def has_ready_worker_or_none() -> bool:
+            return not self._members.by_node or any(member.address for member in self._members)
+
+        await self._wait_until(has_ready_worker_or_none)
         with anyio.move_on_after(LATE_WORKERS_WAIT_S):
-            await self._until(lambda: all(member.address for member in self._members))
+            await self._wait_until(self._are_all_ready)
 
     @asynccontextmanager
     async def job(self, request: JobRequest) -> AsyncIterator[Job]:
-        """Run stages within the block. If that fails, none of their tasks outlasts it."""
-        async with self._turn:
+        """Wait for earlier jobs, and yield a new one. If the block fails, its tasks are stopped."""
+        async with self._job_lock:
             await self.start()
-            dispatcher, members = self._dispatcher, self._members
+            dispatcher = self._dispatcher
+            members = self._members
             job = Job(
-                next(self._numbers), request, dispatcher.scheduler, members, dispatcher.dispatch
+                next(self._job_numbers), request, dispatcher.scheduler, members, dispatcher.dispatch
             )
             dispatcher.begin(job)
             self._spill_dirs.update(request.settings.spill_dirs)
@@ -111,10 +123,17 @@ class Pool:
             self._end_job()
             if request.wants_totals:
                 with anyio.move_on_after(LAST_REPORTS_MAX_S):
-                    await self._until(lambda: all(it.job != job.number for it in members))
+                    await self._wait_until(partial(self._has_last_reports, job))
+
+    def _are_all_ready(self) -> bool:
+        return all(member.address for member in self._members)
+
+    def _has_last_reports(self, job: Job) -> bool:
+        return all(member.job != job.number for member in self._members)
 
     def _end_job(self) -> None:
-        self._job, self._has_job = None, anyio.Event()
+        self._job = None
+        self._has_job = anyio.Event()
         if self.failure is None:
             self._dispatcher.end()
 
@@ -123,14 +142,14 @@ class Pool:
             return not any(member.attempts for member in self._members)
 
         with anyio.move_on_after(STOP_MAX_S):
-            await self._until(have_stopped)
-        for member in self._members if self.failure is None else ():
-            if member.attempts:
+            await self._wait_until(have_stopped)
+        for member in self._members:
+            if member.attempts and self.failure is None:
                 member.worker.process.kill("was stopped with its job")
         with anyio.move_on_after(LAST_REPORTS_MAX_S):
-            await self._until(have_stopped)
+            await self._wait_until(have_stopped)
 
-    async def _until(self, is_done: Callable[[], bool]) -> None:
+    async def _wait_until(self, is_done: Callable[[], bool]) -> None:
         while self.failure is None and not is_done():
             if self._changed.is_set():
                 self._changed = anyio.Event()
@@ -190,7 +209,8 @@ class Pool:
             self._changed.set()
 
     async def _check_periodically(self) -> None:
-        show_at, staffed_at = -math.inf, anyio.current_time()
+        show_at = -math.inf
+        shortage_began_at = anyio.current_time()
         while True:
             with anyio.move_on_after(IDLE_INTERVAL_S):
                 await self._has_job.wait()
@@ -202,12 +222,13 @@ class Pool:
             self._dispatcher.end_hung_calls()
             self._dispatcher.dispatch()
             if self._job is None or self._dispatcher.scheduler.usable_workers:
-                staffed_at = now
-            if all(member.address for member in self._members):
+                shortage_began_at = now
+            if self._are_all_ready():
                 self._last_warning = ""
-            if (job := self._job) is None:
+            job = self._job
+            if job is None:
                 continue
-            if now - staffed_at > self._timeout_s and not self._has_starting_process():
+            if now - shortage_began_at > self._timeout_s and not self._has_starting_process():
                 why = self._last_warning.removeprefix("waiting: ") or "no worker is available"
                 job.fail(Patience(self._timeout_s).expired(why))
             if now >= show_at:
@@ -216,7 +237,7 @@ class Pool:
             await self._members.replenish(self.workers)
 
     def _has_starting_process(self) -> bool:
-        """It has a machine already, and a timeout of its own."""
+        """Whether a worker has a machine but is not ready. The supervisor times such a start."""
         return any(member.worker.process.pid and not member.address for member in self._members)
 
 
@@ -224,11 +245,12 @@ class Pool:
 async def open_pool(
     host: Host, size: WorkerSize, modules: Sequence[str], timeout_s: float
 ) -> AsyncIterator[Pool]:
-    """Workers start with the first job, and import ``modules``; leaving the block stops them.
+    """Open a pool whose workers start with the first job, and import ``modules``.
 
-    A job fails once it has had no worker for ``timeout_s``.
+    Leaving the block stops them. A job fails once it has had no worker for ``timeout_s``.
     """
-    pool, failure = Pool(host, size, modules, timeout_s), None
+    pool = Pool(host, size, modules, timeout_s)
+    failure = None
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(pool._serve)
         try:
