@@ -11,8 +11,9 @@ Package layout; each layer imports only from the layers below it::
     laminar.ibis          the backend of ``ibis.laminar.connect``
     laminar.context       ``Context``, ``sql`` and ``map_partitions``
     laminar.query         ``laminar sql``: DataFusion's plans, run in stages across workers
+    laminar.compute       ``map_partitions``: a function on each partition, run in stages
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks
-    laminar.repartition   the pipelined job behind ``laminar shuffle``, and the stages of ``map``
+    laminar.repartition   the pipelined job behind ``laminar shuffle``
     laminar.batch         what batch jobs share; the scheduler, driver and worker for tasks
     laminar.sharding      several processes behind the address of one node
     laminar.hosting       worker launchers: local, Ray, Dask and Kubernetes
@@ -25,8 +26,9 @@ Package layout; each layer imports only from the layers below it::
     laminar.metadata      the linearizable metadata store
     laminar.bus           small control messages between nodes, at most once
     laminar.consensus     Raft: log replication and leader election
-    laminar.shuffle       the data plane: sender, receiver, exchange, aligner, window; the two
-                          halves of a session in outbound and inbound; partition buffers; retained
+    laminar.shuffle       the data plane: sender and receiver, and three ways to move rows:
+                          exchange, partitioned and retained
+    laminar.arrow         the Arrow codec, compression, and partition buffers that spill
     laminar.partition     hash contract, placement, partitioners
     laminar.cluster       discovery: the KV protocol, in memory and on etcd; gossip
     laminar.compat        deprecated features with code of their own: online key rotation
@@ -35,13 +37,10 @@ Package layout; each layer imports only from the layers below it::
                           and superblock
     laminar.security      shared keys and datagram encryption
     laminar.net           streams, datagrams, TLS; the only place that touches a socket
-    laminar.support.control_groups  the CPU and memory limits of a container
-    laminar.support.reloading     values that are reloaded when their files change
     laminar.config        limits and settings, each with its unit in its name
     laminar.model         core value types: NodeId, Epoch, CheckpointBarrier, ...
-    laminar.support.extras        the remedy for a missing optional dependency
     laminar.errors        the exception hierarchy
-    laminar.support.redaction     removes the credentials of URIs from text
+    laminar.support       small utilities: backoff, redaction, durable renames, ...
 
 The names in ``__init__.pyi`` load lazily, which keeps ``import laminar`` fast.
 """
