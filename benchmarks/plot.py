@@ -52,13 +52,14 @@ def cost_by_size(by_size: Mapping[int, Outcome]) -> str:
         ),
         '<rect width="100%" height="100%" fill="white"/>',
         _text(LEFT, TOP - 20, f"{contest.unit}: median and range", "start"),
-        _text(WIDTH // 2, BOTTOM + 45, "job size, on a logarithmic scale", "middle"),
+        _text(WIDTH // 2, BOTTOM + 52, "job size, on a logarithmic scale", "middle"),
     ]
     for cost in range(0, axes.cost_max + 1, COST_STEP):
         elements.append(f'<path d="M{LEFT} {axes.y(cost)}H{RIGHT}" stroke="#ddd"/>')
         elements.append(_text(LEFT - 8, axes.y(cost) + 4, str(cost), "end"))
     for size, outcome in by_size.items():
-        elements.append(_text(axes.x(size), BOTTOM + 20, outcome.contest.title, "middle"))
+        for row, label in enumerate(outcome.contest.title.split(", "), 1):
+            elements.append(_text(axes.x(size), BOTTOM + 17 * row, label, "middle"))
     for contestant, colour in zip(contest.groups[0], COLOURS, strict=True):
         elements += _line(by_size, contestant.name, colour, axes)
     return "\n".join([*elements, "</svg>\n"])
