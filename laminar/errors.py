@@ -83,7 +83,7 @@ class LaminarError(Exception):
     """After a failed :meth:`laminar.Exchange.send`, the undelivered batches for each node."""
 
     def __init__(self, *args: object) -> None:
-        super().__init__(*(without_secrets(it) if isinstance(it, str) else it for it in args))
+        super().__init__(*(without_secrets(arg) if isinstance(arg, str) else arg for arg in args))
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle the message and attributes, whatever the constructor's signature."""

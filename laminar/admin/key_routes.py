@@ -97,8 +97,10 @@ async def _rotate(agent: GossipAgent, skip_dead: bool, lines: _Lines) -> None:
 async def _report_progress(agent: GossipAgent, new: bytes, lines: _Lines) -> None:
     driver, previous = require(agent.key_driver), None
     while True:
-        present = {node for node, it in agent.members().items() if not it.state.gone}
-        reports = [it for node, it in driver.rotation.reports.items() if node in present]
+        present = {node for node, member in agent.members().items() if not member.state.gone}
+        reports = [
+            node_report for node, node_report in driver.rotation.reports.items() if node in present
+        ]
         progress = {
             "members": len(present),
             "installed": sum(new in report.ids for report in reports),

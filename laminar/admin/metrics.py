@@ -32,13 +32,13 @@ class Metric(NamedTuple):
 
     @property
     def is_counter(self) -> bool:
-        """Whether it is a counter rather than a gauge."""
+        """Whether the metric is a counter rather than a gauge."""
         return self.name.endswith("_total")
 
     def samples(self, node: NodeStatistics) -> Iterator[tuple[Labels, float]]:
         """The current samples: label values and value."""
-        for labels, each in self.found(node):
-            value = attrgetter(self.attribute)(each) if self.attribute else each
+        for labels, statistics in self.found(node):
+            value = attrgetter(self.attribute)(statistics) if self.attribute else statistics
             if value is not None:
                 yield labels, float(value)
 
@@ -58,7 +58,7 @@ def _by_name(
     found: Callable[[NodeStatistics], Mapping[NodeId, object] | Mapping[str, object]],
 ) -> Found:
     """One series per name."""
-    return lambda node: [((name,), each) for name, each in found(node).items()]
+    return lambda node: [((name,), statistics) for name, statistics in found(node).items()]
 
 
 def _one(found: Callable[[NodeStatistics], object | None]) -> Found:

@@ -346,7 +346,9 @@ def _delays(waits: Sequence[Wait], workers: Sequence[WorkerRow]) -> Iterator[str
     notable = [wait for wait in waits if wait.share >= WAIT_NOTABLE]
     if not notable:
         return
-    slowest = max((wait.whom for wait in notable), key=lambda it: held_up[it] - waiting.get(it, 0))
+    slowest = max(
+        (wait.whom for wait in notable), key=lambda peer: held_up[peer] - waiting.get(peer, 0)
+    )
     longest = next(wait.share for wait in notable if wait.whom == slowest)
     if waiting.get(slowest, 0) >= longest / 2:
         yield "backpressure on all workers: rows arrive faster than they are consumed"

@@ -46,11 +46,11 @@ class JobStatistics:
     checkpoint: int
     """The id of the last committed checkpoint; 0 for none."""
     checkpoint_s: float
-    """Its duration."""
+    """The duration of the last committed checkpoint."""
     checkpoint_bytes: int
-    """Its total size."""
+    """The total size of the last committed checkpoint."""
     checkpoint_at: float
-    """Its commit time, in Unix seconds; 0 for none."""
+    """When the last checkpoint was committed, in Unix seconds; 0 for none."""
     epochs: int
     """Epochs started since this process became the coordinator."""
     dead_letters: int = field(default=0, kw_only=True)

@@ -235,14 +235,14 @@ class ControlChannel:
                 followers: list[Election | Coordinator] = [self._election]
                 if self.coordinator_driver is not None:
                     followers.append(self.coordinator_driver.core)
-                for each in followers:
+                for follower in followers:
                     if self._node.bus.is_connected(peer):
                         self._repeat_at = now  # the peer has no report yet
-                        each.reconnected(peer, now)
+                        follower.reconnected(peer, now)
                     elif event.goodbye:
-                        each.lost(peer, "its node left", now)
+                        follower.lost(peer, "its node left", now)
                     else:
-                        each.disconnected(peer, now)
+                        follower.disconnected(peer, now)
                 if self.coordinator_driver is not None:
                     self.coordinator_driver.wake()
                 self.changed()

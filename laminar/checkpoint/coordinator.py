@@ -243,7 +243,11 @@ class Coordinator:
         """Roll back to the older checkpoint of ``history``."""
         self.damaged = None
         self.restores, self.checkpoint = history.restores, history.checkpoint
-        self._kept = [each for each in self._kept if each <= (history.restores or 0)]
+        self._kept = [
+            record_number
+            for record_number in self._kept
+            if record_number <= (history.restores or 0)
+        ]
         self._decide(now)
 
     def fail(self, reason: str) -> None:

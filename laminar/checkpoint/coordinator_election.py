@@ -24,7 +24,7 @@ class Election:
         self._fixed = fixed
         self._config = config
         self.owner: NodeId | None = None
-        """The coordinator that started it."""
+        """The coordinator that started the newest epoch."""
         self._peers: dict[NodeId, float] = {}
         """The peers that run the job, each with its reconnect deadline (``inf`` if connected)."""
 

@@ -27,7 +27,7 @@ class History:
     restores: int | None = None
     """The record number of the checkpoint to restore."""
     checkpoint: Checkpoint | None = None
-    """That checkpoint."""
+    """The checkpoint to restore."""
     ids_after: int = 0
     """All checkpoint ids up to this one may have been used."""
     oldest: int = 1
@@ -110,7 +110,9 @@ class _Reader:
 
     def newest(self, number: int) -> tuple[int, Record]:
         """The newest record up to ``number`` that can be read."""
-        for candidate in reversed([each for each in self._numbers if each <= number]):
+        for candidate in reversed(
+            [record_number for record_number in self._numbers if record_number <= number]
+        ):
             try:
                 return candidate, self._log.read(candidate)
             except (CorruptObjectError, NotFoundError) as error:

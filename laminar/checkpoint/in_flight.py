@@ -29,7 +29,9 @@ def in_flight_into(exchange: str) -> str:
 
 def exchanges_in(operators: Iterable[str]) -> set[str]:
     """The exchanges among ``operators`` of a checkpoint: those with rows in flight."""
-    return {each.removeprefix(_PREFIX) for each in operators if each.startswith(_PREFIX)}
+    return {
+        operator.removeprefix(_PREFIX) for operator in operators if operator.startswith(_PREFIX)
+    }
 
 
 class RowsInFlight:

@@ -80,7 +80,7 @@ class Job:
         config: JobConfig | None = None,
         log: JobLog | None = None,
     ) -> None:
-        ids = [node_id(each) for each in nodes]
+        ids = [node_id(node_name) for node_name in nodes]
         fixed = None if coordinator is None else node_id(coordinator)
         if not ids and fixed in (None, node.id):
             raise ConfigError(f"the job {name!r} requires the ids of its nodes")
@@ -376,6 +376,6 @@ def _share(
         return {}
     index, count = generation.nodes.index(node), len(generation.nodes)
     return {
-        sink: list(each if len(each) > len(checkpoint.nodes) else each[index::count])
-        for sink, each in checkpoint.transactions.items()
+        sink: list(prepared if len(prepared) > len(checkpoint.nodes) else prepared[index::count])
+        for sink, prepared in checkpoint.transactions.items()
     }

@@ -43,18 +43,18 @@ class Report(msgspec.Struct, frozen=True, tag="report", kw_only=True):
     epoch: Epoch = Epoch(0)
     """The node's current or most recent epoch; 0 for none."""
     ready: bool = False
-    """Whether it can take part in checkpoints."""
+    """Whether the node can take part in checkpoints."""
     sinks: tuple[str, ...] = ()
     """The transactional sinks, sorted; the same on all nodes."""
     drained: bool = False
-    """Whether its sources are exhausted."""
+    """Whether the node's sources are exhausted."""
     saved: Mapping[CheckpointId, NodeSnapshot] = {}
-    """Its snapshots for the checkpoints that it does not know to be committed."""
+    """The node's snapshots for the checkpoints that it does not know to be committed."""
     done: bool = False
-    """Whether it has completed its part of the job."""
+    """Whether the node has completed its part of the job."""
     failure: Failure | None = None
     joins: bool = False
-    """Whether its own node list includes it, which is a request to take part."""
+    """Whether the node is in its own node list, which is a request to take part."""
 
 
 class Orders(msgspec.Struct, frozen=True, tag="orders", kw_only=True):

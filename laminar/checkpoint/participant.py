@@ -87,11 +87,11 @@ class Participant:
         for checkpoint in sorted(begun):
             if checkpoint > done or self._unfinished[checkpoint]:
                 break
-            if any(each.checkpoint < checkpoint for each in self._transactions):
+            if any(transaction.checkpoint < checkpoint for transaction in self._transactions):
                 break
             transactions: dict[str, list[Json]] = {}
-            for each in self.due(checkpoint):
-                transactions.setdefault(each.sink, []).append(each.data)
+            for transaction in self.due(checkpoint):
+                transactions.setdefault(transaction.sink, []).append(transaction.data)
             parts[checkpoint] = NodeSnapshot(
                 dict(self._positions[checkpoint]), dict(self._state[checkpoint]), dict(transactions)
             )
@@ -99,16 +99,22 @@ class Participant:
 
     def due(self, committed: CheckpointId) -> list[Transaction]:
         """The transactions to commit once checkpoint ``committed`` is committed."""
-        return [each for each in self._transactions if each.checkpoint <= committed]
+        return [
+            transaction for transaction in self._transactions if transaction.checkpoint <= committed
+        ]
 
     def committed(self, transactions: Collection[Transaction]) -> None:
         """``transactions`` are committed."""
-        self._transactions = [each for each in self._transactions if each not in transactions]
+        self._transactions = [
+            transaction for transaction in self._transactions if transaction not in transactions
+        ]
 
     def forget(self, committed: CheckpointId) -> None:
         """Discard the tracking state of the checkpoints up to ``committed``."""
         for kept in (self._positions, self._state, self._unfinished):
-            for checkpoint in [each for each in kept if each <= committed]:
+            for checkpoint in [
+                checkpoint_id for checkpoint_id in kept if checkpoint_id <= committed
+            ]:
                 del kept[checkpoint]
 
     @property

@@ -208,8 +208,8 @@ class ParticipantDriver:
                     f"the last checkpoint has transactions of the sink {sink!r}, and this job has "
                     f"no such sink: cannot commit {due[0].data!r}"
                 )
-            mine = [each for each in due if each.sink == sink]
-            commit = partial(self.sinks[sink], [each.data for each in mine])
+            mine = [transaction for transaction in due if transaction.sink == sink]
+            commit = partial(self.sinks[sink], [transaction.data for transaction in mine])
             await anyio.to_thread.run_sync(commit)
             self._part.committed(mine)
             self._changed()

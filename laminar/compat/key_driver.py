@@ -172,7 +172,9 @@ class KeyDriver:
             return core.members()
 
     def _dead(self) -> tuple[NodeId, ...]:
-        return tuple(node for node, it in self._members().items() if it.state is MemberState.DEAD)
+        return tuple(
+            node for node, member in self._members().items() if member.state is MemberState.DEAD
+        )
 
     def _publish(self, key: str, value: str | None) -> None:
         with self._core as core:

@@ -74,7 +74,9 @@ class KeyRotation:
         :class:`~laminar.errors.ConfigError` if the order cannot be applied to this keyring.
         """
         highest = self.highest
-        order = next((each for each in self.orders.values() if each.claim == highest), None)
+        order = next(
+            (candidate for candidate in self.orders.values() if candidate.claim == highest), None
+        )
         if order is None:
             return None
         if order.claim != self._claim:

@@ -33,7 +33,7 @@ class PersistentState(msgspec.Struct, frozen=True):
     snapshot: Snapshot
     term: int = 0
     vote: ReplicaId | None = None
-    """The candidate it voted for in ``term``."""
+    """The candidate the replica voted for in ``term``."""
     commit: int = 0
     """The last known commit index."""
     entries: tuple[Entry, ...] = ()
@@ -53,6 +53,6 @@ class Write(msgspec.Struct, frozen=True, gc=False):
     vote: ReplicaId | None
     commit: int
     entries: tuple[Entry, ...] = ()
-    """These replace all stored entries from the first one's index on."""
+    """Log entries that replace all stored entries from the first one's index on."""
     snapshot: Snapshot | None = None
     """If set, the snapshot and ``entries`` replace the whole log."""

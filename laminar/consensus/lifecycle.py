@@ -142,7 +142,7 @@ class Lifecycle:
         ``replica`` must be the leader. Raises what :meth:`Replica.change_membership` does.
         """
         membership = replica.log.membership
-        members = [each for each in membership.replicas if node_of(each) == node]
+        members = [replica_id for replica_id in membership.replicas if node_of(replica_id) == node]
         if votes and not {*members} & {*membership.voters}:
             if node not in self._applicants:
                 raise ConfigError(
@@ -177,7 +177,7 @@ class Lifecycle:
 
     def _common_version(self, replicas: Iterable[ReplicaId]) -> int:
         """The newest cluster version that this replica and all of ``replicas`` support."""
-        return min(self._supported.get(each, 1) for each in (self.id, *replicas))
+        return min(self._supported.get(replica, 1) for replica in (self.id, *replicas))
 
     def _upgrade(self, replica: Replica) -> None:
         """As the leader, raise the cluster version once every replica supports a newer one."""

@@ -51,7 +51,9 @@ class MemoryLog:
 
     def membership_at(self, index: int) -> ReplicaSet:
         """The membership in effect at entry ``index``, which is not before the snapshot."""
-        return next(each for since, each in reversed(self._memberships) if since <= index)
+        return next(
+            membership for since, membership in reversed(self._memberships) if since <= index
+        )
 
     def is_electable(self, replica: ReplicaId, commit: int) -> bool:
         """Whether ``replica`` is a voter, or was until a change that may not be committed.

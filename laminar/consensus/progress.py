@@ -37,7 +37,7 @@ class ReplicaProgress:
     match: int = 0
     """The highest index known to be durably replicated on it."""
     round: int = 0
-    """The newest round that it has acknowledged."""
+    """The newest round that the follower has acknowledged."""
     last_sent: tuple[int, int] | None = None
     """The newest round and commit index sent to it."""
     probing: bool = False
@@ -52,7 +52,7 @@ class ReplicaProgress:
         self.in_flight.append(last)
 
     def accepted(self, index: int) -> None:
-        """Record that its log matches up to ``index``."""
+        """Record that the follower's log matches up to ``index``."""
         self.match = max(self.match, index)
         self.next = max(self.next, self.match + 1)
         self.probing = False

@@ -174,7 +174,7 @@ def _decode_log(records: list[bytes], disk: Disk, identity: _Identity) -> Persis
             entries[position:] = part.entries
     if commit > snapshot.index + len(entries):
         raise CorruptObjectError(f"the log in {disk} lacks entries that were committed")
-    for membership in filter(None, (snapshot.membership, *(each.membership for each in entries))):
+    for membership in filter(None, (snapshot.membership, *(entry.membership for entry in entries))):
         check_version("cluster", disk, membership.version, CLUSTER_VERSION)
     return PersistentState(snapshot, identity.term, identity.vote, commit, tuple(entries))
 

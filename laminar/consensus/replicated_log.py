@@ -272,7 +272,7 @@ class ReplicatedLog:
             commit_index=commit,
             last_index=last,
             log_bytes=self._storage.log_bytes,
-            lag={node_of(each): last - progress[each].match for each in progress},
+            lag={node_of(replica_id): last - progress[replica_id].match for replica_id in progress},
             down=tuple(sorted(node for node in others if not is_connected(node))),
             refused=dict(self._refused),
             cluster_version=self.cluster_version,

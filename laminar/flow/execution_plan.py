@@ -62,17 +62,25 @@ class Branch:
 
     @property
     def functions(self) -> list[object]:
-        """The functions and conditions of its maps and filters."""
+        """The functions and conditions of the branch's maps and filters."""
         return [
-            it.function if isinstance(it, Map) else it.condition
-            for it in self.operations
-            if not isinstance(it, EventTime) and not (isinstance(it, Map) and it.planned)
+            operation.function if isinstance(operation, Map) else operation.condition
+            for operation in self.operations
+            if not isinstance(operation, EventTime)
+            and not (isinstance(operation, Map) and operation.planned)
         ]
 
     @property
     def event_time(self) -> EventTime | None:
         """The last event-time operation, which generates the watermarks."""
-        return next((it for it in reversed(self.operations) if isinstance(it, EventTime)), None)
+        return next(
+            (
+                operation
+                for operation in reversed(self.operations)
+                if isinstance(operation, EventTime)
+            ),
+            None,
+        )
 
     @property
     def up_to_event_time(self) -> tuple[Stateless, ...]:
@@ -178,7 +186,9 @@ class Plan:
     def time_groups(self) -> dict[str, set[str]]:
         """For each source link, those whose watermarks an operator combines with its own."""
         origins = self.origins()
-        groups: dict[str, set[str]] = {b.name: set() for it in self.sources for b in it.outputs}
+        groups: dict[str, set[str]] = {
+            b.name: set() for source in self.sources for b in source.outputs
+        }
         for stage in self.stages:
             inputs = {name for link in stage.inputs for name in origins[link.name]}
             for name in inputs if stage.uses_time else ():
@@ -275,8 +285,8 @@ def _paths(step: Step) -> Iterator[_Path]:
     if not isinstance(step.operation, steps.Union):
         yield step, operations
         return
-    for each in step.inputs:
-        for origin, earlier in _paths(each):
+    for upstream in step.inputs:
+        for origin, earlier in _paths(upstream):
             yield origin, (*earlier, *operations)
 
 
@@ -314,11 +324,11 @@ def _add_orders(plan: Plan) -> None:
                 stage.order = Order(fold.time, given)
         orders |= dict.fromkeys(names, stage.order)
         if (emitted := _output_lateness(stage)) is not None:
-            lateness |= {it.name: emitted for it in stage.outputs if it.sink is None}
+            lateness |= {branch.name: emitted for branch in stage.outputs if branch.sink is None}
     for sender in plan.senders:
         sender.outputs = [
-            it if it.sink is not None else replace(it, order=orders.get(it.name))
-            for it in sender.outputs
+            branch if branch.sink is not None else replace(branch, order=orders.get(branch.name))
+            for branch in sender.outputs
         ]
 
 
@@ -348,7 +358,9 @@ def _add_dead_letters(plan: Plan) -> None:
         if sink is None:
             continue
         decode = Map(decoded_rows, planned=True)
-        stage.outputs = [replace(it, operations=(decode, *it.operations)) for it in stage.outputs]
+        stage.outputs = [
+            replace(branch, operations=(decode, *branch.operations)) for branch in stage.outputs
+        ]
         if id(stage.source) not in routed:
             routed.add(id(stage.source))
             link = Link(DEAD_LETTERS + stage.name, ())

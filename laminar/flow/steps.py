@@ -48,7 +48,7 @@ class Map:
 
     function: Function
     planned: bool = False
-    """Whether the planner added it."""
+    """Whether the planner added this step."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -73,7 +73,9 @@ class Stream:
                     f"the streams of a union need the same event-time column, got {self.time!r} "
                     f"and {other.time!r}"
                 )
-        return replace(self, step=Step(steps.Union(), tuple(it.step for it in (self, *others))))
+        return replace(
+            self, step=Step(steps.Union(), tuple(stream.step for stream in (self, *others)))
+        )
 
     def event_time(
         self,
@@ -285,7 +287,9 @@ class KeyedStream:
             _warn_of_updates("top")
         order = tuple(zip(names, directions, strict=True))
         known = (self.stream.time, *steps.result_key(self.stream.step))
-        later = tuple(it for it in known if it and it not in (*names, *self._state_key))
+        later = tuple(
+            column for column in known if column and column not in (*names, *self._state_key)
+        )
         return self._fold(Ranking(self._state_key, int(n), order, ties, rank, later), name)
 
     def deduplicate(self, *, name: str | None = None) -> Stream:

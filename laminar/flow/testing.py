@@ -84,7 +84,9 @@ class JobTester:
         batch = single_batch(pa.table(dict(rows)) if isinstance(rows, Mapping) else rows)
         if getattr(source, "dead_letters", None) and DEAD_LETTER not in batch.schema.names:
             batch = batch.append_column(DEAD_LETTER, pa.nulls(len(batch), pa.struct([])))
-        readers = [it for it in self._open_readers(source) if str(split) in it[1].positions]
+        readers = [
+            entry for entry in self._open_readers(source) if str(split) in entry[1].positions
+        ]
         if not readers:
             raise ConfigError("this source has ended: send rows before calling finish()")
         for worker, reader in readers:
@@ -118,11 +120,17 @@ class JobTester:
 
         ``sink`` is required if the job has several, not counting late and dead-letter sinks.
         """
-        stages = [it for it in self._plan.stages if sink is not None or not it.has_dead_letters]
+        stages = [
+            candidate
+            for candidate in self._plan.stages
+            if sink is not None or not candidate.has_dead_letters
+        ]
         branches = [branch for stage in stages for branch in stage.outputs]
         if sink is not None:
             branches += [branch for stage in stages for branch in stage.late.values()]
-        sink = _choose(sink, [it.sink for it in branches if it.sink is not None], "sink")
+        sink = _choose(
+            sink, [output.sink for output in branches if output.sink is not None], "sink"
+        )
         written = [batch for target, batch in self._written if target == sink]
         return pa.Table.from_batches(written) if written else pa.table({})
 
@@ -221,7 +229,7 @@ class JobTester:
 
 
 def _choose(given: _T | None, known: Sequence[_T], what: str) -> _T:
-    if given is None and any(each != known[0] for each in known):
+    if given is None and any(candidate != known[0] for candidate in known):
         raise ConfigError(f"the job has several {what}s: pass the {what} you mean")
     if given is not None and given not in known:
         raise ConfigError(f"{given!r} is not a {what} of this job")

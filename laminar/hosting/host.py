@@ -42,18 +42,18 @@ class WorkerProcess(ABC):
         self.pid = 0
         """The process id; 0 until the process has started."""
         self.machine = ""
-        """The IP address of its machine; empty for a child of this process."""
+        """The IP address of the worker's machine; empty for a child of this process."""
         self.is_machine_lost = False
         self._why = ""
         self._stderr: deque[str] = deque(maxlen=STDERR_LINES_KEPT)
 
     @abstractmethod
     async def write(self, data: bytes) -> None:
-        """Write to its standard input; the data is discarded if the process has exited."""
+        """Write to the worker's standard input; the data is discarded if the process has exited."""
 
     @abstractmethod
     async def close_input(self) -> None:
-        """Close its standard input, which tells it to exit."""
+        """Close the worker's standard input, which tells it to exit."""
 
     @abstractmethod
     async def follow(
@@ -66,7 +66,7 @@ class WorkerProcess(ABC):
 
     @abstractmethod
     async def wait(self) -> None:
-        """Wait until it has exited."""
+        """Wait until the worker has exited."""
 
     @abstractmethod
     def kill(self, why: str = "") -> None:
@@ -74,7 +74,7 @@ class WorkerProcess(ABC):
 
     @abstractmethod
     async def aclose(self) -> None:
-        """Kill it if it still runs, and release its resources."""
+        """Kill the worker if it still runs, and release its resources."""
 
     def has_run(self) -> bool:
         """Whether a silent process is known to have been scheduled since the last call."""

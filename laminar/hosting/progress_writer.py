@@ -88,5 +88,7 @@ class ProgressWriter:
 def write_above_progress(text: str) -> None:
     """Write a line to standard error, above any progress that is displayed there."""
     if sys.stderr is not None:
-        visible = (it for it, to in _on_screen.items() if to is sys.stderr and it._screen.lines)
+        visible = (
+            writer for writer, to in _on_screen.items() if to is sys.stderr and writer._screen.lines
+        )
         (next(visible, None) or ProgressWriter(sys.stderr, math.inf)).event(text)

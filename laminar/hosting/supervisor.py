@@ -66,27 +66,27 @@ class SupervisedWorker:
 
     def __init__(self, name: str, process: WorkerProcess, attempt: int) -> None:
         self.name = name
-        """The name that it was spawned with; that of its process adds the pid and machine."""
+        """The name that the worker was spawned with; the process name adds the pid and machine."""
         self.process = process
         self.attempt = attempt
         """The number of failed startup attempts before it was spawned."""
         self.ready_at = math.inf
         self.last_message_at = -math.inf
-        """The times of its first and its latest message."""
+        """The times of the worker's first and its latest message."""
         self.exited = False
         self.silent_s = 0.0
-        """Time since its last message, counted in checks."""
+        """Time since the worker's last message, counted in checks."""
         self.excused_s = 0.0
         """The part of ``silent_s`` up to the last sign that the process is running."""
 
     @property
     def ready(self) -> bool:
-        """Whether it has sent its first message."""
+        """Whether the worker has sent its first message."""
         return self.ready_at < math.inf
 
     @property
     def endpoint(self) -> Endpoint:
-        """Its identity in the link policy."""
+        """The worker's identity in the link policy."""
         return Endpoint(self.name, self.process.machine, self.ready_at)
 
 
@@ -184,7 +184,7 @@ class WorkerSupervisor:
 
     def _has_failed_to_start(self, worker: SupervisedWorker) -> bool:
         """A lost machine says nothing about the program, if that runs on another."""
-        is_excused = worker.process.is_machine_lost and any(it.ready for it in self._running)
+        is_excused = worker.process.is_machine_lost and any(other.ready for other in self._running)
         return not (worker.ready or is_excused)
 
     def link_failed(

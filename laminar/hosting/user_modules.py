@@ -61,7 +61,9 @@ def install_modules(packed: str) -> None:
     """Make the result of :func:`pack_modules` importable in this process."""
     if packed:
         modules = json.loads(zlib.decompress(base64.b64decode(packed)))
-        sys.meta_path.insert(0, _Finder({name: _Module(*it) for name, it in modules.items()}))
+        sys.meta_path.insert(
+            0, _Finder({name: _Module(*module_fields) for name, module_fields in modules.items()})
+        )
 
 
 def _user_modules() -> Iterator[tuple[str, _Module]]:
@@ -136,7 +138,9 @@ class _Finder(MetaPathFinder):
         if (module := self._modules.get(fullname)) is None:
             return None
         others = (finder for finder in sys.meta_path if not isinstance(finder, _Finder))
-        local = next(filter(None, (it.find_spec(fullname, path, target) for it in others)), None)
+        local = next(
+            filter(None, (other.find_spec(fullname, path, target) for other in others)), None
+        )
         if module.file is None:
             return local or ModuleSpec(fullname, None, is_package=True)
         # The location of a local copy leads to its data files and extension modules.

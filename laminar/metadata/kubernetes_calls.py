@@ -186,7 +186,9 @@ class KubernetesCalls:
                 with _logged("cannot expire leases"):
                     seen = self._seen.signs
                     held, content = await self._read()
-                    silent = [each for each in ended if content.signs.get(each) == seen.get(each)]
+                    silent = [
+                        lease for lease in ended if content.signs.get(lease) == seen.get(lease)
+                    ]
                     state = _copy(content.state)
                     state.apply(encode_command(End(tuple(silent))))
                     await self._write(held, content, state)

@@ -103,7 +103,7 @@ class LeaderCalls:
                     )
                 if not pending.over.is_set():
                     # A second timeout on a frozen leader could cost the caller its lease.
-                    voters = [each for each in self._voters if each != silent] or self._voters
+                    voters = [voter for voter in self._voters if voter != silent] or self._voters
                     pending.peer = self._leader or voters[attempt % len(voters)]
                     self._send(number, request, pending)
                     with anyio.move_on_after(timeout_s):

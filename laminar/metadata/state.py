@@ -205,7 +205,11 @@ class MetadataState:
         self._sessions[transaction.session] = session
         if transaction.answered > session.answered:
             session.answered = transaction.answered
-            for number in [each for each in session.results if each <= session.answered]:
+            for number in [
+                request_number
+                for request_number in session.results
+                if request_number <= session.answered
+            ]:
                 del session.results[number]
         if transaction.number <= session.answered:
             return Refused("late")

@@ -41,7 +41,9 @@ def interface_hosts(name: str) -> list[str]:
         if ip.version == 4 or not ip.is_link_local:
             found.setdefault(interface, []).append(str(ip))
     if name not in found:
-        known = ", ".join(f"{each} ({', '.join(ips)})" for each, ips in sorted(found.items()))
+        known = ", ".join(
+            f"{known_name} ({', '.join(ips)})" for known_name, ips in sorted(found.items())
+        )
         raise ConfigError(
             f"{socket.gethostname()} has no network interface {name!r} with an IP address; "
             f"it has {known or 'none'}"

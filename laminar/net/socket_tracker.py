@@ -23,11 +23,11 @@ class SocketTracker:
 
     async def disconnect(self) -> None:
         """Shut down all connections, and wait until the event loop has closed their sockets."""
-        for each in self._open():
+        for sock in self._open():
             with suppress(OSError):  # not connected, or already reset
-                each.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         while self._open():  # noqa: ASYNC110 - a socket has no close event
             await anyio.sleep(0.001)
 
     def _open(self) -> list[socket.socket]:
-        return [each for each in self._sockets if each.fileno() != -1]
+        return [sock for sock in self._sockets if sock.fileno() != -1]

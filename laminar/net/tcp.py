@@ -44,7 +44,8 @@ _SEGMENTS_RECEIVED = struct.Struct("=140xI")
 """The ``tcpi_segs_in`` field of ``struct tcp_info``, in Linux 4.2 and later."""
 
 _RETRANSMISSION = struct.Struct("=2xB117xQ100xI")
-"""Its ``tcpi_retransmits``, ``tcpi_bytes_acked`` and ``tcpi_snd_wnd``, in Linux 5.4 and later."""
+"""``tcpi_retransmits``, ``tcpi_bytes_acked`` and ``tcpi_snd_wnd`` of ``struct tcp_info``, in
+Linux 5.4 and later."""
 
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
@@ -314,9 +315,9 @@ async def listening_socket(addr: str) -> socket.socket:
     reuse = len(addrs) == 1 or sys.platform == "linux"
     failure: OSError | None = None
     for family, (host, *_) in await _resolve(addrs[0]):
-        for each in addrs:
+        for candidate in addrs:
             try:
-                return _listen(family, (host, parse_addr(each)[1]), reuse=reuse)
+                return _listen(family, (host, parse_addr(candidate)[1]), reuse=reuse)
             except OSError as error:
                 failure = error
                 if error.errno != errno.EADDRINUSE:

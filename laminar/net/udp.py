@@ -166,7 +166,7 @@ class UdpNetwork:
 
     async def resolve(self, addr: str) -> list[str]:
         found = [format_addr(*target) for _, target in await _resolve(addr)]
-        return [shard_addr(shard_of(addr), it) for it in found]
+        return [shard_addr(shard_of(addr), resolved) for resolved in found]
 
 
 async def source_host(addr: str) -> str:

@@ -83,7 +83,9 @@ class LinkMonitor:
             if self._agent is not None:
                 await self._check_gossip(self._agent, own)
             now = anyio.current_time()
-            self._logged_at = {it: at for it, at in self._logged_at.items() if now < at + REPEAT_S}
+            self._logged_at = {
+                key: at for key, at in self._logged_at.items() if now < at + REPEAT_S
+            }
             for failure in self.failures():
                 if failure not in self._logged_at:
                     self._logged_at[failure] = now
@@ -142,7 +144,10 @@ class LinkMonitor:
         if unanswered or self._failed:  # traffic over TCP keeps a member alive without gossip
             states.append(MemberState.ALIVE)
         return [
-            it.addr for state in states for it in members.values() if it.state is state and it.addr
+            member.addr
+            for state in states
+            for member in members.values()
+            if member.state is state and member.addr
         ]
 
     async def _probe(self, addr: str, own: str, *, joining: bool) -> str:

@@ -147,7 +147,7 @@ class Node(DataPlane):
         tasks.start_soon(logger.run)
         self._links = LinkMonitor(self.config, self._keys.ring, self.bus, self._agent)
         networks = self._network, self._datagram_network
-        if all(each is None or isinstance(each, HandedNetwork) for each in networks):
+        if all(network is None or isinstance(network, HandedNetwork) for network in networks):
             tasks.start_soon(self._links.run, self.local_addr)  # it probes with real sockets
         self.receiver.acceptor.status = partial(self._status, logger)
         tasks.start_soon(self._keys.follow, self.kv)

@@ -150,12 +150,12 @@ def _split(text: str, kind: Any) -> object:
 
 def _settings(kind: type, at: tuple[str, ...] = ()) -> Iterator[_Setting]:
     hints = get_type_hints(kind)
-    for each in fields(kind):
-        section = _section(hints[each.name])
+    for field in fields(kind):
+        section = _section(hints[field.name])
         if section is not None:
-            yield from _settings(section, (*at, each.name))
+            yield from _settings(section, (*at, field.name))
         else:
-            yield _Setting((*at, each.name), hints[each.name])
+            yield _Setting((*at, field.name), hints[field.name])
 
 
 def _section(hint: Any) -> type | None:

@@ -252,7 +252,7 @@ class DatagramSealer:
         if any(short):
             keys = () if self._keyring is None else self._keyring.keys
             ids = (hmac.digest(key, b"laminar gossip key id", "sha256") for key in keys)
-            old = any(each.startswith(short) for each in ids)
+            old = any(key_id.startswith(short) for key_id in ids)
         else:
             size = _HEADER.size - KEY_ID_BYTES + _OLD_KEY_ID_BYTES
             old = datagram.endswith(self._checksum(datagram[:size], datagram[size:-TAG_BYTES]))

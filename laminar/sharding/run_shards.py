@@ -195,7 +195,7 @@ class Supervisor:
             for process in self.processes:
                 await process.wait_ready()
         if limit.cancelled_caught:
-            late = ", ".join(str(it.number) for it in self.processes if not it.is_ready)
+            late = ", ".join(str(shard.number) for shard in self.processes if not shard.is_ready)
             return f"shards not ready after {limit_s:g} s: {late}"
         node, count = self._config.node, self._count
         log(Event("shards", f"{node} is running with {count} shards", node=node))

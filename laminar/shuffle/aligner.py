@@ -67,11 +67,11 @@ class _Input(Generic[Item]):
         self.held: Held[Item] = deque()
         self.held_bytes = 0
         self.blocked = False
-        """Whether it has delivered the barrier that is being aligned."""
+        """Whether the input has delivered the barrier that is being aligned."""
         self.leaving = False
-        """Whether its final item is already queued."""
+        """Whether the input's final item is already queued."""
         self.delivered = -1
-        """The newest checkpoint it has delivered a barrier of."""
+        """The newest checkpoint the input has delivered a barrier of."""
         self.overtaken = -1
         """The newest checkpoint whose barrier was emitted before this input delivered it."""
         self.watermark: int | None = None

@@ -50,7 +50,7 @@ class LinkStatistics:
     frames_sent: int
     """Channel frames written, including retransmissions."""
     bytes_sent: int
-    """Their size on the wire."""
+    """The size on the wire of the frames sent."""
     channels: Mapping[str, OutboundChannelStatistics]
     bytes_unencoded: int = 0
     """What ``bytes_sent`` would be without compression; an estimate for ``lz4`` and ``zstd``."""
@@ -140,9 +140,9 @@ class RetainedStatistics:
     outputs: int = 0
     """Outputs that the node holds."""
     held_bytes: int = 0
-    """Their size, in memory and on disk."""
+    """The size of the outputs that the node holds, in memory and on disk."""
     spilled_bytes: int = 0
-    """The part of it that is on disk."""
+    """The part of ``held_bytes`` that is on disk."""
     served_bytes: int = 0
     """Bytes sent to readers on other nodes, before compression."""
     fetched_bytes: int = 0

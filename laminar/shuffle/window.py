@@ -27,13 +27,13 @@ class SentFrame(NamedTuple):
 
     sequence: int
     charge: int
-    """Bytes of its DATA body; 0 for a control frame."""
+    """Bytes of the frame's DATA body; 0 for a control frame."""
     size: int
     """Bytes on the wire, header included."""
     buffers: Sequence[SendBuffer]
     """The header and the body, never compressed: the next connection may be to an older release."""
     body: CompressibleBody | None = None
-    """Its DATA body, if a connection may compress it."""
+    """The frame's DATA body, if a connection may compress it."""
     saved: int = 0
     """Bytes by which Arrow's own compression has already reduced ``size``."""
 

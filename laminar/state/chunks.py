@@ -45,7 +45,7 @@ class Block(NamedTuple):
     lowest: int
     """The minimum of the top 16 bits of the rows' partitioning hashes."""
     highest: int
-    """The maximum of those bits."""
+    """The maximum of the top 16 bits of the rows' partitioning hashes."""
     removed: bool = False
     """Whether the rows are tombstones: the keys of deleted rows."""
 
@@ -100,7 +100,7 @@ class Delta:
         """Store the chunks under ``prefix`` unless they are already stored, and return them."""
         with self._writing:
             if self._refs is None:
-                batches = [each for each in self._batches() if each[0].num_rows]
+                batches = [entry for entry in self._batches() if entry[0].num_rows]
                 # One block is read whole: sorting cannot help, and compression costs more time.
                 small = sum(batch.nbytes for batch, _ in batches) <= BLOCK_BYTES
                 blocks = self._blocks(batches, small=small)
@@ -198,7 +198,7 @@ class RestoredDelta:
                     write_blocks(store, f"{prefix}@restored", self._copies(), COMPRESSION)
                 )
                 self.refs = [
-                    it if vnodes is None else next(copies) for it, vnodes, _ in self._parts
+                    chunk if vnodes is None else next(copies) for chunk, vnodes, _ in self._parts
                 ]
             return self.refs
 
@@ -216,7 +216,7 @@ def least_rows(chunks: Sequence[ChunkRef]) -> int:
     rows: Counter[str] = Counter()
     for chunk in chunks:
         rows[re.sub(r"\.\d+$", "", chunk.name)] += 0 if chunk.removed else chunk.rows
-    return max(0, max(rows.values(), default=0) - sum(it.rows for it in chunks if it.removed))
+    return max(0, max(rows.values(), default=0) - sum(ref.rows for ref in chunks if ref.removed))
 
 
 def read_chunks(

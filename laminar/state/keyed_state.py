@@ -255,11 +255,13 @@ class KeyedState:
         names = self.schema.names[:count] or self.by
         indices = [column_index(batch.schema, name) for name in names]
         columns = [kept_values(batch.column(index)) for index in indices]
-        self._check_types(pa.schema(list(zip(names, (each.type for each in columns), strict=True))))
-        types = self.schema.types or [each.type for each in columns]
+        self._check_types(
+            pa.schema(list(zip(names, (column.type for column in columns), strict=True)))
+        )
+        types = self.schema.types or [column.type for column in columns]
         return [
-            it if it.type == kind else it.cast(kind)
-            for it, kind in zip(columns, types, strict=False)
+            column if column.type == kind else column.cast(kind)
+            for column, kind in zip(columns, types, strict=False)
         ]
 
     def _check_types(self, schema: pa.Schema) -> None:

@@ -53,7 +53,7 @@ class MemoryGuard:
         if needed_bytes < STATE_BYTES_MIN and now < self._next_check_at:
             return
         self._next_check_at = now + CHECK_INTERVAL_S
-        sizes = sorted(self._sizes(), key=lambda it: -it[1])
+        sizes = sorted(self._sizes(), key=lambda entry: -entry[1])
         state_bytes = sum(size for _, size in sizes)
         if state_bytes + needed_bytes < STATE_BYTES_MIN or (free := free_bytes()) is None:
             return
@@ -80,10 +80,14 @@ def free_bytes(root: Path = Path("/")) -> int | None:
     free = (machine["MemAvailable:"] + machine.get("SwapFree:", 0)) << 10
     for version, folder in folders("memory", root):
         usage, prefix = _USAGE[version]
-        allowed, used = (text_of(folder / it).strip() for it in (MEMORY_LIMITS[version], usage))
+        allowed, used = (
+            text_of(folder / file_name).strip() for file_name in (MEMORY_LIMITS[version], usage)
+        )
         if allowed.isdigit() and used.isdigit() and int(allowed) - int(used) < free:
             stat = _numbers(folder / "memory.stat")
-            cached = sum(stat.get(f"{prefix}{it}_file", 0) for it in ("active", "inactive"))
+            cached = sum(
+                stat.get(f"{prefix}{activity}_file", 0) for activity in ("active", "inactive")
+            )
             free = min(free, max(0, int(allowed) - int(used) + cached))
     return free
 

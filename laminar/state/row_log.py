@@ -51,7 +51,9 @@ class CapturedLog:
         """See :class:`~laminar.state.snapshot.Captured`; calls must not overlap."""
         new = [segment for segment in self.segments if segment.chunks is None]
         cuts = [_cuts(segment.rows) for segment in new]
-        blocks = (it for s, starts in zip(new, cuts, strict=True) for it in _blocks(s.rows, starts))
+        blocks = (
+            block for s, starts in zip(new, cuts, strict=True) for block in _blocks(s.rows, starts)
+        )
         large = sum(segment.rows.nbytes for segment in new) > BLOCK_BYTES
         chunks = write_blocks(store, prefix, blocks, COMPRESSION if large else None)
         for segment, starts, end in zip(new, cuts, accumulate(map(len, cuts)), strict=True):

@@ -33,7 +33,7 @@ class ChunkRef:
     lowest: int = 0
     """The minimum of the top 16 bits of its rows' partitioning hashes."""
     highest: int = 0xFFFF
-    """The maximum of those bits."""
+    """The maximum of the top 16 bits of the rows' partitioning hashes."""
     removed: bool = False
     """Whether the rows are tombstones: the keys of deleted rows."""
     version: int = 1

@@ -21,8 +21,8 @@ def folders(controller: str, root: Path = ROOT) -> Iterator[tuple[int, Path]]:
             version, top = (1, controller) if controllers else (2, "")
             group = PurePosixPath(path.lstrip("/"))
             # In a container, the top folder is its own group, and the path may not exist.
-            for one in (group, *group.parents):
-                yield version, root / "sys/fs/cgroup" / top / one
+            for ancestor in (group, *group.parents):
+                yield version, root / "sys/fs/cgroup" / top / ancestor
 
 
 def cpu_limit(root: Path = ROOT) -> float:

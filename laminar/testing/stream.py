@@ -166,15 +166,15 @@ async def a_cancelled_receive_loses_nothing(network: Network) -> None:
     got = bytearray()
     async with _connected(network) as ends:
         await ends.near.send_vectored([expected])
-        one = bytearray(1)
+        buffer = bytearray(1)
         while len(got) < len(expected):
             count = 0
             with anyio.CancelScope() as scope:
                 scope.cancel()
-                count = await ends.far.receive_into(memoryview(one))
+                count = await ends.far.receive_into(memoryview(buffer))
             if not count:
-                count = await ends.far.receive_into(memoryview(one))
-            got += one[:count]
+                count = await ends.far.receive_into(memoryview(buffer))
+            got += buffer[:count]
         expect(bytes(got), expected)
 
 

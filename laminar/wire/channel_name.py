@@ -14,7 +14,7 @@ from laminar.wire.control import U64_MAX, check_channel_name
 FETCH_CHANNEL = "laminar:fetch"
 BLOCKS_CHANNEL = "laminar:blocks"
 INTERNAL_CHANNELS = frozenset({FETCH_CHANNEL, BLOCKS_CHANNEL})
-"""They carry the requests and responses of retained output. Flushes and barriers skip them."""
+"""The channels for requests and responses of retained output. Flushes and barriers skip them."""
 
 _WITH_EPOCH = re.compile(r"(.+)@([1-9][0-9]{0,19})", re.DOTALL | re.ASCII)
 

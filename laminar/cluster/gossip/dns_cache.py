@@ -24,7 +24,7 @@ class _Entry:
         self.source: str | None = None
         """Source address of the member's latest datagram."""
         self.due = -inf
-        """When it is to be looked up again."""
+        """When the name is to be looked up again."""
         self.turn = 0
 
     @property

@@ -35,6 +35,6 @@ class Member:
     incarnation: Incarnation
     state: MemberState
     addr: str | None
-    """Its gossip address, ``host:port``; ``None`` while unknown."""
+    """The member's gossip address, ``host:port``; ``None`` while unknown."""
     gone_at: float | None = None
-    """The Unix time at which it died or left. Set only by :class:`~laminar.Node`."""
+    """The Unix time at which the member died or left. Set only by :class:`~laminar.Node`."""

@@ -27,7 +27,7 @@ class OwnIncarnation:
         self.error: NodeIdTakenError | None = None
         """The error that stopped this node, if any."""
         self.renewals = 0
-        """How often it took a newer incarnation."""
+        """How often this node took a newer incarnation."""
         self._own = view.own
         self._view = view
         self._duplicates = DuplicateIdDetector()

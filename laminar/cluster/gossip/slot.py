@@ -52,13 +52,13 @@ class Slot:
         self.liveness = liveness
         self.state = MemberState.JOINING
         self.since = liveness.last_contact
-        """When it entered that state."""
+        """When the member entered its current state."""
         self.agrees = False
-        """Whether its view matched the local one in the last exchange."""
+        """Whether the member's view matched the local one in the last exchange."""
         self.contacted_at = -1.0
-        """When it last sent a message directly to this node."""
+        """When the member last sent a message directly to this node."""
         self.indirect_only = False
-        """Whether it is alive according to peers, but does not answer this node."""
+        """Whether the member is alive according to peers, but does not answer this node."""
         self.reached = self.unreachable_until = -1.0
         """Time of the last direct evidence of liveness; expiry of the evidence against it."""
         self.evidence_s = 0.0

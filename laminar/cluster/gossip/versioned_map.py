@@ -38,7 +38,7 @@ class Entry(NamedTuple):
     value: str | None
     """``None``: deleted."""
     since: float
-    """When this replica received it."""
+    """When this replica received the entry."""
     expires: float
     """When the key expires; :data:`NEVER` if it has no time to live."""
 

@@ -78,10 +78,12 @@ class Prepared(msgspec.Struct, frozen=True):
         return int(self.name.rpartition("-")[2])
 
     def encode(self) -> Json:
-        """The oldest format that holds it; None if there is nothing to commit."""
+        """The oldest format that holds the transaction; None if there is nothing to commit."""
         if not (self.files or self.pending):
             return None
-        if [it[:2] for it in self.files] == [(self.name, "")] and not (self.pending or self.slot):
+        if [file[:2] for file in self.files] == [(self.name, "")] and not (
+            self.pending or self.slot
+        ):
             return self.name
         return msgspec.json.decode(msgspec.json.encode(self))
 
@@ -145,27 +147,29 @@ class ParquetFolder:
         transactions = _in_order(prepared)
         with self.errors():
             store = self.store()
-            for last in {one.writer: one for one in transactions}.values():
+            for last in {transaction.writer: transaction for transaction in transactions}.values():
                 if last.pending:
                     files = [_recover(store, segments, epoch) for segments in last.pending]
                     # Under another name, because other workers commit `last` concurrently.
                     name, slot = f"{last.writer}.recovered-{last.number}", f"{last.slot}.recovered"
                     transactions.append(Prepared(name, files, slot=slot))
                     self._publish(store, transactions[-1])
-            kept = {file.name for one in transactions for file in one.files}
-            writers = {one.writer for one in transactions}
+            kept = {file.name for transaction in transactions for file in transaction.files}
+            writers = {transaction.writer for transaction in transactions}
             for writer in writers:
                 if (number := _number_in_file(store, writer)) >= 0:
                     _mark(store, writer, number)
             listed = store.files.names(store.prefix.removesuffix(HIDDEN))
             hidden = {name.removeprefix(HIDDEN) for name in listed if name.startswith(HIDDEN)}
-            unused = [it for it in hidden - kept - {MARKS} if epoch_of(it) < epoch]
+            unused = [
+                file_name for file_name in hidden - kept - {MARKS} if epoch_of(file_name) < epoch
+            ]
             unused += (
                 f"{MARKS}/{name}"
                 for name, writer, _ in _marks(store)
                 if writer not in writers and epoch_of(name) < epoch
             )
-            store.files.delete(store.prefix + it for it in unused)
+            store.files.delete(store.prefix + file_name for file_name in unused)
 
     def __str__(self) -> str:
         return display_name(location(self.path))
@@ -287,7 +291,9 @@ class FileTransaction:
             self._writer = SegmentWriter(
                 sink.store(), self._names, stored, folders, sink.file_bytes
             )
-            self._source = without(self._writer.physical, [it.name for it in sink.writing.derived])
+            self._source = without(
+                self._writer.physical, [column.name for column in sink.writing.derived]
+            )
         self._received, self._since_s = schema, min(self._since_s, time.monotonic())
 
     def _close(self) -> None:
@@ -316,7 +322,9 @@ def _recover(store: SegmentStore, segments: Sequence[Segment], epoch: int) -> Se
     if len(segments) == 1:
         return segments[0]
     files, parts = store.files, [store.prefix + segment.name for segment in segments]
-    whole = Segment(f"{segments[-1].name}r", segments[0].folder, sum(it.rows for it in segments), 0)
+    whole = Segment(
+        f"{segments[-1].name}r", segments[0].folder, sum(part.rows for part in segments), 0
+    )
     hidden = store.prefix + whole.name
     if all(map(files.size, parts)):
         merged = store.merge(segments, f"{epoch:06}-{secrets.token_hex(6)}")
@@ -331,17 +339,24 @@ def _is_at_least(value: object, least: int) -> bool:
 
 
 def _in_order(prepared: Sequence[Json]) -> list[Prepared]:
-    return sorted(map(Prepared.decode, prepared), key=lambda it: (epoch_of(it.name), it.number))
+    return sorted(
+        map(Prepared.decode, prepared),
+        key=lambda transaction: (epoch_of(transaction.name), transaction.number),
+    )
 
 
 def _columns(schema: pa.Schema) -> str:
-    return ", ".join(f"{it.name} {it.type}{'' if it.nullable else ' not null'}" for it in schema)
+    return ", ".join(
+        f"{column.name} {column.type}{'' if column.nullable else ' not null'}" for column in schema
+    )
 
 
 def _marks(store: SegmentStore) -> list[tuple[str, str, int]]:
     """The name of each mark, with its writer and its number."""
-    found = (re.fullmatch(r"(\d+-.+)-(\d+)", it) for it in store.files.names(store.prefix + MARKS))
-    return [(it[0], it[1], int(it[2])) for it in found if it]
+    found = (
+        re.fullmatch(r"(\d+-.+)-(\d+)", name) for name in store.files.names(store.prefix + MARKS)
+    )
+    return [(match[0], match[1], int(match[2])) for match in found if match]
 
 
 def _mark(store: SegmentStore, writer: str, number: int) -> None:

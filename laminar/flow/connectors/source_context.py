@@ -31,7 +31,7 @@ class Outputs(NamedTuple):
     """Where the rows of a source go."""
 
     are_files: bool = False
-    """Whether they reach a file or table sink with the types that the source gives them."""
+    """Whether the rows reach a file or table sink with the types that the source gives them."""
     table: pa.Schema | None = None
     """The columns of that table."""
     texts: frozenset[str] = frozenset()
@@ -67,7 +67,9 @@ def as_first_run(
     file order and types.
     """
     text = json.dumps(facts)  # a user's source may have nested the facts in its own
-    recorded = (it for it in Rules if facts is None or f'"{RULES_KEY}": {it.value}' in text)
+    recorded = (
+        release for release in Rules if facts is None or f'"{RULES_KEY}": {release.value}' in text
+    )
     rules = Rules.RELEASE_0_1 if legacy else max(recorded, default=Rules.RELEASE_0_2)
     token = FIRST_RUN.set(FirstRun(facts, rules, outputs))
     run_token = AVAILABLE_NOW.set(available_now)
@@ -107,13 +109,17 @@ class SourceContext:
         return self.store.read(self.prefix + name).to_pybytes()
 
     def retained_positions(self) -> list[str] | None:
-        """Those of each checkpoint that can be restored, as JSON; None if one is unreadable."""
+        """The positions in each restorable checkpoint, as JSON; None if one is unreadable."""
         found = [record for _, record in records(StoreLog(self.store, self.job))]
         if any(isinstance(record, str) for record in found):
             return None
         return [
             json.dumps(
-                [it for key, it in record.positions.items() if key.startswith(f"{self.source}/")]
+                [
+                    position
+                    for key, position in record.positions.items()
+                    if key.startswith(f"{self.source}/")
+                ]
             )
             for record in found
             if isinstance(record, Checkpoint)

@@ -201,7 +201,9 @@ def _check_uses_start(function: object) -> None:
         return
     start = function.__code__.co_varnames[0]
     operands = [step.argval for step in dis.get_instructions(function)]
-    if not any(start in (each if isinstance(each, tuple) else [each]) for each in operands):
+    if not any(
+        start in (operand if isinstance(operand, tuple) else [operand]) for operand in operands
+    ):
         raise ConfigError(
             f"{function.__name__} does not use `{start}`, so it cannot be replayed after a "
             "failure: yield the batches from that batch number on"

@@ -17,7 +17,7 @@ BATCH_ROWS: Final = 65_536
 
 
 def rows_of(raw: Any, name: str, *, with_folders: bool) -> Iterator[pa.RecordBatch]:
-    """Those of an open file, with the columns of the partition folders in its ``name``."""
+    """The rows of an open file, with the columns of the partition folders in its ``name``."""
     file = pq.ParquetFile(raw)
     kinds = hive.recorded_types(file.schema_arrow)
     for batch in file.iter_batches(BATCH_ROWS, use_threads=False):
@@ -30,7 +30,12 @@ def rows_of(raw: Any, name: str, *, with_folders: bool) -> Iterator[pa.RecordBat
 def in_types(batch: pa.RecordBatch, table: pa.Schema, derived: Collection[str]) -> pa.RecordBatch:
     """The columns that ``table`` has, as its types. Raises ``pyarrow.ArrowException``."""
     names = [name for name in batch.schema.names if name in table.names and name not in derived]
-    return pa.record_batch({it: _converted(batch[it], table.field(it).type) for it in names})
+    return pa.record_batch(
+        {
+            column_name: _converted(batch[column_name], table.field(column_name).type)
+            for column_name in names
+        }
+    )
 
 
 def _converted(column: Any, kind: Any) -> Any:

@@ -149,9 +149,10 @@ class TableSink(ParquetFolder):
                 for batch in rows_of(raw, file.name, with_folders=self.kind == "delta"):
                     self._warn_once(
                         [
-                            f"the table has lost column {it!r}; its last values stay in {place}"
-                            for it in batch.schema.names
-                            if it not in columns.names
+                            f"the table has lost column {column_name!r}; "
+                            f"its last values stay in {place}"
+                            for column_name in batch.schema.names
+                            if column_name not in columns.names
                         ]
                     )
                     try:
@@ -165,12 +166,14 @@ class TableSink(ParquetFolder):
         for segment in prepared.files:
             store.files.move(store.prefix + segment.name, published_name(segment))
         store.files.sync(map(published_name, prepared.files), content=False)
-        store.files.delete(store.prefix + it for it in prepared.merged)
+        store.files.delete(store.prefix + merged_name for merged_name in prepared.merged)
         return _files(prepared)
 
 
 def _files(transaction: Prepared) -> list[File]:
-    return [File(published_name(it), 0, it.rows, it.size_bytes, "") for it in transaction.files]
+    return [
+        File(published_name(file), 0, file.rows, file.size_bytes, "") for file in transaction.files
+    ]
 
 
 def delta(

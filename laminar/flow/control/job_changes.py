@@ -39,8 +39,8 @@ def check_changes(before: Graph, now: Graph, matches: Matches, plan: Plan) -> li
     added = [node for node in now if node.key not in matches]
     removed = [node for node in before if node.key not in kept]
     if added and removed and not all(node.name for node in (*added, *removed)):
-        old = next((it for it in removed if it.key[0] == "stage"), removed[0])
-        new = next((it for it in added if it.key[0] == old.key[0]), added[0])
+        old = next((step for step in removed if step.key[0] == "stage"), removed[0])
+        new = next((step for step in added if step.key[0] == old.key[0]), added[0])
         other = _other_inputs(removed, added) if str(old) == str(new) else ""
         remedy = NEW_NAME if old.key[0] == new.key[0] == "stage" else TWO_RUNS
         raise Refusal(f"{old} was replaced by {new}{other}. {remedy}")
@@ -50,7 +50,7 @@ def check_changes(before: Graph, now: Graph, matches: Matches, plan: Plan) -> li
     notes = [f"{node} is new, and {_STARTS[node.key[0]]}" for node in added]
     notes += [f"{node} was removed, with its part of the checkpoint" for node in removed]
     final = _depending_on_watermarks(now, plan)
-    for node in (it for it in now if it.key in matches):
+    for node in (step for step in now if step.key in matches):
         old = matches[node.key]
         if node.what != old.what:
             raise Refusal(f"{old} is now {node}. {REVERT}, give it another name to reset it")
@@ -64,7 +64,9 @@ def check_changes(before: Graph, now: Graph, matches: Matches, plan: Plan) -> li
 
 def _other_inputs(removed: Graph, added: Graph) -> str:
     """Why a step does not match one with the same description."""
-    old, new = ([str(it) for it in nodes if it.key[0] == "source"] for nodes in (removed, added))
+    old, new = (
+        [str(node) for node in nodes if node.key[0] == "source"] for nodes in (removed, added)
+    )
     if old and new and old != new:
         return f", which reads {' and '.join(new)} instead of {' and '.join(old)}"
     return " with other inputs or functions"
@@ -81,7 +83,9 @@ def check_checkpoint(checkpoint: Checkpoint, before: Graph, now: Graph, plan: Pl
     for stage in SavedPositions(plan, checkpoint.positions).reopened:
         if (key := _key(stage)) in final:
             raise Refusal(f"{new[key]} has a new input, but has emitted its results. {REVERT}")
-    for stage in (it for it in plan.stages if _key(it) in old and _key(it) in new):
+    for stage in (
+        candidate for candidate in plan.stages if _key(candidate) in old and _key(candidate) in new
+    ):
         node = new[_key(stage)]
         in_flight = any(has_rows(in_flight_into(link.name)) for link in stage.inputs)
         expires = getattr(stage.operator, "ttl", None)  # rows are in flight only without event time
@@ -116,10 +120,15 @@ def _list(names: Sequence[str]) -> str:
 
 
 def _check_inputs(old: Node, new: Node, matches: Matches) -> None:
-    """Its watermark must stay what it has acted on. Only a source can be started there."""
+    """Refuse changed inputs that would move the watermark that a step has acted on.
+
+    Only a source can be started at that watermark.
+    """
     had = Counter((edge.side, edge.origin) for edge in old.inputs)
     origins = [matches.get(edge.origin) for edge in new.inputs]
-    has = Counter((it.side, of and of.key) for it, of in zip(new.inputs, origins, strict=True))
+    has = Counter(
+        (new_edge.side, of and of.key) for new_edge, of in zip(new.inputs, origins, strict=True)
+    )
     from_sources = all(edge.origin[0] == "source" for edge in new.inputs)
     if had != has and not (from_sources and had <= has):
         raise Refusal(

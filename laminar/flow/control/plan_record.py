@@ -186,6 +186,6 @@ def _as_text(entry: Entry) -> str | Entry:
                 prefix = "window {} us every {} us: ".format(*rest["window_us"])
             if op == "fold":
                 return f"{prefix}fold {', '.join(map(' '.join, columns))}"
-            each = (f"{n}={f}" if c is None else f"{n}={f}({c})" for n, c, f in columns)
-            return f"{prefix}aggregate {', '.join(each)}"
+            expressions = (f"{n}={f}" if c is None else f"{n}={f}({c})" for n, c, f in columns)
+            return f"{prefix}aggregate {', '.join(expressions)}"
     return entry

@@ -173,10 +173,14 @@ def _inspect_sources(plan: Plan, known: Mapping[str, Json]) -> dict[str, Json]:
 def _inspect_sinks(plan: Plan, resumed: Collection[str], *, resuming: bool) -> None:
     for stage in plan.stages:
         stage.outputs = [
-            _with_planned_sink(it, it.name in resumed or (resuming and stage.has_dead_letters))
-            for it in stage.outputs
+            _with_planned_sink(
+                branch, branch.name in resumed or (resuming and stage.has_dead_letters)
+            )
+            for branch in stage.outputs
         ]
-        stage.late = {side: _with_planned_sink(it, resuming) for side, it in stage.late.items()}
+        stage.late = {
+            side: _with_planned_sink(branch, resuming) for side, branch in stage.late.items()
+        }
 
 
 def _redacted(facts: Json) -> Json:

@@ -39,10 +39,10 @@ def rename(plan: Plan, graph: Graph, matches: Matches, first: int) -> None:
     plan.links = [replace(link, name=links[link.name][0]) for link in plan.links]
     for sender in plan.senders:
         sender.outputs = [
-            replace(it, name=links[it.name][0], slot=links[it.name][1])
-            if it.sink is None
-            else replace(it, name=names["sink", it.name])
-            for it in sender.outputs
+            replace(output, name=links[output.name][0], slot=links[output.name][1])
+            if output.sink is None
+            else replace(output, name=names["sink", output.name])
+            for output in sender.outputs
         ]
     for stage in plan.stages:
         key: Key = ("stage", stage.name)
@@ -68,8 +68,11 @@ def _links(node: Node, matches: Matches, numbers: Iterator[int]) -> dict[str, tu
         for edge in node.inputs:
             if edge.link is None or edge.link in links:
                 continue
-            olds = (it for it in earlier if continues(edge, it))
-            old = next((it for it in olds if not exact or it.traits == edge.traits), None)
+            olds = (candidate for candidate in earlier if continues(edge, candidate))
+            old = next(
+                (candidate for candidate in olds if not exact or candidate.traits == edge.traits),
+                None,
+            )
             if old is not None and old.link is not None:
                 earlier.remove(old)
                 links[edge.link] = old.link, old.slot
@@ -84,6 +87,7 @@ def _number_distinct_counts(stage: Stage, old: Node | None, numbers: Iterator[in
     if old is not None and isinstance(fold, Fold) and isinstance(fold.reduction, Aggregates):
         known = old.distinct
         states = tuple(
-            known[it] if it in known else next(numbers) for it in fold.reduction.distinct
+            known[column] if column in known else next(numbers)
+            for column in fold.reduction.distinct
         )
         stage.operator = replace(fold, reduction=replace(fold.reduction, distinct_states=states))

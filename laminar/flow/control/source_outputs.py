@@ -33,14 +33,21 @@ def outputs_by_source(plan: Plan) -> dict[str, Outputs]:
             return pa.schema([])
 
     sinks = {
-        it.name: it.sink for stage in plan.stages for it in stage.outputs if it.sink is not None
+        branch.name: branch.sink
+        for stage in plan.stages
+        for branch in stage.outputs
+        if branch.sink is not None
     }
     texts = frozenset(
         field.name for name in sinks for field in columns(name) if is_text(field.type)
     )
     outputs = {}
     for source in plan.sources:
-        direct = [it.name for it in _direct(plan, source) if isinstance(it.sink, ParquetFolder)]
+        direct = [
+            branch.name
+            for branch in _direct(plan, source)
+            if isinstance(branch.sink, ParquetFolder)
+        ]
         is_only = len(direct) == 1 == len(source.outputs)
         outputs[source.name] = Outputs(
             bool(direct), (columns(direct[0]) or None) if is_only else None, texts
@@ -49,9 +56,11 @@ def outputs_by_source(plan: Plan) -> dict[str, Outputs]:
 
 
 def _direct(plan: Plan, source: SourceStage) -> Iterator[Branch]:
-    """The sinks that get its rows with no function or stateful step in between."""
+    """The sinks that get the source's rows with no function or stateful step in between."""
     links = {
-        it.name for it in source.outputs if not any(isinstance(op, Map) for op in it.operations)
+        branch.name
+        for branch in source.outputs
+        if not any(isinstance(op, Map) for op in branch.operations)
     }
     for stage in plan.stages:
         if stage.operator is None and any(link.name in links for link in stage.inputs):

@@ -76,13 +76,15 @@ def graph_of(plan: Plan) -> Graph:
     graph = []
     for source in plan.sources:
         key: Key = ("source", source.name)
-        edges |= {it.name: _edge(key, it, it.name) for it in source.outputs}
+        edges |= {output.name: _edge(key, output, output.name) for output in source.outputs}
         what = {"op": "read", "kind": source.source.kind}
         traits, target = traits_of(source.source), target_of(source.source)
         graph.append(Node(key, what, [], source.label, traits, target))
-    for stage in (it for it in plan.stages if not it.has_dead_letters):
+    for stage in (candidate for candidate in plan.stages if not candidate.has_dead_letters):
         key = ("stage", stage.name)
-        inputs = [msgspec.structs.replace(edges[it.name], side=it.side) for it in stage.inputs]
+        inputs = [
+            msgspec.structs.replace(edges[link.name], side=link.side) for link in stage.inputs
+        ]
         if stage.operator is not None:
             node = stateful_node(
                 key, operator_entry(stage.operator), stage.inputs[0].columns, inputs

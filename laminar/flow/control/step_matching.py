@@ -31,7 +31,7 @@ class _Evidence:
     """The traits of the step and of the functions that lead to it."""
     downstream: frozenset[str]
     targets: frozenset[str | None]
-    """Of the sinks that it feeds."""
+    """The targets of the sinks that the step feeds."""
 
 
 class _Pair(NamedTuple):
@@ -84,22 +84,26 @@ class _Matcher:
 
     def _match(self, nodes: Sequence[Node], olds: Sequence[Node]) -> None:
         found = (self._pair(new, old, len(olds)) for new in nodes for old in olds)
-        pairs = sorted(filter(None, found), key=lambda it: it.score, reverse=True)  # stable
+        pairs = sorted(
+            filter(None, found), key=lambda candidate: candidate.score, reverse=True
+        )  # stable
         rivals: dict[tuple[bool, Key], list[_Pair]] = defaultdict(list)
         for pair in pairs:
             rivals[True, pair.new.key].append(pair)
             rivals[False, pair.old.key].append(pair)
         for pair in filter(self._is_open, pairs):
             sides = [rivals[True, pair.new.key], rivals[False, pair.old.key]]
-            self._check(pair, *([it for it in side if self._is_open(it)] for side in sides))
+            self._check(
+                pair, *([rival for rival in side if self._is_open(rival)] for side in sides)
+            )
             self._take(pair.new, pair.old)
 
     def _check(self, best: _Pair, for_new: list[_Pair], for_old: list[_Pair]) -> None:
         """The lists hold the open pairs of each step of ``best``, including itself."""
-        olds = [it.old for it in for_new if it.score == best.score]
-        new_steps = [it.new for it in for_old if it.score == best.score]
-        by_order = len(olds) == len(new_steps) and len({self._old[it.key] for it in olds}) == 1
-        if not by_order or any(it.contradicts(best) for it in (*for_new, *for_old)):
+        olds = [rival.old for rival in for_new if rival.score == best.score]
+        new_steps = [rival.new for rival in for_old if rival.score == best.score]
+        by_order = len(olds) == len(new_steps) and len({self._old[step.key] for step in olds}) == 1
+        if not by_order or any(rival.contradicts(best) for rival in (*for_new, *for_old)):
             raise Refusal(
                 f"it is ambiguous which step continues {best.old}, because there are several "
                 f"like it. Revert the change, {NAMING_REMEDY}"
@@ -158,7 +162,7 @@ def _evidence(graph: Graph, *, traits: bool) -> dict[Key, _Evidence]:
     found = {}
     for node, below in descendants(graph):
         upstream = {f"{name} {spec}" for name, spec in node.columns.items()}
-        sinks = [it for it in (node, *below.values()) if it.key[0] == "sink"]
+        sinks = [step for step in (node, *below.values()) if step.key[0] == "sink"]
         downstream = {
             f"{edge.side} {_what(other)}"
             for other in below.values()

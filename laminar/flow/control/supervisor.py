@@ -205,7 +205,7 @@ class Supervisor:
         all_workers, membership = self._pool.workers, self._pool.membership
         total = sum((worker.counts for worker in all_workers.values()), Counter())
         members = self._pool.participants()
-        watermarks = [it.watermark for it in members if it.watermark is not None]
+        watermarks = [member.watermark for member in members if member.watermark is not None]
         if self._job is not None and self._job.checkpoint not in (None, self._checkpoint):
             self._checkpoint = self._job.checkpoint
             self._checkpoint_bytes = self._checkpoint.bytes

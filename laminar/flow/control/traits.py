@@ -97,7 +97,9 @@ def _parts(subject: object) -> Iterator[tuple[str, object]]:
         yield "type", getattr(subject, "__qualname__", type(subject).__qualname__)
         if is_dataclass(subject) and not isinstance(subject, type):
             yield from (
-                (it.name, getattr(subject, it.name, None)) for it in fields(subject) if it.repr
+                (field.name, getattr(subject, field.name, None))
+                for field in fields(subject)
+                if field.repr
             )
         elif isinstance(attributes := getattr(subject, "__dict__", None), dict):
             yield from _parts(attributes)
@@ -106,8 +108,10 @@ def _parts(subject: object) -> Iterator[tuple[str, object]]:
 def _code(code: CodeType) -> str:
     """Independent of line numbers."""
     constants = [
-        _code(it) if isinstance(it, CodeType) else "".join(sorted(_traits(it, DEPTH_MAX)))
-        for it in code.co_consts
+        _code(constant)
+        if isinstance(constant, CodeType)
+        else "".join(sorted(_traits(constant, DEPTH_MAX)))
+        for constant in code.co_consts
     ]
     return repr((code.co_code, code.co_names, constants))
 

@@ -19,7 +19,7 @@ class WorkerLinks:
         return self._node.bus.is_connected(worker)
 
     def is_busy(self, worker: str) -> bool:
-        """Whether its machine accepts connections that its process has not answered yet."""
+        """Whether the worker's machine accepts connections that its process has yet to answer."""
         return worker in self._node.bus.busy()
 
     async def wait_connected(self, worker: str) -> None:
@@ -29,7 +29,9 @@ class WorkerLinks:
     def diagnosis(self, worker: str, reported: Sequence[str]) -> str:
         """Why the worker is not connected, given the failures that it ``reported``, if known."""
         own = self._node.bus.failures().get(NodeId(worker))
-        return own or min(reported, key=lambda it: self._node.local_addr not in it, default="")
+        return own or min(
+            reported, key=lambda failure: self._node.local_addr not in failure, default=""
+        )
 
     def requirement(self) -> str:
         """The remedy if there is no diagnosis."""

@@ -57,17 +57,17 @@ class WorkerStatus:
     counts: Counter[str] = field(default_factory=Counter)
     """Rows ``read``, ``written`` and ``late``."""
     watermark: int | None = None
-    """The event time up to which it has read, in microseconds since 1970."""
+    """The event time up to which the worker has read, in microseconds since 1970."""
     reported: bool = False
     link_failures: tuple[str, ...] = ()
-    """Those of its gossip and control connections."""
+    """The failures of the worker's gossip and control connections."""
     missed_checks: int = 0
-    """Consecutive checks at which it ran without a connection to the supervisor."""
+    """Consecutive checks at which the worker ran without a connection to the supervisor."""
     joining: anyio.CancelScope = field(default_factory=anyio.CancelScope)
 
     @property
     def process(self) -> WorkerProcess:
-        """Its process."""
+        """The worker's process."""
         return self.supervised.process
 
 

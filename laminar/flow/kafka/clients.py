@@ -194,7 +194,7 @@ def usable_servers(servers: str, settings: Mapping[str, Any] | None) -> str:
     )
     before, _, after = servers.rpartition("@")
     # An entry before an @ may be the start of a password that has a comma.
-    kept = [it for it in before.split(",")[:-1] if re.fullmatch(r"[^@]+:\d+ *", it)]
+    kept = [server for server in before.split(",")[:-1] if re.fullmatch(r"[^@]+:\d+ *", server)]
     kept += filter(str.strip, after.split(",")[1:])
     usable = ",".join(kept) or str((settings or {}).get("bootstrap.servers", ""))
     if not usable or "@" in usable:

@@ -39,7 +39,7 @@ FIELDS: Final[dict[str, tuple[Any, Callable[[Any], Any]]]] = {
 """The type and the getter of each part of a message."""
 
 DEAD_LETTERS: Final = pa.schema(
-    [*((name, it[0]) for name, it in FIELDS.items()), ("error", pa.string())]
+    [*((name, definition[0]) for name, definition in FIELDS.items()), ("error", pa.string())]
 )
 
 
@@ -66,7 +66,9 @@ class DeadLetterLog:
 def with_keys(letters: pa.RecordBatch) -> pa.RecordBatch:
     """Use the location of a message in place of a null key, which a compacted topic rejects."""
     keys = zip(letters["key"].to_pylist(), _locations(letters), strict=True)
-    return _replace(letters, key=[json.dumps(at).encode() if it is None else it for it, at in keys])
+    return _replace(
+        letters, key=[json.dumps(at).encode() if key is None else key for key, at in keys]
+    )
 
 
 def as_base64(letters: pa.RecordBatch) -> pa.RecordBatch:
@@ -79,7 +81,10 @@ def as_base64(letters: pa.RecordBatch) -> pa.RecordBatch:
     for name in ("key", "value"):
         columns[name] = pa.array(list(map(text, columns[name].to_pylist())), pa.string())
     headers = columns["headers"].to_pylist()
-    encoded = [[(it["key"], text(it["value"])) for it in each or ()] for each in headers]
+    encoded = [
+        [(header["key"], text(header["value"])) for header in record_headers or ()]
+        for record_headers in headers
+    ]
     return pa.record_batch(columns | {"headers": pa.array(encoded, _headers(pa.string()))})
 
 
@@ -100,7 +105,7 @@ def _locations(letters: pa.RecordBatch) -> list[dict[str, Any]]:
 
 def _replace(letters: pa.RecordBatch, **columns: list[Any]) -> pa.RecordBatch:
     arrays = [
-        pa.array(columns[it.name], it.type) if it.name in columns else letters[it.name]
-        for it in DEAD_LETTERS
+        pa.array(columns[field.name], field.type) if field.name in columns else letters[field.name]
+        for field in DEAD_LETTERS
     ]
     return pa.RecordBatch.from_arrays(arrays, schema=DEAD_LETTERS)

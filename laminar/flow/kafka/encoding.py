@@ -100,7 +100,7 @@ class MessageEncoder:
                 )
             return _bytes(batch, "value", as_text=False)
         if (schema := self._format.schema) is not None:
-            selected = pa.record_batch({it: _column(batch, it) for it in schema.names})
+            selected = pa.record_batch({name: _column(batch, name) for name in schema.names})
             rows = convert(selected.to_struct_array(), pa.struct(schema), round_floats=True)
             batch = pa.RecordBatch.from_struct_array(rows)
         elif isinstance(self._format, JsonFormat) and batch.schema == DEAD_LETTERS:
@@ -109,7 +109,9 @@ class MessageEncoder:
         return self._encode(batch)
 
     def _check_sizes(self, columns: Sequence[Any]) -> None:
-        sizes = np.sum([pc.binary_length(it).fill_null(0).to_numpy() for it in columns], axis=0)
+        sizes = np.sum(
+            [pc.binary_length(column).fill_null(0).to_numpy() for column in columns], axis=0
+        )
         framing = sum(len(name.encode()) + HEADER_FRAMING_BYTES for name in self._headers)
         largest, limit = sizes.max(initial=0) + framing + FRAMING_BYTES, self._limits
         if largest > limit.message_bytes_max:

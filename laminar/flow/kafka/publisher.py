@@ -146,7 +146,10 @@ class Publisher:
             keys, values, *rest = (column.to_pylist() for column in batch.columns)
             headers: Iterable[Any] = repeat(None)
             if names := batch.schema.names[2:]:
-                headers = (list(zip(names, it, strict=True)) for it in zip(*rest, strict=True))
+                headers = (
+                    list(zip(names, header_values, strict=True))
+                    for header_values in zip(*rest, strict=True)
+                )
             empty = self._empty_key_partition(producer) if b"" in keys else _UNASSIGNED
             for key, value, pairs in zip(keys, values, headers, strict=False):
                 partition = empty if key == b"" else _UNASSIGNED
@@ -158,7 +161,7 @@ class Publisher:
                         producer.poll(0.01)
 
     def _empty_key_partition(self, producer: Any) -> int:
-        """That of the Java client, if librdkafka would scatter empty keys like null ones."""
+        """The Java client's partition for empty keys, if librdkafka scatters them like nulls."""
         if self._cluster.settings.get("partitioner", _SCATTERING) != _SCATTERING:
             return _UNASSIGNED
         return _MURMUR2_OF_EMPTY_KEY % _partition_count(producer, self._topic)

@@ -67,7 +67,7 @@ class Subscription:
         if split in self.ends:
             return split
         topic, partition = self.partition(split)
-        planned = sum(self.partition(each)[0] == topic for each in self.ends)
+        planned = sum(self.partition(planned_split)[0] == topic for planned_split in self.ends)
         return self.split(topic, partition % planned)
 
     def describe(self, split: str) -> str:

@@ -68,7 +68,7 @@ def describe_topic(admin: Any, topic: str, timeout_s: float) -> TopicInfo:
     if not is_mock(metadata):
         answers = admin.describe_topics(TopicCollection([topic]), request_timeout=timeout_s)
         topic_id = str(answers[topic].result().topic_id)
-    has_leaders = all(each.leader >= 0 for each in partitions)
+    has_leaders = all(partition.leader >= 0 for partition in partitions)
     # Brokers before 2.8 send the id zero, which is all "A" in base64.
     return TopicInfo(topic_id if topic_id.strip("A") else None, len(partitions), has_leaders)
 
@@ -101,7 +101,7 @@ class TopicReader:
     def items(self) -> Iterator[Item | None]:
         """See :meth:`.Source.read`."""
         # The client can serve one partition for a long time before it turns to the next.
-        yield from [Backlog(*each, self._decoder.empty) for each in self._backlog.items()]
+        yield from [Backlog(*entry, self._decoder.empty) for entry in self._backlog.items()]
         idle_at = time.monotonic() + IDLE_S
         while self._at:
             items: list[Item | None] = [*self._refresh(), *self._poll()]

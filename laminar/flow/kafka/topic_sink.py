@@ -63,7 +63,9 @@ class TopicSink:
     context: SinkContext | None = None
 
     def __getstate__(self) -> dict[str, Any]:
-        return {it.name: getattr(self, it.name) for it in fields(self)}  # clients are not pickled
+        return {
+            attribute.name: getattr(self, attribute.name) for attribute in fields(self)
+        }  # clients are not pickled
 
     def planned(self, *, resuming: bool) -> Sink:
         """See :class:`.Sink`."""
@@ -121,15 +123,19 @@ class TopicSink:
 
     def commit(self, prepared: Sequence[Json]) -> None:
         """See :class:`.Sink`."""
-        for name in (each for each in prepared if isinstance(each, str)):
+        for name in (transaction for transaction in prepared if isinstance(transaction, str)):
             if self.waiting is None:
                 raise OutputError(
                     "the checkpoint has Kafka rows in a folder: pass the same waiting= as before"
                 )
             self._publisher.publish_legacy(Path(self.waiting), name, self.limits)
             self._publisher.close()
-        parsed = [Prepared.of(each) for each in prepared if not isinstance(each, str)]
-        if work := [(f"{self._id_prefix}-{each.writer}", each) for each in parsed]:
+        parsed = [
+            Prepared.of(transaction) for transaction in prepared if not isinstance(transaction, str)
+        ]
+        if work := [
+            (f"{self._id_prefix}-{transaction.writer}", transaction) for transaction in parsed
+        ]:
             self._publisher.publish(*self._place, work)
             own = parsed[-1].writer if self.context is None else self.context.worker
             self._publisher.close(keep=f"{self._id_prefix}-{own}")
@@ -138,8 +144,12 @@ class TopicSink:
         """See :class:`.Sink`."""
         store, prefix = self._place
         kept: set[str] = set()
-        for it in prepared:
-            kept.update([f"{it}.arrow"] if isinstance(it, str) else Prepared.of(it).object_names())
+        for transaction in prepared:
+            kept.update(
+                [f"{transaction}.arrow"]
+                if isinstance(transaction, str)
+                else Prepared.of(transaction).object_names()
+            )
         for name in store.names(prefix):
             pending = re.fullmatch(
                 rf"(\d+)-[^/@]*(@{self._tag}\+\d+)?\.arrow", name.removeprefix(prefix)

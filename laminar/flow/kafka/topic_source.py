@@ -87,7 +87,10 @@ class Topic(Subscription):
         while True:
             try:
                 found = _checked(consumer.offsets_for_times(requested, REQUEST_TIMEOUT_S))
-                return {self.split(it.topic, it.partition): it.offset for it in found}
+                return {
+                    self.split(partition.topic, partition.partition): partition.offset
+                    for partition in found
+                }
             except KafkaException as error:  # a leader is moving, or the topic was just created
                 if not (is_transient(error.args[0]) or error.args[0].code() in UNKNOWN_TOPIC):
                     raise
@@ -158,9 +161,9 @@ class Topic(Subscription):
 
 
 def _checked(partitions: Sequence[Any]) -> Sequence[Any]:
-    for each in partitions:
-        if each.error is not None:
-            raise KafkaException(each.error)
+    for partition in partitions:
+        if partition.error is not None:
+            raise KafkaException(partition.error)
     return partitions
 
 

@@ -59,7 +59,7 @@ class Aggregates:
     def stored(self) -> list[str]:
         """The names of the accumulator columns."""
         suffixes = dict.fromkeys(("first", "last"), ("", "#at", "#unit"))
-        return [n + it for n, _, f in self._accumulators() for it in suffixes.get(f, ("",))]
+        return [n + suffix for n, _, f in self._accumulators() for suffix in suffixes.get(f, ("",))]
 
     @property
     def distinct(self) -> dict[str, str]:
@@ -108,7 +108,12 @@ class Aggregates:
 
     def having(self, partials: pa.Schema) -> Aggregates:
         """Without the aggregates that were added to the job after ``partials`` were computed."""
-        return replace(self, columns=tuple(it for it in self.columns if it[0] in partials.names))
+        return replace(
+            self,
+            columns=tuple(
+                aggregate for aggregate in self.columns if aggregate[0] in partials.names
+            ),
+        )
 
     def _accumulators(self) -> Iterator[Specification]:
         for name, source, function in self.columns:
@@ -189,11 +194,11 @@ def _arrow_reduce(function: str, values: Any, groups: Groups) -> Any:
 
 def _merge(name: str, function: str, earlier: Any, later: Any) -> Any:
     kind = later.type
-    one, other = (values.cast(_merged_as(kind)) for values in (earlier, later))
+    left, other = (values.cast(_merged_as(kind)) for values in (earlier, later))
     if function in ("min", "max"):
-        return _compute.call_function(f"{function}_element_wise", [one, other]).cast(kind)
+        return _compute.call_function(f"{function}_element_wise", [left, other]).cast(kind)
     try:
-        return _compute.coalesce(_compute.add_checked(one, other), one, other).cast(kind)
+        return _compute.coalesce(_compute.add_checked(left, other), left, other).cast(kind)
     except pa.ArrowInvalid as error:
         raise InputError(
             f"{name!r} overflows {kind}: cast its column to a wider type first"

@@ -67,7 +67,9 @@ class EvolvingState(KeyedState):
 
     def drop_except(self, names: Collection[str]) -> None:
         """Drop the value columns that are not in ``names``."""
-        self.reshape(pa.schema([it for it in self.schema if it.name in (*self.by, *names)]))
+        self.reshape(
+            pa.schema([field for field in self.schema if field.name in (*self.by, *names)])
+        )
 
     def reshape(self, schema: pa.Schema) -> None:
         """Rewrite all rows with the columns ``schema``."""
@@ -88,7 +90,9 @@ class EvolvingState(KeyedState):
         columns = self._columns(keys, len(self.by))
         hashes, slots = self._find(columns)
         if len(absent := np.flatnonzero(slots < 0)):
-            self._table.set(self._add(hashes[absent], [gather(it, absent) for it in columns]), [])
+            self._table.set(
+                self._add(hashes[absent], [gather(column, absent) for column in columns]), []
+            )
         return absent
 
     def clear(self) -> None:

@@ -14,7 +14,7 @@ from laminar.partition.gather import gather_rows
 
 
 class HeldRows(RowBuffer):
-    """Its batches may differ in their columns, like those of the stream."""
+    """A buffer of waiting rows. Batches may differ in their columns, like those of the stream."""
 
     _has_input = False
 
@@ -46,17 +46,20 @@ def _overlapping(parts: Sequence[pa.RecordBatch], by: str) -> Iterator[list[pa.R
     The row groups of a sorted file hardly overlap, so most of them need neither a copy nor a sort.
     """
     values = [integers(part[by]) for part in parts]
-    ranges = sorted((int(it.min()), number, int(it.max())) for number, it in enumerate(values))
+    ranges = sorted(
+        (int(part_values.min()), number, int(part_values.max()))
+        for number, part_values in enumerate(values)
+    )
     group: list[int] = []
     reach = (0, 0)
     for low, number, high in ranges:
         if group and (low, number) > reach:
-            yield [parts[it] for it in sorted(group)]
+            yield [parts[index] for index in sorted(group)]
             group = []
         reach = max(reach, (high, number)) if group else (high, number)
         group.append(number)
     if group:
-        yield [parts[it] for it in sorted(group)]
+        yield [parts[index] for index in sorted(group)]
 
 
 def _merged(parts: Sequence[pa.RecordBatch], by: str) -> Iterator[pa.RecordBatch]:

@@ -188,7 +188,7 @@ class AsofJoin(_Join):
     def _compact(self) -> None:
         """Evict the right rows that are superseded, or too old, for every future left row."""
         by, (_, time) = self._join.by, self._join.times or ("", "")
-        rows = concat([it.select(list({*by, time})) for it in self._right.batches()])
+        rows = concat([batch.select(list({*by, time})) for batch in self._right.batches()])
         times, keep = times_of(rows, time), np.ones(rows.num_rows, np.bool_)
         passed = np.flatnonzero(times < self.watermark)
         rows = gather_rows(rows, passed)

@@ -103,7 +103,7 @@ class PaneWindows(Windows):
         if stop < END_OF_TIME:
             high = np.minimum(high, grid.pane(np.array([stop])))
         due = np.flatnonzero((count > 0) & (high > low))
-        first, count, low, high = (each.take(due) for each in (first, count, low, high))
+        first, count, low, high = (array.take(due) for array in (first, count, low, high))
         values = gather_rows(panes.drop_columns(list(self._aggregates.by)), order)
         merged = _merge_ranges(self._aggregates.having(values.schema), values, first, count)
         lengths = high - low

@@ -56,8 +56,12 @@ class Ranking:
         batch, ids = where(batch, candidates), groups.ids[candidates]
         columns = [_sortable(column(batch, name)) for name, _ in self.order]
         if not self.ties:
-            present = (batch[it] for it in self.later if batch.schema.get_field_index(it) >= 0)
-            columns += [_sortable(it) for it in present if not it.type.num_fields]
+            present = (
+                batch[column_name]
+                for column_name in self.later
+                if batch.schema.get_field_index(column_name) >= 0
+            )
+            columns += [_sortable(array) for array in present if not array.type.num_fields]
         order = self._sort(ids, columns)
         new_key = run_starts(ids[order])
         places = np.arange(len(order))

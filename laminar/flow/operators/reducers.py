@@ -117,12 +117,18 @@ class AggregateReducer(Reducer):
         self.state.drop_except(aggregates.stored)  # an aggregate that is added again starts empty
         if len(self.state.schema):
             units = [
-                it.removesuffix("at") + "unit"
-                for it in self.state.schema.names
-                if it.endswith("#at")
+                stored_name.removesuffix("at") + "unit"
+                for stored_name in self.state.schema.names
+                if stored_name.endswith("#at")
             ]
             self.state.widen(
-                pa.schema([(it, pa.int8()) for it in units if it in aggregates.stored])
+                pa.schema(
+                    [
+                        (unit_column, pa.int8())
+                        for unit_column in units
+                        if unit_column in aggregates.stored
+                    ]
+                )
             )
 
     def update(self, batch: pa.RecordBatch) -> pa.RecordBatch | None:

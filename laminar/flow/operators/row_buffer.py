@@ -97,7 +97,10 @@ class RowBuffer(RowLog[_Run]):
     @property
     def nbytes(self) -> int:
         """The memory in use."""
-        return sum(it.bytes + it.times.nbytes * (4 if it.index else 1) for it in self.segments)
+        return sum(
+            segment.bytes + segment.times.nbytes * (4 if segment.index else 1)
+            for segment in self.segments
+        )
 
     def times(self, batch: pa.RecordBatch) -> Ints:
         """The event times of rows of this stream; zero if it has none."""
@@ -231,7 +234,10 @@ class RowBuffer(RowLog[_Run]):
 
     def _is_apart(self, run: _Run, later: Sequence[_Run]) -> bool:
         """Whether ``run`` outlasts a lookup, and has little time in common with ``later``."""
-        earliest, latest = min(it.earliest for it in later), max(it.latest for it in later)
+        earliest, latest = (
+            min(segment.earliest for segment in later),
+            max(segment.latest for segment in later),
+        )
         common = min(run.latest, latest) - max(run.earliest, earliest)
         return run.latest - run.earliest > max(self.reach_us, 2 * common)
 
@@ -249,7 +255,11 @@ class RowBuffer(RowLog[_Run]):
             return
         lows = np.full(keys.num_rows, BEGIN_OF_TIME) if low is None else low.micros
         first, last = int(lows.min()), int(high.micros.max())
-        runs = [it for it in self.segments if it.earliest <= last and it.latest >= first]
+        runs = [
+            segment
+            for segment in self.segments
+            if segment.earliest <= last and segment.latest >= first
+        ]
         if not runs:
             return
         probes = _probes(keys)

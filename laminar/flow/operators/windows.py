@@ -221,8 +221,8 @@ class AggregateWindows(Windows):
     def _close(self, limit: int) -> Batches:
         stored = self._reducer.state
         parts = [remove(stored, rows_before(stored, WINDOW, limit))] if len(stored) else []
-        parts += [conformed(it, stored.schema) for it in self._partials.pop(limit)]
-        if not (parts := [it for it in parts if it.num_rows]):
+        parts += [conformed(batch, stored.schema) for batch in self._partials.pop(limit)]
+        if not (parts := [part for part in parts if part.num_rows]):
             return ()
         self._has_emitted = True
         totals = self._aggregates.having(stored.schema).combine(concat(parts))

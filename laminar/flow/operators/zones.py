@@ -38,7 +38,7 @@ def _corrected(given: Any, converted: Any, zone: str, *, to_local: bool) -> Any:
     ticks = TICKS_PER_SECOND[given.type.unit]
     # Only the seconds matter. Times beyond the rules are not corrected, so they may be clipped.
     before, after = (
-        np.clip(integers(it) // ticks, -(10**12), 10**12) * 10**6 for it in (given, converted)
+        np.clip(integers(times) // ticks, -(10**12), 10**12) * 10**6 for times in (given, converted)
     )
     shifts = (by_rule(before, after, zone, to_local=to_local) - after) // 10**6 * ticks
     return _compute.add(converted, array_of(shifts).view(pa.duration(given.type.unit)))

@@ -80,8 +80,10 @@ class Runtime:
             cores = await anyio.to_thread.run_sync(
                 restore_stages, plan, saved, restore, self.counts, reports
             )
-            self._states = {name: it for core in cores for name, it in core.states.items()}
-            self._kept = {n: it for n, it in self._states.items() if isinstance(it, EvolvingState)}
+            self._states = {name: state for core in cores for name, state in core.states.items()}
+            self._kept = {
+                n: state for n, state in self._states.items() if isinstance(state, EvolvingState)
+            }
             runs = [StageRun(core, epoch, links, self.counts) for core in cores]
             sinks = {name: sink for run in runs for name, sink in run.sinks.items()}
             open_removed_sinks(epoch, sinks, is_committed=plan.is_committed)

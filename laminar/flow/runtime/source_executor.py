@@ -100,7 +100,7 @@ async def send_reports(
         while not ended:
             await anyio.sleep(REPORT_INTERVAL_S)
             ended = all(run.is_done for run in sources)
-            if (own := [each[worker] for each in reports.values()]) != sent:
+            if (own := [link_reports[worker] for link_reports in reports.values()]) != sent:
                 sent = own
                 await source.send(encode_reports(reports, worker), {})
 

@@ -65,9 +65,9 @@ class SavedPositions:
             for branch in source.outputs:
                 entries = self._sent(source, branch)
                 watermark = min(
-                    (it.get("time", BEGIN_OF_TIME) for it in entries), default=END_OF_TIME
+                    (entry.get("time", BEGIN_OF_TIME) for entry in entries), default=END_OF_TIME
                 )
-                highest = (it.get("highest", BEGIN_OF_TIME) for it in entries)
+                highest = (entry.get("highest", BEGIN_OF_TIME) for entry in entries)
                 self.highest[branch.name] = max(highest, default=BEGIN_OF_TIME)
                 target = self.discarded if self.too_far(branch, watermark) else self.watermarks
                 target[branch.name] = watermark

@@ -80,7 +80,7 @@ class SourceReader:
         self._worker, self._workers = worker, workers
         known = saved.splits(stage)
         entries = {split: known.get(split, {}) for split in self._share(known)}
-        self.positions: dict[str, Json] = {split: it.get(AT) for split, it in entries.items()}
+        self.positions: dict[str, Json] = {split: entry.get(AT) for split, entry in entries.items()}
         """The position of each split that this worker reads."""
         self.sent: dict[str, int] = {}
         """The latest watermark of each link."""
@@ -100,10 +100,14 @@ class SourceReader:
         self._announced: set[str] = set()
         self._ordered = {branch.name for branch in stage.outputs if branch.order is not None}
         # Rows that are only merged would wait for a deferred watermark, and be checkpointed.
-        self._may_defer = all(it.order is None or it.order.sorts for it in stage.outputs)
+        self._may_defer = all(
+            output.order is None or output.order.sorts for output in stage.outputs
+        )
         for branch in stage.outputs:
             if branch.event_time is not None:
-                times = {s: it.get(time_field(branch), BEGIN_OF_TIME) for s, it in entries.items()}
+                times = {
+                    s: entry.get(time_field(branch), BEGIN_OF_TIME) for s, entry in entries.items()
+                }
                 self._add_clock(branch, branch.event_time, times, saved)
                 self._restore_activity(branch, entries)
 
@@ -195,7 +199,7 @@ class SourceReader:
         return reports
 
     def _peer_reports(self, link: str) -> list[Report]:
-        return [it for n, it in enumerate(self._reports.get(link, ())) if n != self._worker]
+        return [report for n, report in enumerate(self._reports.get(link, ())) if n != self._worker]
 
     def _share(self, checkpointed: Iterable[str]) -> list[str]:
         source = self.stage.source
@@ -282,7 +286,9 @@ class SourceReader:
                 turn.positions |= sent_entry(
                     branch, self._worker, self._workers, watermark, highest
                 )
-        turn.positions |= {f"{self.stage.name}/{split}": it for split, it in entries.items()}
+        turn.positions |= {
+            f"{self.stage.name}/{split}": split_entry for split, split_entry in entries.items()
+        }
         return turn
 
     def _reports_of(self, links: Iterable[str]) -> list[Report]:

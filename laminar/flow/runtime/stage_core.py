@@ -53,8 +53,8 @@ class StageCore:
         self.is_scheduled = False
         self._counts = counts
         self._watermarks = {link.name: BEGIN_OF_TIME for link in stage.inputs}
-        """Those received in this epoch, encoded. A restored one must not fire the operator, because
-        the rows that an unaligned barrier overtook are still to come."""
+        """The watermarks received in this epoch, encoded. A restored one must not fire the
+        operator, because the rows that an unaligned barrier overtook are still to come."""
         self._fired_at = self._highest = BEGIN_OF_TIME
         self._links_by_side = Counter(link.side for link in stage.inputs)
         self._union_schemas: dict[int, pa.Schema] = {}
@@ -122,7 +122,7 @@ class StageCore:
 
     def _update_stalled(self) -> None:
         if isinstance(self.operator, InTimeOrder):
-            stalled = is_stalled([it for link in self.reports for it in link])
+            stalled = is_stalled([report for link in self.reports for report in link])
             if stalled and self.is_scheduled:
                 stalled = self.operator.held_bytes > SCHEDULED_HELD_BYTES_MAX
             self.operator.stalled = stalled

@@ -73,11 +73,15 @@ def abandon_uncommitted(epoch: JobEpoch, sinks: Mapping[str, ToSink]) -> None:
     if epoch.node != min(epoch.nodes):
         return
     # Sinks that share an output are cleaned up together, or each would delete the other's rows.
-    outputs = {name: _output_of(each.sink) for name, each in sinks.items()}
+    outputs = {name: _output_of(branch.sink) for name, branch in sinks.items()}
     for name, output in outputs.items():
         sharing = [other for other in outputs if other == name or outputs[other] == output]
         if name == sharing[0]:
-            prepared = [each for other in sharing for each in epoch.transactions.get(other, ())]
+            prepared = [
+                transaction
+                for other in sharing
+                for transaction in epoch.transactions.get(other, ())
+            ]
             sinks[name].sink.abandon(epoch.number, _written(prepared))
 
 
@@ -96,4 +100,4 @@ def _refuse_rows(name: str, is_committed: bool, prepared: Sequence[Json]) -> Non
 
 def _written(prepared: Sequence[Json]) -> list[Json]:
     """The transactions that have rows."""
-    return [each for each in prepared if each is not None]
+    return [transaction for transaction in prepared if transaction is not None]

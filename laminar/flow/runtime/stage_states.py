@@ -24,7 +24,7 @@ class Restore(Protocol):
     """Given a name and an empty state, returns the state of that name in the checkpoint."""
 
     def __call__(self, name: str, empty: AnyState, /) -> AnyState:
-        """It may return another instance."""
+        """Return the restored state, which may be another instance than ``empty``."""
 
 
 class StageStates:

@@ -74,7 +74,9 @@ Reports: TypeAlias = dict[str, list[Report]]
 
 def encode_reports(reports: Reports, worker: int) -> pa.RecordBatch:
     """The reports of one worker, as a column for each link."""
-    columns = [array_of(np.array(each[worker], np.int64)) for each in reports.values()]
+    columns = [
+        array_of(np.array(link_reports[worker], np.int64)) for link_reports in reports.values()
+    ]
     return pa.record_batch(columns, list(reports))
 
 
@@ -161,7 +163,7 @@ class Clock:
 
     def report(self) -> Report:
         """The progress to broadcast."""
-        known = [each for each in self.splits.values() if each < END_OF_TIME]
+        known = [split_time for split_time in self.splits.values() if split_time < END_OF_TIME]
         splits = self._active() if self.watermark < END_OF_TIME else {}
         slowest = min(splits.values(), default=None)
         seen_at = [self._seen_at[split] for split, at in splits.items() if at == slowest]
@@ -176,7 +178,8 @@ class Clock:
         if not self._ahead or self._ahead[-1][1] < self._rows:
             self._ahead.append((self.watermark + self.time.lateness_us, self._rows))
         slowest = min(
-            (it.watermark + it.lateness_us for it in others if it.advancing), default=None
+            (report.watermark + report.lateness_us for report in others if report.advancing),
+            default=None,
         )
         while self._ahead and (slowest is None or self._ahead[0][0] <= slowest):
             self._rows_caught_up = self._ahead.popleft()[1]
@@ -190,8 +193,8 @@ class Clock:
         quiet_us = self._elapsed_us - self._seen_at[split]
         if (
             quiet_us >= HELD_WARNING_US
-            and all(self.watermark <= it.watermark for it in peers)
-            and any(self.watermark < it.highest for it in (self.report(), *peers))
+            and all(self.watermark <= report.watermark for report in peers)
+            and any(self.watermark < report.highest for report in (self.report(), *peers))
             and self._may_warn("held")
         ):
             _log.warning(
@@ -239,14 +242,16 @@ class Clock:
 
 def is_stalled(reports: Collection[Report]) -> bool:
     """Whether the slowest of these splits has no rows to wait for."""
-    slowest = min((it.watermark + it.lateness_us for it in reports), default=None)
-    return any(it.quiet and it.watermark + it.lateness_us == slowest for it in reports)
+    slowest = min((report.watermark + report.lateness_us for report in reports), default=None)
+    return any(
+        report.quiet and report.watermark + report.lateness_us == slowest for report in reports
+    )
 
 
 def _followed(reports: Collection[Report]) -> int:
     """The watermark for an idle worker: the slowest active one, or the highest if all are idle."""
-    active = [it.watermark for it in reports if it.active]
-    return min(active) if active else max(it.highest for it in reports)
+    active = [report.watermark for report in reports if report.active]
+    return min(active) if active else max(report.highest for report in reports)
 
 
 def format_time(micros: int) -> str:

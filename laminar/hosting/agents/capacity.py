@@ -27,13 +27,13 @@ class Patience:
     """By default a job needs all its workers, and does not wait for room."""
 
     timeout_s: float = 0.0
-    """How long it waits for the workers that it cannot run without."""
+    """How long the job waits for the workers that it cannot run without."""
     is_elastic: bool = False
-    """It runs on any number of workers, and applies the timeout itself."""
+    """Whether the job runs on any number of workers, and applies the timeout itself."""
     grows: bool = False
-    """It also takes the cores that become free later."""
+    """Whether the job also takes the cores that become free later."""
     on_wait: Callable[[str], None] = _log.warning
-    """Called with what it waits for, before any worker has started."""
+    """Called with what the job waits for, before any worker has started."""
 
     def wait_for(self, shortage: Callable[[], str]) -> None:
         """Wait until ``shortage`` returns nothing. Raises :class:`~laminar.errors.WorkerError`."""
@@ -60,8 +60,8 @@ class Review(NamedTuple):
     """The state of a cluster, as it concerns the agents that have not started."""
 
     shortage: str = ""
-    """What they wait for, with the remedy; empty if the cluster has room for them."""
+    """What the agents wait for, with the remedy; empty if the cluster has room for them."""
     withdrawn: Collection[str] = ()
-    """Those whose machine has paused, frozen or gone. They must be launched again."""
+    """The agents whose machine has paused, frozen or gone. They must be launched again."""
     spare_workers: int = 0
     """The further workers that the cluster has room for."""

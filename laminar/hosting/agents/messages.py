@@ -30,14 +30,14 @@ class Greeting(msgspec.Struct, frozen=True, tag="Greeting"):
     """Registers an agent that is ready to start a process."""
 
     host: str
-    """The name of its machine."""
+    """The name of the agent's machine."""
     version: str = laminar.__version__
     python: str = ".".join(platform.python_version_tuple()[:2])
     """Must match the driver's: functions are sent as version-specific bytecode."""
     protocol: int = 1
     """See ``WORKER_PROTOCOL``. Agents of release 0.1.0 do not send it."""
     address: str = ""
-    """The IP address at which its workers listen."""
+    """The IP address at which the agent's workers listen."""
 
 
 class Start(msgspec.Struct, frozen=True, tag="Start"):

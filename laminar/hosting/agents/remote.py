@@ -83,7 +83,7 @@ class Cluster(Protocol):
     """A cluster manager that launches agents. Methods may block, and are called one at a time."""
 
     size: WorkerSize
-    """What it has reserved."""
+    """The resources that the cluster has reserved for a worker."""
     addresses: tuple[str, ...]
     """``host:port`` of its scheduler, then of other machines on its network."""
     start_max_s: float

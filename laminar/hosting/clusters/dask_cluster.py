@@ -128,11 +128,18 @@ class DaskCluster:
             with self._connected():
                 if self._choose_size() and not patience.is_elastic:
                     patience.wait_for(self._choose_size)
-                names = [it for it in self._workers() if not it.startswith("inproc:")]
+                names = [
+                    worker_address
+                    for worker_address in self._workers()
+                    if not worker_address.startswith("inproc:")
+                ]
         except BaseException:
             self.close()
             raise
-        by_host = {it.rpartition(":")[0]: it for it in (name.split("://")[-1] for name in names)}
+        by_host = {
+            worker_address.rpartition(":")[0]: worker_address
+            for worker_address in (name.split("://")[-1] for name in names)
+        }
         self.addresses = (self.address, *by_host.values())
 
     def _choose_size(self) -> str:
@@ -140,7 +147,9 @@ class DaskCluster:
         usable = self._usable(self._workers())
         cores = [max(0, load.free) for load in self._loads(usable).values()]
         limits = (
-            it["memory_limit"] / it["nthreads"] for it in usable.values() if it["memory_limit"]
+            worker["memory_limit"] / worker["nthreads"]
+            for worker in usable.values()
+            if worker["memory_limit"]
         )
         size = self._sizer(cores if any(cores) else [1], min(limits, default=math.inf))
         self.size = workers, threads, _ = size
@@ -151,10 +160,11 @@ class DaskCluster:
         return self._shortage(workers, sum(cores))
 
     def _shortage(self, workers: int, free: int) -> str:
-        each = f" of {self.size.threads} threads" if self.size.threads > 1 else ""
-        lower = f", or lower --workers{' or --threads' if each else ''}" if free else ""
+        threads_note = f" of {self.size.threads} threads" if self.size.threads > 1 else ""
+        lower = f", or lower --workers{' or --threads' if threads_note else ''}" if free else ""
         return (
-            f"the Dask cluster has no capacity for {workers} worker{'s' * (workers != 1)}{each}: "
+            f"the Dask cluster has no capacity for {workers} worker{'s' * (workers != 1)}"
+            f"{threads_note}: "
             f"{free} of its threads are free. Add Dask workers{lower}"
         )
 
@@ -185,13 +195,13 @@ class DaskCluster:
         return self._client.sync(call, callback_timeout=self._answer_s, **arguments)
 
     def _usable(self, workers: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Those that would start a task: neither paused, closing nor frozen."""
+        """The workers that would start a task: neither paused, closing nor frozen."""
         now, before = time.monotonic(), self._heartbeats
         self._heartbeats = {
             name: before[name]
-            if before.get(name, (0,))[0] == it["last_seen"]
-            else (it["last_seen"], now)
-            for name, it in workers.items()
+            if before.get(name, (0,))[0] == info["last_seen"]
+            else (info["last_seen"], now)
+            for name, info in workers.items()
         }
         return {
             name: worker
@@ -271,7 +281,9 @@ class DaskCluster:
         self._check_any_usable(usable)
         cores = [max(0, load.free) for load in loads.values()]
         shortage = self._shortage(wanted, sum(cores)) if self._unplaced else ""
-        return Review(shortage, withdrawn, sum(it // self.size.threads for it in cores))
+        return Review(
+            shortage, withdrawn, sum(core_count // self.size.threads for core_count in cores)
+        )
 
     def _check_any_usable(self, usable: Collection[str]) -> None:
         """For a job that has no timeout of its own."""

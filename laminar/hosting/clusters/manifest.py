@@ -178,11 +178,13 @@ def manifest(
         grace_s=HAND_OVER_MAX_S,
         image=_yaml(image),
         command=_yaml(words),
-        variables="".join(VARIABLE.format(variable=it, secret=_yaml(arguments)) for it in private),
+        variables="".join(
+            VARIABLE.format(variable=variable, secret=_yaml(arguments)) for variable in private
+        ),
         requests=_yaml(requests),
         keys=KEYS,
         account=_yaml(account),
-        secrets=_yaml([{"secretRef": {"name": each}} for each in secrets]),
+        secrets=_yaml([{"secretRef": {"name": secret_name}} for secret_name in secrets]),
         mounts="".join(MOUNT.format(number=n, path=_yaml(path)) for n, path in enumerate(sources)),
         volumes="".join(
             VOLUME.format(number=n, source=text) for n, text in enumerate(sources.values())
@@ -208,7 +210,9 @@ def _container_command(command: Sequence[str]) -> tuple[list[str], dict[str, byt
 
 
 def _secret(job: str, name: str, section: str, values: Mapping[str, bytes]) -> str:
-    entries = "\n  ".join(f"{key}: {_yaml(b64encode(it).decode())}" for key, it in values.items())
+    entries = "\n  ".join(
+        f"{key}: {_yaml(b64encode(value).decode())}" for key, value in values.items()
+    )
     return SECRET.format(name=_yaml(job), secret=_yaml(name), section=section, entries=entries)
 
 
@@ -230,4 +234,4 @@ def _security_contexts(uid: int, gid: int) -> tuple[dict[str, object], dict[str,
 def _yaml(value: object) -> str:
     """JSON is valid YAML, except for surrogate pairs and raw control characters or line breaks."""
     text = json.dumps(value, ensure_ascii=False)
-    return "".join(it if it.isprintable() else f"\\U{ord(it):08x}" for it in text)
+    return "".join(char if char.isprintable() else f"\\U{ord(char):08x}" for char in text)

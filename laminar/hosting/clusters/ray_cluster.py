@@ -170,7 +170,15 @@ class RayCluster:
 def _datasets() -> dict[int, object]:
     """All of this process, by id. Ray keeps no list of them."""
     kind = getattr(sys.modules.get("ray.data"), "Dataset", None)
-    return {id(it): it for it in gc.get_objects() if issubclass(type(it), kind)} if kind else {}
+    return (
+        {
+            id(instance): instance
+            for instance in gc.get_objects()
+            if issubclass(type(instance), kind)
+        }
+        if kind
+        else {}
+    )
 
 
 def _nodes() -> list[Mapping[str, float]]:

@@ -82,4 +82,6 @@ class LinkPolicy:
 
     def forget(self, endpoint: Endpoint) -> None:
         """Drop the links of a process that has exited."""
-        self._outages = {link: it for link, it in self._outages.items() if endpoint not in link}
+        self._outages = {
+            link: outage for link, outage in self._outages.items() if endpoint not in link
+        }

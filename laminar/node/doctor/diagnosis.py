@@ -229,8 +229,10 @@ def _views(statuses: Mapping[NodeId, Status]) -> Iterator[Verdict]:
 def _quorum(findings: Findings) -> Iterator[Verdict]:
     """Whether the voters form one cluster that has a leader."""
     statuses = findings.statuses
-    replicas = {node: each.consensus for node, each in sorted(statuses.items()) if each.consensus}
-    voters = set(findings.voters).union(*(each.voters for each in statuses.values()))
+    replicas = {
+        node: status.consensus for node, status in sorted(statuses.items()) if status.consensus
+    }
+    voters = set(findings.voters).union(*(status.voters for status in statuses.values()))
     if not replicas:
         if voters & findings.nodes:
             text = "unknown, because the voters do not report it"
@@ -257,18 +259,20 @@ def _quorum(findings: Findings) -> Iterator[Verdict]:
 def _leadership(
     replicas: Mapping[NodeId, ConsensusStatistics], present: set[NodeId]
 ) -> Iterator[Verdict]:
-    best = max(replicas.values(), key=lambda each: (bool(each.leader), each.term, each.leads))
+    best = max(
+        replicas.values(), key=lambda replica: (bool(replica.leader), replica.term, replica.leads)
+    )
     if best.leader is None:
         views = "; ".join(
-            f"{node}: {each.role}, term {each.term}, {each.last_index} log entries"
-            for node, each in replicas.items()
+            f"{node}: {replica.role}, term {replica.term}, {replica.last_index} log entries"
+            for node, replica in replicas.items()
         )
         text = f"no quorum among the voters {names(best.voters)} ({views})"
         yield Verdict(Level.WRONG, "quorum", text, NO_QUORUM_ADVICE)
         return
     text = f"{best.leader} is the leader of the voters {names(best.voters)} in term {best.term}"
     yield Verdict(Level.OK, "quorum", text)
-    isolated = {node for node, each in replicas.items() if each.has_quorum is False}
+    isolated = {node for node, replica in replicas.items() if replica.has_quorum is False}
     if missing := isolated | ({*best.voters, *best.learners} - present):
         advice = "start or reconnect them, or remove them with `laminar voters remove`"
         yield Verdict(Level.WRONG, "voters", f"not following the leader: {names(missing)}", advice)

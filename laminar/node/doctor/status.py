@@ -17,17 +17,17 @@ class Status:
     """The status that one node reports."""
 
     members: tuple[Member, ...]
-    """All members that it knows, including itself."""
+    """All members that the node knows, including itself."""
     refused: tuple[str, ...] = ()
-    """Descriptions of what it has refused since it started, and why."""
+    """Descriptions of what the node has refused since it started, and why."""
     voters: tuple[str, ...] = ()
-    """The voters in its configuration."""
+    """The voters in the node's configuration."""
     consensus: ConsensusStatistics | None = None
-    """The state of its replica, if it has one. Laminar 0.1.0 does not report it."""
+    """The state of the node's replica, if it has one. Laminar 0.1.0 does not report it."""
     calls_back: bool = False
-    """Whether it serves reverse probes, which need gossip and Laminar 0.2."""
+    """Whether the node serves reverse probes, which need gossip and Laminar 0.2."""
     failed_links: tuple[str, ...] = ()
-    """Descriptions of its links to other nodes that fail now."""
+    """Descriptions of the node's links to other nodes that fail now."""
 
 
 def encode(status: Status) -> bytes:

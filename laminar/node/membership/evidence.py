@@ -24,8 +24,8 @@ class Evidence:
         receiver.
         """
         latest: dict[NodeId, float] = {}
-        for each in received_at:
-            for peer, at in each.items():
+        for times_by_peer in received_at:
+            for peer, at in times_by_peer.items():
                 latest[peer] = max(at, latest.get(peer, at))
         fresh = [peer for peer, at in latest.items() if at != self._received_at.get(peer)]
         self._received_at = latest

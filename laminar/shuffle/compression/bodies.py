@@ -84,6 +84,6 @@ class CompressedBody:
         return content
 
     def prefetch(self) -> None:
-        """Decompress it ahead of :meth:`original`."""
+        """Decompress the body ahead of :meth:`original`."""
         with suppress(ProtocolError):  # raised again when the frame is consumed
             self.original()

@@ -41,7 +41,7 @@ def overtake(
         return [], []
     try:
         barriers = [_find(held, checkpoint_id) for held in waiting.values()]
-        found = [each for each in barriers if each is not None]
+        found = [candidate for candidate in barriers if candidate is not None]
         if len(found) < len(barriers):
             for held, barrier in zip(waiting.values(), barriers, strict=True):
                 if barrier is None:

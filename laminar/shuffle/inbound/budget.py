@@ -83,7 +83,7 @@ class ReceiveBudget:
         for channel, (mailbox, given) in list(self._reserves.items()):
             if mailbox.idle and given + 1 < self._ticks:  # its sender has stalled
                 del self._reserves[channel]
-        for mailbox in dict.fromkeys(filter(None, (it.mailbox for it in self._waiting))):
+        for mailbox in dict.fromkeys(filter(None, (waiter.mailbox for waiter in self._waiting))):
             self.serve(mailbox)
         if orphans := [channel for channel in self._charged if channel.session.ended]:
             still_queued = queued()

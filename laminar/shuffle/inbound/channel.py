@@ -82,10 +82,10 @@ class InboundChannel:
         self.session = session
         self.name = name
         self.mailbox = mailbox
-        """Where its frames go; ``None`` when it is closed."""
+        """Where the channel's frames go; ``None`` when it is closed."""
         self.ended = False
         self.closed = ""
-        """Why it was closed locally; later frames are dropped and the peer is sent STOP."""
+        """Why the channel was closed locally; later frames are dropped and the peer gets STOP."""
         self.fingerprint: Mapping[str, str] | None = None
         """The fingerprint of the sending partitioner, if the peer has sent one."""
         self.failure = ""
@@ -101,7 +101,7 @@ class InboundChannel:
         self.rows = 0
         """Rows decoded."""
         self.summary: EndSummary | None = None
-        """What its end says, once that is read."""
+        """What the channel's end says, once that is read."""
         self.connected_at: int | None = None
         """The value of :attr:`bytes` when the current connection opened it, if one has."""
         self.requested = self.granted = 0

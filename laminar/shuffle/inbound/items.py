@@ -46,7 +46,7 @@ class ReadAhead(NamedTuple):
     item: Arrived | Local
     message: ChannelMessage
     consumed: bool
-    """Whether it already counts as consumed, so that its credit has been returned."""
+    """Whether the item already counts as consumed, so that its credit has been returned."""
 
 
 Queued: TypeAlias = Arrived | Local | Gone
@@ -61,7 +61,7 @@ class Label(NamedTuple):
     size: int
     """Bytes that count against the window."""
     last: bool
-    """Whether it is the last item from this incarnation of the peer."""
+    """Whether this is the last item from this incarnation of the peer."""
 
 
 def label(item: Item) -> Label:

@@ -142,8 +142,8 @@ class ChannelAccount:
 
 def has_slices(buffers: Sequence[SendBuffer]) -> bool:
     """Whether any of ``buffers`` keeps a larger one alive."""
-    for each in buffers:  # noqa: SIM110 - twice as fast, for every frame
-        if type(each) is not bytes and each.parent is not None:  # type: ignore[union-attr]
+    for buffer in buffers:  # noqa: SIM110 - twice as fast, for every frame
+        if type(buffer) is not bytes and buffer.parent is not None:  # type: ignore[union-attr]
             return True
     return False
 
@@ -161,4 +161,4 @@ def detached(buffers: list[SendBuffer], size: int) -> list[SendBuffer]:
 
 
 def _parents_of(buffers: Sequence[SendBuffer]) -> Parents:
-    return roots_of(each.parent for each in buffers if not isinstance(each, bytes))
+    return roots_of(buffer.parent for buffer in buffers if not isinstance(buffer, bytes))

@@ -65,32 +65,32 @@ class OutboundChannel:
         self.kept = False
         """Whether to announce the channel to a reconnecting peer even if nothing was sent."""
         self.released = False
-        """Whether it has no users left, and only data queued before its end remains to deliver."""
+        """Whether the channel has no users left, and only delivers data queued before its end."""
         self.handed_over = False
-        """Whether its loss is reported, by the next flush, even though it is released."""
+        """Whether the channel's loss is reported, by the next flush, even though it is released."""
         self.announced = False
         """Whether the current connection knows this channel's number."""
         self.fingerprint: Mapping[str, str] = {}
         """The fingerprint of the partitioner that feeds this channel, if any."""
         self.fingerprint_due = False
-        """Whether the current connection has yet to carry it."""
+        """Whether the current connection has yet to carry the fingerprint."""
         self.known = False
-        """Whether it was announced on any connection, so that the peer may know it."""
+        """Whether the channel was announced on any connection, so that the peer may know it."""
         self.scheduled = False
         """Whether the channel is in the session's queue of those with something to send."""
         self.waiting = 0
         """Number of senders waiting for credit; the driver maintains it to keep them in order."""
         self.blocked = Blocked()
-        """Their total wait time, also maintained by the driver."""
+        """The total time that senders waited for credit; the driver maintains it."""
         self.begins_behind = window.consumed
         """All frames of this channel have higher sequence numbers than this."""
         self.internal = name in INTERNAL_CHANNELS
         self.bound = False
-        """Whether it fails with the peer's session, even if everything was consumed."""
+        """Whether the channel fails with the peer's session, even if everything was consumed."""
         self.exposed_rows = self._rows = 0
         """The rows that were queued before the last disconnect."""
         self.has_lost_rows = False
-        """Whether some of its rows went to a session of the peer that has ended."""
+        """Whether some of the channel's rows went to a session of the peer that has ended."""
         self.input_incarnation: int | None = None
         """If set, the end carries a summary with it."""
         self.request_bytes_max = 2 * config.piece_bytes
@@ -427,7 +427,7 @@ class OutboundChannel:
 
     @property
     def finished(self) -> bool:
-        """Whether its end was consumed, so that nothing more will be sent or retransmitted."""
+        """Whether the channel's end was consumed, so nothing more will be sent or retransmitted."""
         return self.ended and not self.used and not self.waiting
 
     @property

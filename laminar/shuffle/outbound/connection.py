@@ -332,7 +332,9 @@ class Link:
     def _report_losses(self, channels: Iterable[OutboundChannel], error: RemoteError) -> None:
         """Report those of ``channels`` that ``error`` has failed, as no send may follow."""
         lost = [channel for channel in channels if channel.over is error]
-        unawaited = [repr(it.name) for it in lost if not (it.waiting or it.internal)]
+        unawaited = [
+            repr(failed.name) for failed in lost if not (failed.waiting or failed.internal)
+        ]
         if unawaited and not self._draining:
             _log.warning("data on %s may not have arrived: %s", ", ".join(unawaited), error)
         for channel in lost:

@@ -57,7 +57,7 @@ class Connector:
         self.last_error = ""
         """Why the last attempt failed, or the last connection ended."""
         self.failing = False
-        """Whether it is dialling and its last attempt failed."""
+        """Whether the connector is dialling and its last attempt failed."""
         self.timed_out: RemoteError | None = None
         """The latest error of :meth:`give_up`."""
         self.budget = DialBudget(config)

@@ -366,7 +366,9 @@ class OutboundSession:
         self._table.exclusive_bytes = welcome.exclusive_bytes or UNLIMITED
         self.scheduler.clear()
         if self.scheduler.version < VERSION_INTERNAL:
-            for channel in [each for each in self.channels.values() if each.internal]:
+            for channel in [
+                candidate for candidate in self.channels.values() if candidate.internal
+            ]:
                 self._table.release(channel.name)
         known = self._table.connected(welcome.channels)
         for channel in self._by_number.values():
@@ -378,7 +380,9 @@ class OutboundSession:
             window.rewind(*known.get(channel.name, nothing_new))
             channel.settle()
             self.scheduler.add(channel)
-        if all(it.name in known for it in self._table.public):  # a flush waits for announcements
+        if all(
+            candidate.name in known for candidate in self._table.public
+        ):  # a flush waits for announcements
             self._confirm_consumed()
         self._flush_sent = self.flushed
         self.state = State.OPEN

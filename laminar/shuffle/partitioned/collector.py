@@ -211,12 +211,12 @@ def _pieces(
     """Batches between which none of the caller's code runs, and whether they are foreign."""
     single = isinstance(data, pa.RecordBatch | pa.Table | SupportsArrowStream | SupportsArrowArray)
     many = not single and isinstance(data, Iterable) and not isinstance(data, str | Mapping)
-    for each in cast("Iterable[ArrowData]", data if many else [data]):
-        if isinstance(each, pa.Table):
-            yield batches_of(each), False
+    for piece in cast("Iterable[ArrowData]", data if many else [data]):
+        if isinstance(piece, pa.Table):
+            yield batches_of(piece), False
         else:
-            batches = batches_of(without_undeclared_index(each, declared))
-            yield from (((batch,), not is_pyarrow(each)) for batch in batches)
+            batches = batches_of(without_undeclared_index(piece, declared))
+            yield from (((batch,), not is_pyarrow(piece)) for batch in batches)
 
 
 def _count_error(numbers: Numbers, rows: str) -> ConfigError:

@@ -106,7 +106,7 @@ class Routing:
 
     def key_positions(self, schema: pa.Schema) -> list[int]:
         """The key columns of ``schema``. Raises ``UnsupportedKeyError``."""
-        return [column_index(schema, one) for one in self._columns]
+        return [column_index(schema, column) for column in self._columns]
 
     def fingerprints(self, schema: pa.Schema) -> list[Fingerprint]:
         """What must be equal for partitions of two shuffles to hold the same keys."""
@@ -145,14 +145,14 @@ def _ranges(
     nulls: Nulls,
 ) -> RangePartitioner:
     """Keys are renamed by position, since the sides of a join may name them differently."""
-    by_position = any(isinstance(one, int) for one in columns)
+    by_position = any(isinstance(column, int) for column in columns)
     if by_position and boundaries.num_columns != len(columns):
         raise ConfigError(
             f"with keys by position, boundaries must have just the {len(columns)} key columns"
         )
     indices = [
-        number if by_position else column_index(boundaries.schema, one)
-        for number, one in enumerate(columns)
+        number if by_position else column_index(boundaries.schema, column)
+        for number, column in enumerate(columns)
     ]
     names = [f"#{number} of by" for number in range(1, len(columns) + 1)]
     keys = pa.table([boundaries.column(index) for index in indices], names=names)

@@ -177,7 +177,10 @@ class PartitionedShuffle:
 
     async def _send_step(self) -> None:
         def split() -> list[tuple[pa.RecordBatch, Parts]]:
-            return [(it, self._routing.partitioner.split(it)) for it in self._collector.take()]
+            return [
+                (collected, self._routing.partitioner.split(collected))
+                for collected in self._collector.take()
+            ]
 
         exchange = self._exchange
         for batch, parts in await offload(split, sum(map(size_of, self._collector.steps[0]))):
@@ -245,10 +248,10 @@ class PartitionedShuffle:
         """
         inputs = (self, *others)
         agreement = Agreement(self.name, self.name, self._routing.partitioner, sends=False)
-        for each in inputs:
-            for fingerprint in each._routing.fingerprints(each._result().schema):
-                agreement.check(each.name, fingerprint)
-        return ((p, [each.reader(p) for each in inputs]) for p in self.partitions)
+        for shuffle in inputs:
+            for fingerprint in shuffle._routing.fingerprints(shuffle._result().schema):
+                agreement.check(shuffle.name, fingerprint)
+        return ((p, [shuffle.reader(p) for shuffle in inputs]) for p in self.partitions)
 
     @property
     def partition_rows(self) -> dict[int, int]:
@@ -257,7 +260,7 @@ class PartitionedShuffle:
 
     @property
     def partition_bytes(self) -> dict[int, int]:
-        """Their estimated size in memory, whether or not they are spilled."""
+        """The estimated size in memory of each of this node's partitions, spilled or not."""
         return dict(sorted(self._result().size_bytes.items()))
 
     @property

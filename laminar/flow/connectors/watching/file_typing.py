@@ -107,11 +107,15 @@ class FileTyping:
 
     def _common(self, file: SourceFile, waiting: Iterable[SourceFile]) -> pa.Schema:
         """The types that a shuffle would give these files; none if it would refuse them."""
-        others = [it for it in waiting if it.name != file.name]
-        sizes = accumulate(it.size_bytes * (it.format in ("csv", "json")) for it in others)
+        others = [other for other in waiting if other.name != file.name]
+        sizes = accumulate(other.size_bytes * (other.format in ("csv", "json")) for other in others)
         files = [
             file,
-            *(it for it, size in zip(others, sizes, strict=True) if size <= SAMPLED_BYTES_MAX),
+            *(
+                other
+                for other, size in zip(others, sizes, strict=True)
+                if size <= SAMPLED_BYTES_MAX
+            ),
         ]
         with suppress(InputError):  # the worker that reads a faulty file reports it
             facts = self._inspected(files, self.options.bad_rows, write=False, is_exact=True)
@@ -128,19 +132,19 @@ class FileTyping:
             inspect_whole, options, stored=stored if is_exact else None, siblings=self._siblings
         )
         facts = [
-            _comparable(it)
-            for it in inspect_all(files, inspect, report, write=write, write_empty=False)
+            _comparable(file_facts)
+            for file_facts in inspect_all(files, inspect, report, write=write, write_empty=False)
         ]
         first = facts[0]
         keys = {key for key, _ in keys_of(first.source.name) if first.source.keys is None}
-        if {it.lower() for it in first.schema.names if it not in stored.names} & {
-            it.lower() for it in stored.names
+        if {name.lower() for name in first.schema.names if name not in stored.names} & {
+            name.lower() for name in stored.names
         }:
             model = replace(first, schema=without(stored, keys))
             facts = with_common_names([*facts, model], (), stored.names)[:-1]
         folders = keys.difference(first.schema.names, dict(first.source.outer_keys))
         folders -= recorded_types(first.schema).keys() if rules.since_0_3 else set()
-        texts = {*self.text_keys, *(it.name for it in stored if is_text(it.type))}
+        texts = {*self.text_keys, *(field.name for field in stored if is_text(field.type))}
         types = dict.fromkeys(folders & texts, "text") | dict(options.folder_types)
         inferred = without(stored, keys)  # a folder such as zip=007 must not become a number
         return unify(facts, inferred, types, self.columns or (), texts=self.outputs.texts)
@@ -174,7 +178,9 @@ class FileTyping:
                 raise InputError(f"{facts.source.name}: {change}; {_REMEDY}")
             else:
                 notes.append(f"{change}: cast it in a map(), or declare its type and {START_OVER}")
-        others = [it for it in own if it.name not in {field.name for field in fields}]
+        others = [
+            own_field for own_field in own if own_field.name not in {field.name for field in fields}
+        ]
         schema = pa.schema([*fields, *others]).with_metadata(own.metadata) if converts else own
         return Typed(facts, schema, tuple(notes))
 
@@ -194,7 +200,7 @@ def _new_field_notes(before: pa.Schema, after: pa.Schema) -> tuple[str, ...]:
 
 def _text_notes(facts: FileFacts, own: pa.Schema, options: InputOptions) -> Iterator[str]:
     """On CSV columns that are text, although their values in this file are not."""
-    texts = {it.name for it in own if is_text(it.type)} - options.csv.types.keys()
+    texts = {field.name for field in own if is_text(field.type)} - options.csv.types.keys()
     for name, types in zip(facts.schema.names, facts.fitting, strict=False):
         if name in texts and types and not is_text(types[0]):
             yield (
@@ -206,7 +212,10 @@ def _text_notes(facts: FileFacts, own: pa.Schema, options: InputOptions) -> Iter
 def _comparable(facts: FileFacts) -> FileFacts:
     """Without what would depend on the values that one file happens to have."""
     orders = DATE_ORDERS.values()
-    fitting = tuple(of and tuple(it for it in of if it not in orders) for of in facts.fitting)
+    fitting = tuple(
+        of and tuple(candidate for candidate in of if candidate not in orders)
+        for of in facts.fitting
+    )
     precision = (
         facts.precision if facts.source.rules.since_0_4 else replace(facts.precision, digits={})
     )

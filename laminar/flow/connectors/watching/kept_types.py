@@ -19,7 +19,7 @@ from laminar.io.schema_union import wider
 
 
 class KeptTypes:
-    """Those of one folder, whose objects start with ``prefix``. Methods block."""
+    """The column types kept for one folder, in objects under ``prefix``. Methods block."""
 
     def __init__(self, context: SourceContext | None, prefix: str) -> None:
         self._context, self._prefix = context, f"{prefix}types/"
@@ -49,7 +49,9 @@ class KeptTypes:
 
 def extended(kept: pa.Schema, found: pa.Schema, ignored: Collection[str] = ()) -> pa.Schema:
     """``kept`` with the fields of ``found`` that it lacks or has only nulls for, at every depth."""
-    own = [it for it in found if it.name not in ignored and found.names.count(it.name) == 1]
+    own = [
+        field for field in found if field.name not in ignored and found.names.count(field.name) == 1
+    ]
     return pa.schema(_extended(pa.struct(kept), pa.struct(own)))
 
 
@@ -69,7 +71,14 @@ def _extended(kept: Any, found: Any) -> Any:
     if not pa.types.is_struct(kept):
         return merged
     return pa.struct(
-        [*merged, *(it.with_nullable(True) for it in found if it.name not in children(kept))]
+        [
+            *merged,
+            *(
+                new_field.with_nullable(True)
+                for new_field in found
+                if new_field.name not in children(kept)
+            ),
+        ]
     )
 
 
@@ -82,7 +91,7 @@ def holds(kept: Any, found: Any, *, by_value: bool) -> bool:
     ours, theirs = children(kept), children(found)
     if ours and theirs and (kept.id == found.id or (is_list(kept) and is_list(found))):
         return all(
-            name in ours and holds(ours[name].type, it.type, by_value=by_value)
-            for name, it in theirs.items()
+            name in ours and holds(ours[name].type, field.type, by_value=by_value)
+            for name, field in theirs.items()
         )
     return by_value and may_fit(storage(found), kept)

@@ -47,7 +47,11 @@ class Lane:
         self._store = segments
         self._names: list[str] = list(at.get("segments", ()))
         """Oldest first."""
-        stored = [segments.read(it) for it in reversed(self._names)] if segments else []
+        stored = (
+            [segments.read(segment_name) for segment_name in reversed(self._names)]
+            if segments
+            else []
+        )
         self.done: ChainMap[str, Json] = ChainMap(dict(at.get("done", {})), *stored)
         """The size, time and content hash of each completed file, until it is moved away.
 
@@ -70,7 +74,9 @@ class Lane:
             "begun": self.begun.copy(),
             "tables": self.tables.copy(),
         }
-        return {"done": dict(self.done.maps[0])} | {key: it for key, it in parts.items() if it}
+        return {"done": dict(self.done.maps[0])} | {
+            key: part for key, part in parts.items() if part
+        }
 
     @property
     def has_unreported_changes(self) -> bool:
@@ -131,7 +137,7 @@ def restored_lanes(positions: Mapping[str, Json], segments: Segments | None) -> 
 
 
 class Segments:
-    """Those of one folder, whose objects start with ``prefix``. Methods block."""
+    """The segments of one folder, whose objects start with ``prefix``. Methods block."""
 
     def __init__(self, context: SourceContext, prefix: str) -> None:
         self._context, self._prefix = context, f"{context.prefix}{prefix}read/"
@@ -146,7 +152,7 @@ class Segments:
         return dict(json.loads(zlib.decompress(data)))
 
     def write(self, lane: str, number: int, entries: dict[str, Json]) -> str:
-        """Returns its name. A worker of an earlier epoch may write the same number."""
+        """Returns the segment's name. A worker of an earlier epoch may write the same number."""
         data = zlib.compress(json.dumps(entries).encode(), 1)
         name = f"{lane}-{number}-{zlib.crc32(data):08x}{secrets.token_hex(2)}"
         self._context.store.create(self._prefix + name, data)
@@ -159,14 +165,15 @@ class Segments:
         if not (retained := self._context.retained_positions()):
             return
         named = [list(_SEGMENT.finditer(positions)) for positions in retained]
-        kept = {it[0] for found in named for it in found}
+        kept = {reference[0] for found in named for reference in found}
         limits = {
             lane: min(
-                max((int(it[2]) for it in found if it[1] == lane), default=0) for found in named
+                max((int(reference[2]) for reference in found if reference[1] == lane), default=0)
+                for found in named
             )
             for lane in lanes
         }
         for name in store.names(self._prefix):
-            it = _SEGMENT.fullmatch(name.removeprefix(self._prefix))
-            if it and it[0] not in kept and int(it[2]) < limits.get(it[1], 0):
+            match = _SEGMENT.fullmatch(name.removeprefix(self._prefix))
+            if match and match[0] not in kept and int(match[2]) < limits.get(match[1], 0):
                 store.delete(name)

@@ -35,10 +35,10 @@ class _Directory:
     settles_at: float = 0.0
     settled: bool = False
     inodes: dict[str, int] = field(default_factory=dict)
-    """The inode of each of its files, by path."""
+    """The inode of each of the directory's files, by path."""
     children: list[str] = field(default_factory=list)
     is_table: bool = False
-    """Whether it is the root of a table, or inside one. Its files then follow from the log."""
+    """Whether the directory is a table's root, or inside one. The log then gives its files."""
 
 
 class Watcher(ABC):

@@ -75,7 +75,7 @@ def _union(values: Sequence[Any], node: AvroType, kind: Any) -> Any:
     if len(branches) == 1:
         return _present(values, next(iter(branches.values())), kind)
     parts = [
-        _column([it[name] for it in values if name in it], branch, kind)
+        _column([value[name] for value in values if name in value], branch, kind)
         for name, branch in branches.items()
     ]
     return interleave(parts, [int(name) for (name,) in values])
@@ -84,7 +84,7 @@ def _union(values: Sequence[Any], node: AvroType, kind: Any) -> Any:
 def _field(values: Sequence[Any], node: AvroType, field: Field) -> Any:
     if node.kind == "map":
         key = field.name.encode()
-        found = [{it["key"]: it["value"] for it in entries}.get(key) for entries in values]
+        found = [{entry["key"]: entry["value"] for entry in entries}.get(key) for entries in values]
         return _column(found, node.children[0], field.type)
     if field.name not in node.names:
         return _column([None] * len(values), node, field.type)
@@ -95,8 +95,8 @@ def _field(values: Sequence[Any], node: AvroType, field: Field) -> Any:
 def _map(values: Sequence[Any], node: AvroType, kind: Any) -> Any:
     if node.kind == "map":
         entries = list(chain.from_iterable(values))
-        keys: Any = pa.array([it["key"] for it in entries], pa.binary()).cast(pa.string())
-        items = _column([it["value"] for it in entries], node.children[0], kind.item_type)
+        keys: Any = pa.array([entry["key"] for entry in entries], pa.binary()).cast(pa.string())
+        items = _column([entry["value"] for entry in entries], node.children[0], kind.item_type)
     else:
         keys = pa.array([*node.names] * len(values), pa.string())
         parts = [_field(values, node, pa.field(name, kind.item_type)) for name in node.names]
@@ -111,7 +111,7 @@ def _leaf(values: Sequence[Any], node: AvroType, target: Any) -> Any:
     if node.kind == "enum":
         if not 0 <= min(values) <= max(values) < len(node.names):
             raise ValueError("corrupt Avro record: an enum index is out of range")
-        return pa.array([node.names[it] for it in values], kind)
+        return pa.array([node.names[index] for index in values], kind)
     if isinstance(values[0], bytes):
         return _from_bytes(values, kind, target)
     if node.kind == "float":
@@ -130,11 +130,11 @@ def _from_bytes(values: Sequence[bytes], kind: Any, target: Any) -> Any:
     if is_binary(target) and kind != pa.string():
         return pa.array(values, pa.binary())
     if pa.types.is_decimal(kind):
-        numbers = (int.from_bytes(it, signed=True) for it in values)
-        decimals = [Decimal(f"{it}e{-kind.scale}") for it in numbers]
+        numbers = (int.from_bytes(value, signed=True) for value in values)
+        decimals = [Decimal(f"{number}e{-kind.scale}") for number in numbers]
         # Some writers exceed the precision that they declare; only that of the target matters.
         return decimal_array(decimals, pa.decimal256(DECIMAL_DIGITS_MAX, kind.scale))
     if pa.types.is_interval(kind):
-        parts = (struct.unpack("<3I", it) for it in values)
+        parts = (struct.unpack("<3I", value) for value in values)
         return pa.array([(months, days, ms * 10**6) for months, days, ms in parts], kind)
     return convert(pa.array(values, pa.binary()), kind)

@@ -74,11 +74,11 @@ def _values(array: Any, node: AvroType) -> list[Any]:
             raise ValueError(f"null is not an Avro {node}")
         present, valid = split_nulls(array)
         found = iter(_values(present, node))
-        return [next(found) if it else None for it in valid.tolist()]
+        return [next(found) if is_valid else None for is_valid in valid.tolist()]
     if not len(array):
         return []
     options = node.branches if node.kind == "union" else {"": node}
-    ranks = {name: _rank(array.type, it) for name, it in options.items()}
+    ranks = {name: _rank(array.type, option) for name, option in options.items()}
     ranked = sorted((rank, name) for name, rank in ranks.items() if rank is not None)
     if not ranked:
         raise ValueError(f"cannot write {array.type} as an Avro {node}")
@@ -91,7 +91,7 @@ def _branch(array: Any, options: Sequence[tuple[str, AvroType]]) -> list[Any]:
     """Give each value the first of the branches that holds it unchanged."""
     name, node = options[0]
     try:
-        return [{name: it} for it in _present(array, node)]
+        return [{name: value} for value in _present(array, node)]
     except ValueError:
         if len(options) == 1:
             raise
@@ -137,7 +137,7 @@ def _rank(kind: Any, node: AvroType) -> int | None:
 
 
 def _extra(kind: Any, record: AvroType) -> list[str]:
-    return [it for it in kind.names if it not in record.names or kind.names.count(it) > 1]
+    return [name for name in kind.names if name not in record.names or kind.names.count(name) > 1]
 
 
 def _present(array: Any, node: AvroType) -> list[Any]:
@@ -176,7 +176,10 @@ def _from_structs(array: Any, node: AvroType) -> list[Any]:
     rows = zip(*columns, strict=True) if columns else [()] * len(array)
     if node.kind == "map":
         keys = [name.encode() for name in fields]
-        return [[{"key": k, "value": v} for k, v in zip(keys, it, strict=True)] for it in rows]
+        return [
+            [{"key": k, "value": v} for k, v in zip(keys, row_values, strict=True)]
+            for row_values in rows
+        ]
     names = [f"f{index}" for index in range(len(columns))]
     return [dict(zip(names, row, strict=True)) for row in rows]
 
@@ -209,7 +212,7 @@ def _leaves(array: Any, node: AvroType) -> list[Any]:
     values: list[Any] = array.to_pylist()
     if pa.types.is_decimal(kind):
         exact = Context(prec=MAX_PREC)
-        return [_twos_complement(int(it.scaleb(kind.scale, exact)), node) for it in values]
+        return [_twos_complement(int(value.scaleb(kind.scale, exact)), node) for value in values]
     return list(map(_duration, values)) if pa.types.is_interval(kind) else values
 
 
@@ -250,14 +253,16 @@ def _default(value: Any, node: AvroType) -> Any:
         raise ValueError(f"missing, and its default {value!r} is not an Avro {node}")
     match node.kind:
         case "array":
-            return [_default(it, node.children[0]) for it in value]
+            return [_default(item, node.children[0]) for item in value]
         case "map":
             items = node.children[0]
             return [{"key": k.encode(), "value": _default(v, items)} for k, v in value.items()]
         case "record":
             return {
-                f"f{n}": _default(value[key], it) if key in value else _field_default(node, key, it)
-                for n, (key, it) in enumerate(zip(node.names, node.children, strict=True))
+                f"f{n}": _default(value[key], child)
+                if key in value
+                else _field_default(node, key, child)
+                for n, (key, child) in enumerate(zip(node.names, node.children, strict=True))
             }
         case "float" | "double":
             return float(value)

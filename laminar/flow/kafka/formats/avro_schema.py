@@ -73,12 +73,14 @@ class AvroType:
     @property
     def branches(self) -> dict[str, AvroType]:
         """The branches of a union other than null, by their names in the physical schema."""
-        return {str(n): it for n, it in enumerate(self.children) if it.kind != "null"}
+        return {str(n): child for n, child in enumerate(self.children) if child.kind != "null"}
 
     @property
     def nullable(self) -> bool:
         """Whether null is a value of this type."""
-        return any(it.kind == "null" for it in (self.children if self.kind == "union" else [self]))
+        return any(
+            child.kind == "null" for child in (self.children if self.kind == "union" else [self])
+        )
 
 
 def parse(text: str, named: dict[str, AvroType]) -> AvroType:
@@ -91,7 +93,7 @@ def parse(text: str, named: dict[str, AvroType]) -> AvroType:
 
 def _parse(schema: Any, namespace: str, named: dict[str, AvroType]) -> AvroType:
     if isinstance(schema, list):
-        return AvroType("union", children=[_parse(it, namespace, named) for it in schema])
+        return AvroType("union", children=[_parse(branch, namespace, named) for branch in schema])
     if isinstance(schema, str):
         schema = {"type": schema}
     kind = schema["type"]
@@ -115,9 +117,15 @@ def _parse(schema: Any, namespace: str, named: dict[str, AvroType]) -> AvroType:
         node.arrow = _logical(schema) or pa.binary(node.size)
     else:
         fields = schema["fields"]
-        node.names = [it["name"] for it in fields]
-        node.defaults = {it["name"]: it["default"] for it in fields if "default" in it}
-        node.children = [_parse(it["type"], name.rpartition(".")[0], named) for it in fields]
+        node.names = [declaration["name"] for declaration in fields]
+        node.defaults = {
+            declaration["name"]: declaration["default"]
+            for declaration in fields
+            if "default" in declaration
+        }
+        node.children = [
+            _parse(declaration["type"], name.rpartition(".")[0], named) for declaration in fields
+        ]
     return node
 
 
@@ -145,7 +153,7 @@ def physical_schema(root: AvroType) -> Any:
 
 def _physical(node: AvroType, defined: dict[AvroType, str], numbers: Iterator[int]) -> Any:
     def record(name: str, **fields: Any) -> Any:
-        listed = [{"name": key, "type": it} for key, it in fields.items()]
+        listed = [{"name": key, "type": field_type} for key, field_type in fields.items()]
         return {"type": "record", "name": name, "fields": listed}
 
     if node in defined:
@@ -153,10 +161,10 @@ def _physical(node: AvroType, defined: dict[AvroType, str], numbers: Iterator[in
     name = f"T{next(numbers)}"
     if node.kind in ("record", "fixed"):
         defined[node] = name
-    children = [_physical(it, defined, numbers) for it in node.children]
+    children = [_physical(child, defined, numbers) for child in node.children]
     match node.kind:
         case "record":
-            return record(name, **{f"f{n}": it for n, it in enumerate(children)})
+            return record(name, **{f"f{n}": child for n, child in enumerate(children)})
         case "fixed":
             return {"type": "fixed", "name": name, "size": node.size}
         case "array":
@@ -165,8 +173,8 @@ def _physical(node: AvroType, defined: dict[AvroType, str], numbers: Iterator[in
             return {"type": "array", "items": record(name, key="bytes", value=children[0])}
         case "union" if len(node.branches) > 1:
             return [
-                record(f"{name}_{n}", **{str(n): it}) if str(n) in node.branches else it
-                for n, it in enumerate(children)
+                record(f"{name}_{n}", **{str(n): child}) if str(n) in node.branches else child
+                for n, child in enumerate(children)
             ]
         case "union":
             return children

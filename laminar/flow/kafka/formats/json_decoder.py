@@ -73,8 +73,8 @@ def _python_type(declared: Any) -> Any:
     """The type that msgspec checks a value against. Struct fields are named by position."""
     kind, types = storage(declared), pa.types
     if types.is_struct(kind):
-        fields = [(f"f{n}", _python_type(it.type) | None, None) for n, it in enumerate(kind)]
-        names = {f"f{n}": it.name for n, it in enumerate(kind)}
+        fields = [(f"f{n}", _python_type(field.type) | None, None) for n, field in enumerate(kind)]
+        names = {f"f{n}": field.name for n, field in enumerate(kind)}
         return msgspec.defstruct("Row", fields, rename=names, gc=False)
     if types.is_map(kind) and is_text(kind.key_type):
         return dict[str, _python_type(kind.item_type) | None]  # type: ignore[misc]
@@ -122,14 +122,14 @@ def _present(values: Sequence[Any], kind: Any) -> Any:
     if pa.types.is_nested(kind):
         return _nested(values, kind)
     if pa.types.is_floating(kind):
-        floats = [it if type(it) is float else _as_float(it, kind) for it in values]
+        floats = [value if type(value) is float else _as_float(value, kind) for value in values]
         return convert(pa.array(floats), kind, round_floats=True)
     if pa.types.is_decimal(kind):
         return decimal_array(values, kind)
     if pa.types.is_time(kind):  # text, or a count of the type's unit
-        is_count = [type(it) is int for it in values]
-        parts = ([it for it in values if type(it) is form] for form in (str, int))
-        return interleave([convert(pa.array(it), kind) for it in parts], is_count)
+        is_count = [type(value) is int for value in values]
+        parts = ([value for value in values if type(value) is form] for form in (str, int))
+        return interleave([convert(pa.array(part), kind) for part in parts], is_count)
     if pa.types.is_null(kind):
         raise ValueError("expected null")
     return convert(pa.array(values), kind)
@@ -138,7 +138,9 @@ def _present(values: Sequence[Any], kind: Any) -> Any:
 def _nested(values: Sequence[Any], kind: Any) -> Any:
     if pa.types.is_struct(kind):
         return struct_array(
-            kind, len(values), lambda index, it: _column(_field_getter(index)(values), it.type)
+            kind,
+            len(values),
+            lambda index, field: _column(_field_getter(index)(values), field.type),
         )
     lengths, flat = np.fromiter(map(len, values), np.int64), list(chain.from_iterable(values))
     if is_list(kind):

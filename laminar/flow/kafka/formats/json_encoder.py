@@ -37,7 +37,7 @@ def encode(batch: pa.RecordBatch) -> Any:
 
 
 def _concat(*parts: Any) -> Any:
-    texts = (pa.scalar(it, _TEXT) if isinstance(it, str) else it for it in (*parts, ""))
+    texts = (pa.scalar(part, _TEXT) if isinstance(part, str) else part for part in (*parts, ""))
     return _arrow.binary_join_element_wise(*texts)
 
 
@@ -47,7 +47,7 @@ def _objects(names: list[str], columns: list[Any], rows: int) -> Any:
     if names and all(map(str.isidentifier, names)):  # polars gives other names a meaning
         with suppress(ValueError):  # raised again below, with the name of its column
             direct = list(map(_for_polars, columns))
-            if all(it is not None for it in direct):
+            if all(direct_column is not None for direct_column in direct):
                 return _polars_objects(pa.record_batch(direct, names)).view(_TEXT)
     parts: list[Any] = []
     for name, column in zip(names, columns, strict=True):
@@ -81,7 +81,7 @@ def _text(array: Any) -> Any:
         return with_nulls(_text(present), valid).fill_null("null")
     kind = array.type
     if pa.types.is_struct(kind):
-        return _objects([it.name for it in kind], array.flatten(), len(array))
+        return _objects([field.name for field in kind], array.flatten(), len(array))
     if is_list(kind):
         lengths, items = flatten(array)
         return _concat("[", _joined(lengths, _text(items)), "]")
@@ -111,7 +111,9 @@ def _leaf(array: Any) -> Any:
     if types.is_date(kind):
         return _with_polars(array.cast(pa.date32()))
     if types.is_decimal(kind) and (kind.bit_width > 128 or not 0 <= kind.scale <= kind.precision):
-        return pa.array([f'"{it:f}"' for it in array.to_pylist()], _TEXT)  # polars lacks these
+        return pa.array(
+            [f'"{value:f}"' for value in array.to_pylist()], _TEXT
+        )  # polars lacks these
     if kind == pa.uuid():
         return _with_polars(convert(array, _TEXT))
     if types.is_time(kind) or types.is_decimal(kind) or is_text(kind):

@@ -66,8 +66,8 @@ class SchemaRegistry:
         return self._parse(found, {})
 
     def _parse(self, schema: Any, named: dict[str, AvroType]) -> AvroType:
-        for each in schema.references or ():
-            version = self._call(self._client.get_version, each.subject, each.version)
+        for reference in schema.references or ():
+            version = self._call(self._client.get_version, reference.subject, reference.version)
             self._parse(version.schema, named)
         return parse(schema.schema_str, named)
 
