@@ -153,7 +153,7 @@ class EncodedBatch(NamedTuple):
     """The body of a batch."""
 
     starts: bool
-    """Whether it starts a new stream."""
+    """Whether the batch starts a new stream."""
     buffers: list[bytes | pa.Buffer]
     size: int
     """Total size of the buffers, in bytes."""

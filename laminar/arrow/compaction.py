@@ -28,7 +28,7 @@ SLACK_BYTES: Final = 4096
 """Bytes that a column may retain beyond a multiple of its own size before it is copied."""
 
 PINNED_TIMES_MAX: Final = 4
-"""That multiple; it lets the parts for a few nodes share one gathered buffer."""
+"""The multiple of its size that a column may retain, so a few nodes' parts can share a buffer."""
 
 _SMALL_BYTES: Final = 64
 

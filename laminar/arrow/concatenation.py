@@ -88,7 +88,9 @@ class Concatenator:
 
     def dictionary_buffers(self, batch: pa.RecordBatch) -> dict[int, int]:
         """The size of each buffer of the dictionaries of ``batch``, by address."""
-        buffers = (one for array in self._dictionaries(batch) for one in array.buffers() if one)
+        buffers = (
+            buffer for array in self._dictionaries(batch) for buffer in array.buffers() if buffer
+        )
         return {buffer.address: buffer.size for buffer in buffers}
 
     def _dictionaries(self, batch: pa.RecordBatch) -> list[Any]:
@@ -126,7 +128,9 @@ def _is_identical(left: Any, right: Any) -> bool:
         return False
     if left.type.id in _TEXT_IDS:  # equal text has equal bytes, which does not hold for floats
         return bool(left.equals(right))
-    return [it or b"" for it in left.buffers()] == [it or b"" for it in right.buffers()]
+    return [buffer or b"" for buffer in left.buffers()] == [
+        buffer or b"" for buffer in right.buffers()
+    ]
 
 
 def _dictionaries_in(array: Any) -> Iterator[Any]:

@@ -31,7 +31,9 @@ class FixedSchema:
     def __init__(self, schema: pa.Schema) -> None:
         self.schema = schema
         found = (dict(_parameters(field)) for field in schema)
-        self._parameters = {number: each for number, each in enumerate(found) if each}
+        self._parameters = {
+            number: parameters for number, parameters in enumerate(found) if parameters
+        }
 
     def check(self, schema: pa.Schema) -> None:
         """Raise :class:`~laminar.errors.SchemaError` if ``schema`` is another one."""

@@ -110,7 +110,7 @@ ADDED_FLAGS: Final = {
 
 
 def earliest_flags(command: str, flags: Collection[str]) -> Collection[str]:
-    """Those of ``flags`` that ``command`` had first; all of them if none is released yet."""
+    """The ``flags`` that ``command`` had first; all of them if none is released yet."""
     for added in ADDED_FLAGS.values():
         if command in added:
             released = ("--help", *added[command].split())

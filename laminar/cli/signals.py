@@ -29,7 +29,7 @@ async def until_signal(
     stopped_by: int | None = None
     stopped_at = 0.0
     # Signals that were ignored at startup, as by nohup or a shell, stay ignored.
-    handled = [it for it in STOPPING if signal.getsignal(it) != signal.SIG_IGN]
+    handled = [signum for signum in STOPPING if signal.getsignal(signum) != signal.SIG_IGN]
 
     async def watch(scope: anyio.CancelScope) -> None:
         nonlocal stopped_by, stopped_at

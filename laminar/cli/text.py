@@ -70,7 +70,7 @@ def one_line(error: Exception) -> str:
 
 def printable(text: str) -> str:
     """Escape non-printable characters, so that untrusted text cannot control the terminal."""
-    return "".join(it if it.isprintable() else ascii(it)[1:-1] for it in text)
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
 
 
 def table(rows: Sequence[Sequence[str]]) -> list[str]:

@@ -60,7 +60,7 @@ class PackedFunction:
         )
 
     def load(self) -> Callable[..., object]:
-        """Unpickle it in a worker. Raises :class:`~laminar.errors.FunctionError`."""
+        """Unpickle the function in a worker. Raises :class:`~laminar.errors.FunctionError`."""
         with user_code("cannot load the function on a worker"):
             function: Callable[..., object] = pickle.loads(self.pickled)
         return function

@@ -15,17 +15,22 @@ def with_keys(
     inputs: Sequence[NamedInput], by: PerInput[Columns], broadcast: Collection[str]
 ) -> tuple[NamedInput, ...]:
     """Give each input its key, unless it is broadcast. Raises ``ConfigError``."""
-    names = [one.name for one in inputs]
+    names = [input_spec.name for input_spec in inputs]
     check_names(names, {"by": by, "broadcast": dict.fromkeys(broadcast)})
     keys = by if isinstance(by, Mapping) else dict.fromkeys(set(names) - set(broadcast), by)
-    inputs = [replace(one, by=column_names(keys.get(one.name) or ())) for one in inputs]
-    for one in inputs:
-        if bool(one.by) == (one.name in broadcast):
-            raise ConfigError(f"input {one.name!r} must either have a key (by) or be broadcast")
-    keyed = [one for one in inputs if one.by]
+    inputs = [
+        replace(input_spec, by=column_names(keys.get(input_spec.name) or ()))
+        for input_spec in inputs
+    ]
+    for input_spec in inputs:
+        if bool(input_spec.by) == (input_spec.name in broadcast):
+            raise ConfigError(
+                f"input {input_spec.name!r} must either have a key (by) or be broadcast"
+            )
+    keyed = [input_spec for input_spec in inputs if input_spec.by]
     if not keyed:
         raise ConfigError("at least one input must have a key (by)")
-    if len({len(one.by) for one in keyed}) > 1:
-        found = "; ".join(f"{one.name}: {', '.join(one.by)}" for one in keyed)
+    if len({len(input_spec.by) for input_spec in keyed}) > 1:
+        found = "; ".join(f"{input_spec.name}: {', '.join(input_spec.by)}" for input_spec in keyed)
         raise ConfigError(f"all keys must have the same number of columns, got {found}")
     return tuple(inputs)

@@ -19,7 +19,7 @@ class InputPlan:
     schema: str
     """The packed schema that the function receives."""
     shuffled: bool
-    """If not, it is broadcast or already partitioned, and each call reads what it needs."""
+    """False if the input is broadcast or already partitioned: each call reads what it needs."""
     select: tuple[str, ...] | None = None
     """The columns that a query needs, if they are fewer than the user selected."""
 

@@ -63,7 +63,7 @@ def plan_compute(
 
     specs, texts = spec.input_specs, output_texts(spec)
     listed = input_files(spec, specs)
-    files = {name: it.files for name, it in listed.items()}
+    files = {name: listing.files for name, listing in listed.items()}
     plans = {name: planned(name, name) for name in specs}
     function = packed.load()  # fail before the shuffle if it does not load
     needed: dict[str, tuple[str, ...]] = {}
@@ -75,11 +75,15 @@ def plan_compute(
             specs[name] = with_select(specs[name], columns)
             plans[name] = planned(name, f"{name}, selected")
     stored = _stored_schemas(specs, plans)
-    keys = {name: one.by for name, one in specs.items() if one.by}
+    keys = {name: input_spec.by for name, input_spec in specs.items() if input_spec.by}
     try:
         schemas = aligned(stored, keys)
     except UnsupportedKeyError:  # the types of an input without rows are often guesses
-        schemas = aligned(stored, keys, [it for it in keys if _is_empty(specs[it], plans[it])])
+        schemas = aligned(
+            stored,
+            keys,
+            [input_name for input_name in keys if _is_empty(specs[input_name], plans[input_name])],
+        )
     query = query_plan.plan_query(function, spec, schemas) if isinstance(function, Query) else None
 
     sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
@@ -91,7 +95,9 @@ def plan_compute(
     }
     key_types = {tuple(selected(schemas[name], by).types) for name, by in keys.items()}
     usable = {
-        name: it for name, it in existing.items() if it[0] == "laminar" or len(key_types) == 1
+        name: scheme
+        for name, scheme in existing.items()
+        if scheme[0] == "laminar" or len(key_types) == 1
     }
     chosen = (earlier.hash, earlier.partitions) if earlier else _choose(spec, sizes, usable)
     if earlier is not None:
@@ -140,14 +146,16 @@ def _choose(
 ) -> Partitioning:
     """The first existing partitioning that suits the job, or a new one."""
     if spec.compute and not spec.compute.choose_partitions:
-        matching = (one for one in existing.values() if one[1] == spec.partitions)
+        matching = (candidate for candidate in existing.values() if candidate[1] == spec.partitions)
         return next(matching, ("laminar", spec.partitions))
     total = sum(sizes.values())
     count = default_partitions(total, spec.workers, spec.memory_limit_bytes)
-    for one in existing.values():
-        in_place = sum(sizes[name] for name, other in existing.items() if other == one)
+    for candidate in existing.values():
+        in_place = sum(sizes[name] for name, other in existing.items() if other == candidate)
         # Partitions of an unusual size must save most of the shuffle.
-        usual = count <= one[1] <= OVERPARTITIONED_MAX * count
-        if one[1] > max(1, total / spec.memory_limit_bytes) and (usual or 2 * in_place >= total):
-            return one
+        usual = count <= candidate[1] <= OVERPARTITIONED_MAX * count
+        if candidate[1] > max(1, total / spec.memory_limit_bytes) and (
+            usual or 2 * in_place >= total
+        ):
+            return candidate
     return "laminar", count

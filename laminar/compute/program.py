@@ -51,7 +51,7 @@ class FunctionProgram:
     is_remote: bool
     calls: CallOptions = CallOptions()  # noqa: RUF009 - immutable
     is_resumable: bool = False
-    """Whether its inputs and its output outlast the call."""
+    """Whether the job's inputs and output outlast the call."""
 
     @classmethod
     def of(cls, spec: JobSpec, function: PackedFunction, **options: Any) -> FunctionProgram:
@@ -98,9 +98,13 @@ class FunctionProgram:
     async def _compute(
         self, job: Job, pool: Pool, spec: JobSpec, plan: ComputePlan, finished: FinishedPartitions
     ) -> Sequence[Output]:
-        shuffled = {number: one for number, one in enumerate(plan.inputs, 1) if one.shuffled}
-        for number, one in shuffled.items():
-            job.add(_reading(number, spec, plan, one, pool.cores))
+        shuffled = {
+            number: input_plan
+            for number, input_plan in enumerate(plan.inputs, 1)
+            if input_plan.shuffled
+        }
+        for number, input_plan in shuffled.items():
+            job.add(_reading(number, spec, plan, input_plan, pool.cores))
         outputs: dict[int, Sequence[Output]] = {}
         while len(outputs) < len(shuffled):
             completed = await job.next_completed()
@@ -112,7 +116,7 @@ class FunctionProgram:
         return (await job.next_completed()).outputs
 
     def completed(self, summary: Summary) -> Summary:
-        """Its stages are an implementation detail."""
+        """The summary without the stages, which are an implementation detail."""
         return replace(summary, stages=())
 
     async def _plan(self, job: Job, work: PlanWork, cautious: bool) -> ComputePlan:
@@ -134,10 +138,10 @@ class FunctionProgram:
         finished: FinishedPartitions,
     ) -> Stage:
         """The last stage, which adds each partition to ``finished`` once its files are durable."""
-        keyed = [bool(one.by) for one in spec.named_inputs]
+        keyed = [bool(input_spec.by) for input_spec in spec.named_inputs]
         by_input = [
-            _shares(one, stage, outputs.get(stage), plan.partitions) if is_keyed else None
-            for (stage, one), is_keyed in zip(enumerate(plan.inputs, 1), keyed, strict=True)
+            _shares(input_plan, stage, outputs.get(stage), plan.partitions) if is_keyed else None
+            for (stage, input_plan), is_keyed in zip(enumerate(plan.inputs, 1), keyed, strict=True)
         ]
         sizes = _decoded_sizes(plan, by_input)
         due = {
@@ -155,7 +159,8 @@ class FunctionProgram:
             runs_alone=True,
         )
         inputs = (
-            _without_splits(it) if key else it for it, key in zip(plan.inputs, keyed, strict=True)
+            _without_splits(input_plan) if key else input_plan
+            for input_plan, key in zip(plan.inputs, keyed, strict=True)
         )
         work = CallWork(spec, self.function, replace(plan, inputs=tuple(inputs)), destination)
 
@@ -210,7 +215,7 @@ def _reading(number: int, spec: JobSpec, plan: ComputePlan, one: InputPlan, core
     )
     runs = task_sizes.consecutive(sizes, count)
     parts = [splits[run.start : run.stop] for run in runs]
-    readers = min(it.plan.layout.readers for it in plan.inputs)
+    readers = min(input_plan.plan.layout.readers for input_plan in plan.inputs)
     moved = (source.plan for source in plan.inputs if source.shuffled)
     mean_bytes = sum(estimated_bytes(own.splits, own.layout) for own in moved) / plan.partitions
     calls = call_runs([mean_bytes] * plan.partitions, spec.workers, spec.memory_limit_bytes)
@@ -247,7 +252,7 @@ def _without_splits(one: InputPlan) -> InputPlan:
 def _shares(
     one: InputPlan, stage: int, outputs: Sequence[Output] | None, count: int
 ) -> list[Share]:
-    """By partition."""
+    """Each partition's share of an input."""
     if outputs is None:
         splits: dict[int | None, list[Split]] = defaultdict(list)
         for split in one.plan.splits:
@@ -269,13 +274,13 @@ def _check_count(one: InputPlan, outputs: Sequence[Output]) -> None:
 
 
 def _with_totals(plan: ComputePlan, finished: FinishedPartitions, snapshot: Snapshot) -> Snapshot:
-    moved = [one.plan for one in plan.inputs if one.shuffled]
-    rows = [one.rows for one in moved if one.rows is not None]
+    moved = [input_plan.plan for input_plan in plan.inputs if input_plan.shuffled]
+    rows = [read_plan.rows for read_plan in moved if read_plan.rows is not None]
     return replace(
         snapshot,
         rows_total=sum(rows) if len(rows) == len(moved) else None,
-        bytes_total=sum(one.size_bytes for one in moved),
-        files=sum(one.plan.files for one in plan.inputs),
+        bytes_total=sum(read_plan.size_bytes for read_plan in moved),
+        files=sum(input_plan.plan.files for input_plan in plan.inputs),
         computed=(len(finished.numbers), plan.partitions),
         rows_saved=finished.rows_saved,
         stages=(),

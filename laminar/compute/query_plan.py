@@ -39,11 +39,13 @@ def needed_columns(
             return {}
         used = used_columns(tree, {name: schema.names for name, schema in schemas.items()})
         needed = {}
-        for name, one in spec.input_specs.items():
+        for name, input_spec in spec.input_specs.items():
             names = schemas[name].names
-            kept = [it for it in names if it in used[name] or it in one.by] or names[:1]
+            kept = [
+                column for column in names if column in used[name] or column in input_spec.by
+            ] or names[:1]
             # Which rows are malformed depends on the columns that are parsed.
-            if len(kept) < len(names) and all(kept) and one.reading.bad_rows is None:
+            if len(kept) < len(names) and all(kept) and input_spec.reading.bad_rows is None:
                 needed[name] = tuple(kept)
         pruned = {name: selected(schema, needed.get(name)) for name, schema in schemas.items()}
         database.schema(query.sql, pruned, spec.memory_limit_bytes)
@@ -84,7 +86,7 @@ def _inspect(
     query: Query, parser: Parser, spec: JobSpec, schemas: Mapping[str, pa.Schema]
 ) -> tuple[list[str], Sequence[Column] | None]:
     """The clauses that cross partitions, and the result's columns if the query is understood."""
-    keys = {name: one.by for name, one in spec.input_specs.items()}
+    keys = {name: input_spec.by for name, input_spec in spec.input_specs.items()}
     try:
         if (tree := parser.parse(query.sql)) is None:
             return ["only a single SELECT, whose PIVOTs list their values, can be checked"], None
@@ -97,7 +99,9 @@ def _inspect(
 def _with_time_zone(schemas: Mapping[str, pa.Schema]) -> QueryPlan:
     """Use the zone of the columns, as ``--where`` does."""
     try:
-        plan = QueryPlan(time_zone(pa.schema([it for one in schemas.values() for it in one])))
+        plan = QueryPlan(
+            time_zone(pa.schema([field for schema in schemas.values() for field in schema]))
+        )
         with Database(plan):
             return plan
     except (SqlError, duckdb.Error) as error:
@@ -128,7 +132,7 @@ def _with_types(
                 result_layout(spec, empty_batch(earlier))
                 return replace(plan, schema=pack_schema(earlier), origins=(None,) * len(plain))
         raise
-    places = tuple(it and (it.input, it.position) for it in origins)
+    places = tuple(source and (source.input, source.position) for source in origins)
     return replace(plan, schema=pack_schema(schema), origins=places)
 
 
@@ -148,10 +152,12 @@ def _kept(
 ) -> list[Origin | None]:
     """The origins whose types can be restored; DuckDB returns the inputs as ``converted``."""
     return [
-        it
-        if it and converted[it.input].types[it.position] == kind and _converts(kind, it)
+        origin
+        if origin
+        and converted[origin.input].types[origin.position] == kind
+        and _converts(kind, origin)
         else None
-        for it, kind in zip(origins, plain.types, strict=True)
+        for origin, kind in zip(origins, plain.types, strict=True)
     ]
 
 

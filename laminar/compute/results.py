@@ -19,7 +19,9 @@ def combined(results: Sequence[TaskFiles]) -> TaskFiles:
     for partition, result in enumerate(results):
         agreement.add(partition, result)
     kept = (result for result in results if result.columns == agreement.reference.columns)
-    return replace(agreement.reference, files=tuple(file for it in kept for file in it.files))
+    return replace(
+        agreement.reference, files=tuple(file for kept_result in kept for file in kept_result.files)
+    )
 
 
 class Agreement:
@@ -34,11 +36,13 @@ class Agreement:
         if not first.schema or (result.rows and not first.rows):
             self.reference, self._partition = result, partition
         elif result.rows:
-            for one, other in zip_longest(first.columns, result.columns, fillvalue="no column"):
-                if one != other:
+            for expected, other in zip_longest(
+                first.columns, result.columns, fillvalue="no column"
+            ):
+                if expected != other:
                     raise FunctionError(
                         f"the results have different schemas: partition {self._partition} has "
-                        f"{one} where partition {partition} has {other}; "
+                        f"{expected} where partition {partition} has {other}; "
                         "return the same columns and types for every partition (with pandas, use "
                         "read_pandas(types_mapper=pandas.ArrowDtype))"
                     )

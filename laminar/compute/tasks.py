@@ -49,7 +49,7 @@ class PlanWork:
     earlier: EarlierPlan | None = None
 
     def run(self, attempt: Attempt, cautious: bool) -> Output:
-        """Its value is a :class:`ComputePlan`."""
+        """Plan the job. The value of the output is a :class:`ComputePlan`."""
         from laminar.compute.planning import plan_compute  # not on the driver
 
         cache = attempt.worker.kept(InputCache, InputCache)
@@ -162,25 +162,28 @@ class CallWork:
     ) -> Callable[[], TaskFiles]:
         pool, limit = attempt.job.buffers(), self.spec.memory_limit_bytes
         held = pool.memory_bytes
-        pool.shrink(limit - WORKING_SET * sum(one.size_bytes for one in opened))
+        pool.shrink(
+            limit - WORKING_SET * sum(function_input.size_bytes for function_input in opened)
+        )
         if pool.memory_bytes < held:
             pa.default_memory_pool().release_unused()
-        readers = {one.name: one.reader() for one in opened}
+        readers = {function_input.name: function_input.reader() for function_input in opened}
         attempt.check()
         try:
             batches = result_batches(function, partial(call, readers), partition)
             return write_files(attempt, self.destination, divide(limit, 1), partition, batches)
         finally:
-            for one in opened:
-                one.close()
+            for function_input in opened:
+                function_input.close()
 
     def _prepare(self, attempt: Attempt) -> tuple[object, Call, list[FunctionInput]]:
         specs, pool = self.spec.input_specs, attempt.job.buffers()
         inputs = [
-            FunctionInput(specs[it.name], it, self.plan.hash, pool) for it in self.plan.inputs
+            FunctionInput(specs[input_plan.name], input_plan, self.plan.hash, pool)
+            for input_plan in self.plan.inputs
         ]
-        for one in inputs:
-            one.load_broadcast(attempt)
+        for function_input in inputs:
+            function_input.load_broadcast(attempt)
         function = self.function.load()
         if not isinstance(function, Query) or self.plan.query is None:
             return function, lambda readers: function(**readers), inputs

@@ -36,5 +36,5 @@ def release_freed_memory() -> None:
 
 @cache
 def _fix_mmap_threshold() -> None:
-    """By default it grows with the blocks, which then stay in the heap of every thread."""
+    """Pin glibc's mmap threshold, or it grows and large blocks stay in every thread's heap."""
     set_malloc_thresholds(mmap_bytes=MAPPED_BYTES_MIN, trim_bytes=2 * MAPPED_BYTES_MIN)

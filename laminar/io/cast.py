@@ -78,7 +78,7 @@ def _convert(array: Any, kind: Any) -> Any:
         array = array.cast(pa.list_(array.type.value_field))
     if is_list(array.type) and pa.types.is_large_list(kind) and array.type.id != kind.id:
         array = array.cast(pa.large_list(array.type.value_field))
-    sizes = {getattr(one, "list_size", None) for one in (array.type, kind)}
+    sizes = {getattr(list_type, "list_size", None) for list_type in (array.type, kind)}
     if children(kind) and array.type.id == kind.id and len(sizes) == 1:
         return map_child_arrays(array, kind, _convert_child)
     return exactly(array, kind) if may_fit(array.type, kind) else array.cast(kind)

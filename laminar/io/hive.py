@@ -200,8 +200,8 @@ def file_schema(schema: pa.Schema, names: Sequence[str]) -> pa.Schema:
     # One folder does not know the order of all categories.
     kinds: list[Any] = [schema.field(name).type for name in names]
     kinds = [
-        pa.dictionary(wide_index(it), it.value_type) if pa.types.is_dictionary(it) else it
-        for it in kinds
+        pa.dictionary(wide_index(kind), kind.value_type) if pa.types.is_dictionary(kind) else kind
+        for kind in kinds
     ]
     record = pack_schema(pa.schema(zip(names, kinds, strict=True))).encode()
     return without(schema, names).with_metadata({**(schema.metadata or {}), TYPES_KEY: record})
@@ -210,7 +210,7 @@ def file_schema(schema: pa.Schema, names: Sequence[str]) -> pa.Schema:
 def recorded_types(schema: pa.Schema) -> dict[str, pa.DataType]:
     """The partition columns that :func:`file_schema` recorded."""
     record = (schema.metadata or {}).get(TYPES_KEY)
-    return {it.name: it.type for it in unpack_schema(record.decode())} if record else {}
+    return {field.name: field.type for field in unpack_schema(record.decode())} if record else {}
 
 
 def _type_of(values: Sequence[str | None], rules: Rules) -> pa.DataType:

@@ -58,7 +58,7 @@ PAGES_BYTES_MIN: Final = 64 * MIB
 """Counted in the fixed part when the limit is small: pages are rarely below 1 MiB."""
 
 FOOTERS_BYTES_MIN: Final = 8 * MIB
-"""Also counted in the fixed part."""
+"""The smallest allowance for Parquet footers, counted in the fixed part."""
 
 RECORD_BYTES_MIN: Final = 8 * MIB
 RECORD_BYTES_MAX: Final = 1024 * MIB

@@ -71,7 +71,8 @@ def common_schema(schemas: Sequence[Named], *, union_by_name: bool = False) -> p
             found[field.name] = _merged(found.get(field.name), (name, field))
     fields = [
         field.with_nullable(
-            field.nullable or any(field.name not in one.names for _, one in distinct)
+            field.nullable
+            or any(field.name not in file_schema.names for _, file_schema in distinct)
         )
         for _, field in found.values()
     ]
@@ -93,7 +94,11 @@ def differences(schemas: Sequence[Named], common: pa.Schema) -> tuple[str, ...]:
 
 def _notes(schemas: Sequence[Named], distinct: Sequence[Named], common: pa.Schema) -> Iterator[str]:
     for field in common:
-        kinds = [one.field(field.name).type for _, one in distinct if field.name in one.names]
+        kinds = [
+            file_schema.field(field.name).type
+            for _, file_schema in distinct
+            if field.name in file_schema.names
+        ]
         others = {str(kind) for kind in kinds if not (kind == field.type or pa.types.is_null(kind))}
         if len(kinds) < len(distinct):
             lacking = sum(field.name not in schema.names for _, schema in schemas)
@@ -132,16 +137,16 @@ def _merged(
 ) -> tuple[str, pa.Field[Any]]:
     if before is None:
         return now
-    (first, one), (second, other) = before, now
-    kind = wider(one.type, other.type)
+    (first, prior), (second, other) = before, now
+    kind = wider(prior.type, other.type)
     if kind is None:
         hint = CSV_HINT if any(".csv" in file.lower() for file in (first, second)) else ""
         raise InputError(
-            f"{first} and {second} have different schemas: column {one.name!r} is {one.type} in "
-            f"the first, {other.type} in the second{hint}"
+            f"{first} and {second} have different schemas: column {prior.name!r} is {prior.type} "
+            f"in the first, {other.type} in the second{hint}"
         )
-    field = one.with_type(kind).with_nullable(one.nullable or other.nullable)
-    return (first if kind == one.type else second), field
+    field = prior.with_type(kind).with_nullable(prior.nullable or other.nullable)
+    return (first if kind == prior.type else second), field
 
 
 def widest(kinds: Iterable[Any]) -> Any | None:
@@ -187,10 +192,12 @@ def wider(one: Any, other: Any) -> Any | None:
     if pa.types.is_null(one):
         return other
     if pa.types.is_dictionary(one) or pa.types.is_dictionary(other):
-        return wider(*(it.value_type if pa.types.is_dictionary(it) else it for it in (one, other)))
+        return wider(
+            *(kind.value_type if pa.types.is_dictionary(kind) else kind for kind in (one, other))
+        )
     if isinstance(one, pa.JsonType) or isinstance(other, pa.JsonType):
         return wider(
-            *(it.storage_type if isinstance(it, pa.JsonType) else it for it in (one, other))
+            *(kind.storage_type if isinstance(kind, pa.JsonType) else kind for kind in (one, other))
         )
     family = _family(one)
     if family is None or family != _family(other):
@@ -221,7 +228,7 @@ def _wider_container(one: Any, other: Any) -> Any | None:
     if pa.types.is_map(one):
         arrow: Any = pa
         return arrow.map_(*fields.values(), keys_sorted=one.keys_sorted and other.keys_sorted)
-    layouts = {(it.id, getattr(it, "list_size", None)) for it in (one, other)}
+    layouts = {(list_type.id, getattr(list_type, "list_size", None)) for list_type in (one, other)}
     if len(layouts) > 1 and not pa.types.is_large_list(one):
         return pa.list_(fields["element"])
     return map_children(one, lambda name, _: fields[name])
@@ -229,11 +236,11 @@ def _wider_container(one: Any, other: Any) -> Any | None:
 
 def _wider_struct(one: Any, other: Any) -> Any | None:
     """The union of two structs' fields; a field that only one has is nullable, as in JSON."""
-    if any(len({field.name for field in it}) < it.num_fields for it in (one, other)):
+    if any(len({field.name for field in struct}) < struct.num_fields for struct in (one, other)):
         return None
     fields = []
     for name in dict.fromkeys(field.name for field in (*one, *other)):
-        found = [it.field(name) for it in (one, other) if it.get_field_index(name) >= 0]
+        found = [struct.field(name) for struct in (one, other) if struct.get_field_index(name) >= 0]
         kind = wider(found[0].type, found[-1].type)
         if kind is None:
             return None
@@ -243,4 +250,6 @@ def _wider_struct(one: Any, other: Any) -> Any | None:
 
 
 def _family(kind: Any) -> str | None:
-    return next((name for name, tests in _FAMILIES.items() if any(it(kind) for it in tests)), None)
+    return next(
+        (name for name, tests in _FAMILIES.items() if any(test(kind) for test in tests)), None
+    )

@@ -44,7 +44,7 @@ def _equal(one: Any, other: Any, both: Flags) -> Flags:
             equal &= equal_values(one.field(index), other.field(index))
         return equal
     if pat.is_floating(kind):
-        values, others = (each.to_numpy(zero_copy_only=False) for each in (one, other))
+        values, others = (array.to_numpy(zero_copy_only=False) for array in (one, other))
         return (values == others) | (np.isnan(values) & np.isnan(others))  # type: ignore[no-any-return]
     if kind.num_fields:
         return _equal_lists(one, other, both)

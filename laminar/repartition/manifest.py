@@ -93,7 +93,10 @@ class Manifest:
                 schema=plan.layout.schema,
                 spread=plan.layout.spread,
                 files=[stored_values(file, FILE_FIELDS) for file in request.files],
-                received=[(one.whole.translate(_DIGITS).decode(), one.partly) for one in received],
+                received=[
+                    (progress.whole.translate(_DIGITS).decode(), progress.partly)
+                    for progress in received
+                ],
                 rows=dict(rows),
                 readers=request.readers,
                 rules=min((split.rules for split in plan.splits), default=request.rules),
@@ -166,7 +169,9 @@ class Manifest:
             if version < 5:
                 content = _from_version_4(content)
             if version < 6:
-                tokens = {name: without_inode(it) for name, it in content["fingerprints"].items()}
+                tokens = {
+                    name: without_inode(token) for name, token in content["fingerprints"].items()
+                }
                 content |= {"fingerprints": tokens, "format": FORMAT}
             return cls(msgspec.convert(content, _Stored, str_keys=True))
 
@@ -189,7 +194,9 @@ class Manifest:
 
 
 def _division(plan: Plan) -> Division:
-    return tuple((without_secrets(it.source), it.pieces, it.size_bytes) for it in plan.splits)
+    return tuple(
+        (without_secrets(split.source), split.pieces, split.size_bytes) for split in plan.splits
+    )
 
 
 def _changes(before: _Stored, now: Plan) -> Iterator[str]:
@@ -205,7 +212,9 @@ def _from_version_4(content: dict[str, Any]) -> dict[str, Any]:
     return content | {
         "rules": (Rules.RELEASE_0_1 if content.get("legacy") else Rules.RELEASE_0_2).value,
         "options": without_credentials(content["options"]),
-        "fingerprints": {without_secrets(name): it for name, it in content["fingerprints"].items()},
+        "fingerprints": {
+            without_secrets(name): token for name, token in content["fingerprints"].items()
+        },
         "division": [(without_secrets(name), *rest) for name, *rest in content["division"]],
     }
 

@@ -291,7 +291,7 @@ _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
 def encode(message: AnyMessage) -> bytes:
     """Encode a message as one line, including the newline."""
     fields = msgspec.to_builtins(message, enc_hook=_path_text)
-    body = {"is": _TAGS[type(message)]} | {_KEYS.get(it, it): fields[it] for it in fields}
+    body = {"is": _TAGS[type(message)]} | {_KEYS.get(name, name): fields[name] for name in fields}
     # Not msgspec.json, which rejects the surrogates that stand for non-UTF-8 bytes in file names.
     return json.dumps(body, separators=(",", ":")).encode() + b"\n"
 

@@ -63,7 +63,7 @@ class Forget:
 
     lost: int
     reads: int
-    """Its reads all have lower numbers."""
+    """All reads of the lost worker have numbers below this one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class Recall:
 
     reader: int
     reads: int
-    """Its reads all have lower numbers."""
+    """All reads of ``reader`` have numbers below this one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class Readmit:
     back: int
     incarnation: int
     address: str
-    """Where it listens."""
+    """The address at which the worker listens."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,13 +146,13 @@ class _SlotState:
     """Whether a checkpoint was requested and has not completed."""
     state: _State = _State.PRESENT
     reading: deque[Read] = field(default_factory=deque)
-    """Its assigned reads that have not completed."""
+    """The worker's assigned reads that have not completed."""
     reads: int = 0
     """The number of completed reads."""
     straggles: bool = False
-    """Whether its reads were recalled; this incarnation is assigned no more."""
+    """Whether the worker's reads were recalled; this incarnation is assigned no more."""
     awaits: set[int] = field(default_factory=set)
-    """The workers that have yet to readmit it."""
+    """The workers that have yet to readmit this worker."""
     incarnation: int = 0
     """The latest incarnation that joined in this slot."""
     losses: int = 0
@@ -179,9 +179,9 @@ class Scheduler:
         threads: int = 1,
     ) -> None:
         self._threads = threads
-        checkpointed_workers = [to for to, one in enumerate(saved) if 1 in one.whole]
+        checkpointed_workers = [to for to, progress in enumerate(saved) if 1 in progress.whole]
         saved = saved or [Received(bytearray(splits)) for _ in range(workers)]
-        self._workers = [_SlotState(one.copy(), one) for one in saved]
+        self._workers = [_SlotState(progress.copy(), progress) for progress in saved]
         for number in absent:
             self._workers[number].state = _State.ABSENT
         all_workers = frozenset(range(workers))

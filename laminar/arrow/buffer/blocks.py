@@ -79,7 +79,7 @@ class Block(NamedTuple):
 
     @property
     def is_ready(self) -> bool:
-        """Whether loading it needs neither the disk nor decompression."""
+        """Whether loading the block needs neither the disk nor decompression."""
         return isinstance(self.place, pa.Buffer) and self.stored_bytes == self.size_bytes
 
     def stored(self, start: int, size: int) -> pa.Buffer:

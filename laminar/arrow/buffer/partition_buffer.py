@@ -57,7 +57,7 @@ BATCH_BYTES: Final = 2 << 20
 
 MERGE_BYTES: Final = 32 << 20
 MERGED_SEGMENTS_MIN: Final = 4
-"""So many bytes of new segments are merged into one, if each has few rows per partition."""
+"""The fewest new segments that are merged into one, if each has few rows per partition."""
 
 SEGMENT_OVERHEAD_BYTES: Final = 1024
 
@@ -202,8 +202,10 @@ class PartitionBuffer:
     def _counted(self) -> list[Counter[int]]:
         with self._lock:
             if self._counters is None and self._totals:
-                partitions, *sums = (each.tolist() for each in self._sum())
-                self._counters = [Counter(dict(zip(partitions, it, strict=True))) for it in sums]
+                partitions, *sums = (array.tolist() for array in self._sum())
+                self._counters = [
+                    Counter(dict(zip(partitions, amounts, strict=True))) for amounts in sums
+                ]
             return self._counters or [Counter(), Counter()]
 
     def _sum(self) -> Sequence[Numbers]:
@@ -262,7 +264,11 @@ class PartitionBuffer:
         size += COLUMN_OVERHEAD_BYTES * len(self.schema)
         # A dictionary is charged once, however many batches share it.
         found = self._concatenator.dictionary_buffers(segment.batch)
-        size += sum(each for address, each in found.items() if address not in self._dictionaries)
+        size += sum(
+            buffer_bytes
+            for address, buffer_bytes in found.items()
+            if address not in self._dictionaries
+        )
         self._dictionaries.update(found)
         self._segments.append(segment)
         self._segment_bytes += size
@@ -272,12 +278,17 @@ class PartitionBuffer:
         """Merge the new segments if reading them by partition would cost more than that."""
         fresh = self._segments[self._settled :]
         pieces = sum(len(segment.by_partition.partitions) + 4 for segment in fresh)
-        small = sum(it.size_bytes for it in fresh) < pieces * self._concatenator.grain_bytes
+        small = (
+            sum(fresh_segment.size_bytes for fresh_segment in fresh)
+            < pieces * self._concatenator.grain_bytes
+        )
         worthwhile = small and len(fresh) >= MERGED_SEGMENTS_MIN
-        if worthwhile and (one := merged(fresh, -sys.maxsize, sys.maxsize, self._concatenator)):
+        if worthwhile and (
+            combined := merged(fresh, -sys.maxsize, sys.maxsize, self._concatenator)
+        ):
             kept = self._segments[: self._settled]
             self._drop_segments()
-            for segment in (*kept, one):
+            for segment in (*kept, combined):
                 self._hold(segment)
         self._settled, self._settled_bytes = len(self._segments), self._segment_bytes
 

@@ -117,8 +117,8 @@ def segments_of(
 def totals(partitions: Sequence[Numbers], *values: Sequence[Numbers]) -> list[Numbers]:
     """The distinct ``partitions``, ascending, and for each of ``values`` its sums by partition."""
     distinct, places = np.unique(np.concatenate(partitions), return_inverse=True)
-    sums = (np.bincount(places, np.concatenate(each), len(distinct)) for each in values)
-    return [distinct, *(np.rint(each).astype(np.int64) for each in sums)]
+    sums = (np.bincount(places, np.concatenate(weights), len(distinct)) for weights in values)
+    return [distinct, *(np.rint(float_sums).astype(np.int64) for float_sums in sums)]
 
 
 def slices(segments: Iterable[Segment], first: int, stop: int) -> Iterator[Piece]:
@@ -187,10 +187,12 @@ def merge_blocks(
     def batches() -> Iterator[pa.RecordBatch]:
         for low, high in _groups(sizes, is_large, GROUP_BYTES):
             group = partitions[low:high].tolist()
-            if len(group) > 1 and (one := merged(segments, group[0], group[-1] + 1, concatenator)):
-                starts, small = one.by_partition.starts.tolist(), sizes[low:high]
+            if len(group) > 1 and (
+                combined := merged(segments, group[0], group[-1] + 1, concatenator)
+            ):
+                starts, small = combined.by_partition.starts.tolist(), sizes[low:high]
                 for first, stop in _groups(small, small >= alone_bytes, shared_bytes):
-                    yield one.batch.slice(starts[first], starts[stop] - starts[first])
+                    yield combined.batch.slice(starts[first], starts[stop] - starts[first])
                 continue
             for number in group:
                 yield from joined(slices(segments, number, number + 1), concatenator, joined_max)

@@ -88,7 +88,9 @@ class SpillArea:
         self, blocks: Iterable[Block], schema: pa.Schema, extents: list[Extent]
     ) -> Iterator[Block]:
         recently = time.monotonic() - RETRY_S
-        folders = sorted(self._folders, key=lambda it: self._failed_at.get(it, recently) > recently)
+        folders = sorted(
+            self._folders, key=lambda path: self._failed_at.get(path, recently) > recently
+        )
         self._folders.append(self._folders.pop(0))
         failures: dict[Path, OSError] = {}
         file: SpillFile | None = None
@@ -122,10 +124,12 @@ class SpillArea:
 
     def _begin(self, folder: Path, extents: list[Extent]) -> SpillFile:
         """Start an extent in the buffer's own file, in a new one, or else in the least used."""
-        file = next((it.file for it in reversed(extents) if it.file.folder == folder), None)
+        file = next(
+            (extent.file for extent in reversed(extents) if extent.file.folder == folder), None
+        )
         if file is None and len(self._files) >= FILES_MAX:
-            there = (it for it in self._files if it.folder == folder)
-            file = min(there, key=lambda it: len(it.extents), default=None)
+            there = (candidate for candidate in self._files if candidate.folder == folder)
+            file = min(there, key=lambda candidate: len(candidate.extents), default=None)
         if file is None:
             self._files.append(file := SpillFile(folder))
         extents.append(Extent(file, file.begin()))

@@ -52,7 +52,7 @@ def _run(store: Store, arguments: argparse.Namespace) -> int:
         if isinstance(record, Checkpoint)
     ]
     if arguments.action == "show":
-        checkpoints = [each for each in checkpoints if arguments.id in (None, each[1].id)][-1:]
+        checkpoints = [entry for entry in checkpoints if arguments.id in (None, entry[1].id)][-1:]
         if not checkpoints:
             raise ConfigError(f"{arguments.store} has no such checkpoint: see `checkpoints list`")
     if arguments.json:
@@ -66,9 +66,11 @@ def _run(store: Store, arguments: argparse.Namespace) -> int:
 
 def _table(checkpoints: list[tuple[str, Checkpoint]]) -> list[str]:
     rows = [("JOB", "ID", "COMPLETED", "DURATION", "STATE", "NODES")]
-    for job, each in checkpoints:
-        at, took = _at(each), duration(each.duration_s)
-        rows.append((job, str(each.id), at, took, size(each.bytes), str(len(each.nodes))))
+    for job, checkpoint in checkpoints:
+        at, took = _at(checkpoint), duration(checkpoint.duration_s)
+        rows.append(
+            (job, str(checkpoint.id), at, took, size(checkpoint.bytes), str(len(checkpoint.nodes)))
+        )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 

@@ -68,7 +68,7 @@ def _format_keyring(keyring: Keyring, *, as_json: bool) -> str:
     primary, *others = (identity.hex() for identity in keyring.ids)
     if as_json:
         return json.dumps({"primary": primary, "ids": [primary, *others]})
-    return "\n".join([f"{primary}  primary", *(f"{each}  decrypt-only" for each in others)])
+    return "\n".join([f"{primary}  primary", *(f"{other_id}  decrypt-only" for other_id in others)])
 
 
 async def _rotate(arguments: argparse.Namespace, client: AdminClient) -> None:

@@ -46,7 +46,7 @@ def run(arguments: argparse.Namespace) -> int:
     if (
         shared is not None
         and "://" not in shared
-        and not any(PurePosixPath(shared).is_relative_to(it.path) for it in volumes)
+        and not any(PurePosixPath(shared).is_relative_to(volume.path) for volume in volumes)
     ):
         raise ConfigError(
             f"pods do not share {shared}: mount a volume there with --volume CLAIM:PATH"

@@ -38,7 +38,7 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
     cluster = open_cluster(options, sizing, is_elastic=True)
     spec = job_spec(arguments, cluster.size if cluster else sizing.on_this_machine())
     query = Query(utf8(arguments.sql, "--sql"), arguments.per_partition)
-    function = PackedFunction.of(query, [one.name for one in spec.named_inputs])
+    function = PackedFunction.of(query, [input_spec.name for input_spec in spec.named_inputs])
     host = cluster or PreforkHost(spec.workers, "laminar.batch", options.network, *WORKER_MODULES)
 
     async def job(show: OnProgress) -> Summary:
@@ -99,7 +99,9 @@ def input_arguments(
         "json_types": _types(arguments.named_json_types, "--json-types"),
         "bad_rows": {name: paths[-1] for name, paths in reports.items()},
         "select": _columns(arguments.named_select, "--select"),
-        "where": {name: " and ".join(map("({})".format, it)) for name, it in conditions.items()},
+        "where": {
+            name: " and ".join(map("({})".format, terms)) for name, terms in conditions.items()
+        },
     }
     return sources, reading, options
 

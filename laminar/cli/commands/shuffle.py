@@ -59,7 +59,7 @@ def prepare_process() -> None:
 
 
 def worker_options(arguments: argparse.Namespace) -> WorkerOptions:
-    """Raises :class:`~laminar.errors.ConfigError`."""
+    """Parse the workers' options. Raises :class:`~laminar.errors.ConfigError`."""
     renamed = {"memory_limit_bytes": "memory_limit", "capacity_timeout_s": "capacity_timeout"}
     names = (field.name for field in dataclasses.fields(WorkerOptions))
     return WorkerOptions(**{name: getattr(arguments, renamed.get(name, name)) for name in names})

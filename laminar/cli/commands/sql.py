@@ -121,10 +121,10 @@ def _job(arguments: argparse.Namespace, size: WorkerSize, kept: ExitStack) -> Sq
 
 def _parameters(given: Sequence[str]) -> dict[str, object]:
     values: dict[str, object] = {}
-    for one in given:
-        name, separator, text = utf8(one, "--param").partition("=")
+    for argument in given:
+        name, separator, text = utf8(argument, "--param").partition("=")
         if not (name and separator):
-            raise ConfigError(f"--param requires NAME=VALUE, got {one!r}")
+            raise ConfigError(f"--param requires NAME=VALUE, got {argument!r}")
         if name in values:
             raise ConfigError(f"--param {name} is given twice")
         try:

@@ -42,7 +42,7 @@ async def _show(client: AdminClient, *, as_json: bool) -> None:
         verdict = {"leader": None, "quorum": False, "advice": NO_QUORUM_ADVICE}
         print(json.dumps((local or {}) | verdict), flush=True)
     elif local is None:
-        members = ", ".join(f"{name} {each['state']}" for name, each in node["members"].items())
+        members = ", ".join(f"{name} {member['state']}" for name, member in node["members"].items())
         print(printable(f"{node['node']} has no replica and sees: {members}"), flush=True)
     else:
         title = printable(f"local view of {local['replica']} ({local['role']})")

@@ -110,8 +110,8 @@ def _series(series: Series) -> tuple[str, ...]:
 def steps(values: Sequence[float]) -> str:
     """A sparkline scaled to the largest value; long input is downsampled by maximum."""
     most = max(values, default=0) or 1
-    each = -(-len(values) // STEPS_MAX) or 1
-    highest = [max(values[start : start + each]) for start in range(0, len(values), each)]
+    stride = -(-len(values) // STEPS_MAX) or 1
+    highest = [max(values[start : start + stride]) for start in range(0, len(values), stride)]
     return "".join(STEPS[round(value / most * (len(STEPS) - 1))] for value in highest)
 
 

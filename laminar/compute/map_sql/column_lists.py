@@ -34,22 +34,30 @@ def output_columns(select: Node, scope: Scope) -> list[Column]:
 
 def _star(star: Node, scope: Scope) -> Iterator[Column]:
     table = star["relation_name"].lower()
-    columns = [it for it in scope.columns if (it.table == table if table else not it.hidden)]
-    qualified = [*star["qualified_exclude_list"], *(it["key"] for it in star["rename_list"])]
+    columns = [
+        candidate
+        for candidate in scope.columns
+        if (candidate.table == table if table else not candidate.hidden)
+    ]
+    qualified = [*star["qualified_exclude_list"], *(entry["key"] for entry in star["rename_list"])]
     # Which side of USING remains after a qualified exclusion is not worth modelling.
-    merged = any(it.hidden for it in scope.columns) and any(it["table"] for it in qualified)
+    merged = any(entry.hidden for entry in scope.columns) and any(
+        entry["table"] for entry in qualified
+    )
     if merged or not columns:  # without columns, it expands a struct
         yield Column(None)
         return
     excluded = {("", name.lower()) for name in star["exclude_list"]}
     excluded |= set(map(_qualified, star["qualified_exclude_list"]))
-    renamed = {_qualified(it["key"]): it["value"].lower() for it in star["rename_list"]}
-    replaced = {it["key"].lower(): it["value"] for it in star["replace_list"]}
+    renamed = {_qualified(entry["key"]): entry["value"].lower() for entry in star["rename_list"]}
+    replaced = {entry["key"].lower(): entry["value"] for entry in star["replace_list"]}
     for column in columns:
         names = ("", column.name or ""), (column.table, column.name or "")
         if excluded.isdisjoint(names):
             value = scope.value(replaced[column.name]) if column.name in replaced else column
-            name = next((renamed[it] for it in names if it in renamed), column.name)
+            name = next(
+                (renamed[spelling] for spelling in names if spelling in renamed), column.name
+            )
             yield replace(value, name=name, hidden=False)
 
 
@@ -82,7 +90,9 @@ def generated_columns(table: Node, scope: Scope) -> tuple[Column, ...]:
 def with_names(rows: Relation, names: Sequence[str]) -> Relation:
     """``rows`` with new names for its first columns."""
     known = positional(rows.columns)
-    columns = [replace(it, name=name.lower()) for it, name in zip(known, names, strict=False)]
+    columns = [
+        replace(column, name=name.lower()) for column, name in zip(known, names, strict=False)
+    ]
     if len(names) <= len(known):
         return replace(rows, columns=(*columns, *rows.columns[len(names) :]))
     columns += [Column(name.lower()) for name in names[len(known) :]]
@@ -96,32 +106,41 @@ def paired_columns(
     if by_name:
         others = {column.name: column for column in right.columns}
         pairs = [
-            (it, others.pop(it.name, Column()) if it.name else Column()) for it in left.columns
+            (column, others.pop(column.name, Column()) if column.name else Column())
+            for column in left.columns
         ]
         return pairs + [(Column(name), other) for name, other in others.items()]
     known = list(zip(positional(left.columns), positional(right.columns), strict=False))
-    return known + [(Column(one.name), Column()) for one in left.columns[len(known) :]]
+    return known + [(Column(column.name), Column()) for column in left.columns[len(known) :]]
 
 
 def using_pairs(join: Node, left: Relation, right: Relation) -> list[tuple[int, int]]:
     """The columns that USING or NATURAL equates, as indices into those of both sides."""
     ones, others = (
-        {it.name: i for i, it in reversed([*enumerate(side.columns, start)]) if not it.hidden}
+        {
+            column.name: i
+            for i, column in reversed([*enumerate(side.columns, start)])
+            if not column.hidden
+        }
         for side, start in ((left, 0), (right, len(left.columns)))
     )
-    names = ones if join["ref_type"] == "NATURAL" else [it.lower() for it in join["using_columns"]]
-    return [(ones[it], others[it]) for it in names if it and it in ones and it in others]
+    names = (
+        ones if join["ref_type"] == "NATURAL" else [name.lower() for name in join["using_columns"]]
+    )
+    return [
+        (ones[name], others[name]) for name in names if name and name in ones and name in others
+    ]
 
 
 def with_using(rows: Relation, using: Sequence[tuple[int, int]], kind: str) -> Relation:
     """Put the merged column of each USING pair in the place of the left one."""
     columns, hidden = list(rows.columns), []
     for first, second in using:
-        one, other = rows.columns[first], rows.columns[second]
-        merged = coalesced(one, other) if kind in ("FULL", "OUTER") else one
+        left_column, other = rows.columns[first], rows.columns[second]
+        merged = coalesced(left_column, other) if kind in ("FULL", "OUTER") else left_column
         columns[first] = replace(other if kind == "RIGHT" else merged, table="")
         columns[second] = replace(other, hidden=True)
-        hidden.append((first, replace(one, hidden=True)))
-    for first, column in sorted(hidden, key=lambda it: -it[0]):
+        hidden.append((first, replace(left_column, hidden=True)))
+    for first, column in sorted(hidden, key=lambda entry: -entry[0]):
         columns.insert(first, column)
     return replace(rows, columns=tuple(columns))

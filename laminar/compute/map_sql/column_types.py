@@ -60,7 +60,9 @@ def restored(array: Any, kind: Any, categories: Any = None) -> Any:
         return _durations(array).cast(kind)
     if wanted := children(kind):
         same_layout = map_children(array.type, wanted.get)
-        array = map_child_arrays(array, same_layout, lambda it, field: restored(it, field.type))
+        array = map_child_arrays(
+            array, same_layout, lambda child, field: restored(child, field.type)
+        )
     if pat.is_list_view(kind) or pat.is_large_list_view(kind):
         make: Any = pa.ListViewArray if pat.is_list_view(kind) else pa.LargeListViewArray
         offsets = array.offsets.to_numpy()

@@ -90,8 +90,8 @@ class Inspection:
                 result = replace(result, ordered=True)
             elif modifier["type"] == "DISTINCT_MODIFIER":
                 on = [
-                    grouping_term(it, scope, result.columns)
-                    for it in modifier["distinct_on_targets"]
+                    grouping_term(term, scope, result.columns)
+                    for term in modifier["distinct_on_targets"]
                 ]
                 if not result.groups_by_key(on or result.columns):
                     self._report("DISTINCT does not include the whole key")
@@ -129,7 +129,7 @@ class Inspection:
         calls = list(filter(self._parser.is_aggregate, expressions(clauses)))
         self._outer_aggregates(calls, scope)
         outputs = output_columns(node, scope)
-        terms = [grouping_term(it, scope, outputs) for it in node["group_expressions"]]
+        terms = [grouping_term(term, scope, outputs) for term in node["group_expressions"]]
         sets = [[terms[index] for index in indices] for indices in node["group_sets"]]
         if node["aggregate_handling"] == "FORCE_AGGREGATES":  # GROUP BY ALL
             sets = [outputs]
@@ -142,7 +142,9 @@ class Inspection:
             name = calls[0]["function_name"].removesuffix("_star") + "()" if calls else "in HAVING"
             self._report(f"the aggregate {name} has one result per partition")
         columns = [
-            column if len(sets) < 2 or all(column in it for it in sets) else nullable
+            column
+            if len(sets) < 2 or all(column in grouping_set for grouping_set in sets)
+            else nullable
             for column in rows.columns
             for nullable in padded([column], object())
         ]
@@ -151,7 +153,11 @@ class Inspection:
     def _outer_aggregates(self, calls: Sequence[Node], scope: Scope) -> None:
         """In SQL, an aggregate of only outer columns aggregates the rows of the outer query."""
         for call in calls:
-            paths = [it["column_names"] for it in expressions(call) if "column_names" in it]
+            paths = [
+                expression["column_names"]
+                for expression in expressions(call)
+                if "column_names" in expression
+            ]
             own = (scope.has(path) or path[0].lower() in scope.aliases for path in paths)
             if paths and not any(own):
                 self._report(
@@ -169,7 +175,7 @@ class Inspection:
         step = self._query(node["right"], outer, {**ctes, node["cte_name"].lower(): Relation})
         if first.sources or step.sources:
             self._report("WITH RECURSIVE sees only the rows of one partition")
-        return Relation(tuple(Column(it.name) for it in first.columns), first.sources)
+        return Relation(tuple(Column(column.name) for column in first.columns), first.sources)
 
     def _set_operation(self, node: Node, left: Relation, right: Relation) -> Relation:
         kind = node["setop_type"].removesuffix("_BY_NAME")
@@ -197,16 +203,19 @@ class Inspection:
         if bool(left.sources) != bool(right.sources) and not is_filter:
             self._report(f"{clause} repeats rows that are not partitioned in each partition")
         columns = []
-        for one, other in pairs:
-            parts = {part for it, part in other.keys if it in right.sources}
+        for left_column, other in pairs:
+            parts = {part for source, part in other.keys if source in right.sources}
             keys = frozenset(
-                (it, part)
-                for it, part in one.keys
-                if it in left.sources and (part in parts or (is_filter and comparable(one, other)))
+                (source, part)
+                for source, part in left_column.keys
+                if source in left.sources
+                and (part in parts or (is_filter and comparable(left_column, other)))
             )
-            nullable = one.padded or (other.padded and not is_filter)
+            nullable = left_column.padded or (other.padded and not is_filter)
             pads = frozenset([(object(), False)] if nullable else [])
-            columns.append(Column(one.name, "", keys, pads, common_origin(one, other)))
+            columns.append(
+                Column(left_column.name, "", keys, pads, common_origin(left_column, other))
+            )
         result = Relation(tuple(columns), left.sources or right.sources)
         if clause != "UNION ALL" and not result.groups_by_key(columns):
             self._report(f"{clause} does not compare the whole key")
@@ -237,9 +246,11 @@ class Inspection:
         scan = object()  # two scans of a CTE do not pad the same rows
         columns = tuple(
             replace(
-                it, table=table_name(node), padded=frozenset(((scan, j), s) for j, s in it.padded)
+                column,
+                table=table_name(node),
+                padded=frozenset(((scan, j), s) for j, s in column.padded),
             )
-            for it in with_names(rows, node.get("column_name_alias", ())).columns
+            for column in with_names(rows, node.get("column_name_alias", ())).columns
         )
         return replace(rows, columns=columns)
 
@@ -259,7 +270,9 @@ class Inspection:
         columns = tuple(
             Column(
                 field.name.lower(),
-                keys=frozenset((source, i) for i, it in enumerate(key) if it == field.name),
+                keys=frozenset(
+                    (source, i) for i, key_name in enumerate(key) if key_name == field.name
+                ),
                 origin=Origin(name, index, field.type),
             )
             for index, field in enumerate(self._schemas[name])
@@ -272,10 +285,18 @@ class Inspection:
         self._expressions(own, rows, Scope(rows.columns, outer), ctes)
         if node["unpivot_names"]:
             return Relation(sources=rows.sources)
-        used = {name.lower() for it in expressions(own) for name in it.get("column_names", ())}
+        used = {
+            name.lower()
+            for expression in expressions(own)
+            for name in expression.get("column_names", ())
+        }
         names = {name.lower() for name in node["groups"]}
-        groups = [it for it in rows.columns if (it.name in names if names else it.name not in used)]
-        groups = [it for it in groups if not it.hidden]
+        groups = [
+            column
+            for column in rows.columns
+            if (column.name in names if names else column.name not in used)
+        ]
+        groups = [column for column in groups if not column.hidden]
         if not rows.groups_by_key(groups):
             self._report("PIVOT does not group by the whole key")
         return Relation((Column(None), *groups, Column(None)), rows.sources)
@@ -288,7 +309,10 @@ class Inspection:
         """Report sources whose keys are not equated, and continue as if they were."""
         if len(rows.sources) > 1:
             first, *others = sorted(rows.sources)
-            names = ", ".join(it.name for it in (first, *others[:-1])) + f" and {others[-1].name}"
+            names = (
+                ", ".join(source.name for source in (first, *others[:-1]))
+                + f" and {others[-1].name}"
+            )
             self._report(f"the JOIN of {names} does not equate their whole keys")
             for other in others:
                 rows = rows.merged(other, first)
@@ -301,7 +325,9 @@ class Inspection:
         scope, using = Scope(both.columns, outer), using_pairs(node, left, right)
         self._condition(node["condition"], both, scope, ctes)
         equalities = scope.equalities(node["condition"])
-        equalities += [(both.columns[one], both.columns[other], False) for one, other in using]
+        equalities += [
+            (both.columns[left_index], both.columns[other], False) for left_index, other in using
+        ]
         kind, style = node["join_type"], node["ref_type"]
         if style == "ASOF" and node["using_columns"]:
             del equalities[-1:]  # the last column is compared by order
@@ -371,7 +397,7 @@ class Inspection:
             child = node["child"]
             values = arguments(child) if child.get("function_name") == "row" else [child]
             pairs = zip(map(scope.value, values), positional(inner.columns), strict=False)
-            if inner.filtered([(one, other, False) for one, other in pairs]).sources:
+            if inner.filtered([(column, other, False) for column, other in pairs]).sources:
                 self._report("an IN subquery does not compare the whole key")
         else:
             self._expressions([node], rows, scope, ctes)

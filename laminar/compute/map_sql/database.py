@@ -55,14 +55,19 @@ class Database:
                     yield batch
                     continue
                 parts = zip(batch.columns, schema.types, self._plan.origins, strict=True)
-                columns = [restored(it, kind, tables.categories.get(of)) for it, kind, of in parts]
+                columns = [
+                    restored(column, kind, tables.categories.get(of)) for column, kind, of in parts
+                ]
                 yield pa.RecordBatch.from_arrays(columns, schema=schema)
 
     def schema(
         self, sql: str, inputs: Mapping[str, pa.Schema], memory_bytes: int
     ) -> pa.Schema | None:
         """The schema that DuckDB gives the result; None if the last statement is not a query."""
-        empty = {name: pa.RecordBatchReader.from_batches(it, []) for name, it in inputs.items()}
+        empty = {
+            name: pa.RecordBatchReader.from_batches(input_schema, [])
+            for name, input_schema in inputs.items()
+        }
         with self._bound(sql, empty, memory_bytes) as (relation, _):
             if relation is None:
                 return None
@@ -84,7 +89,7 @@ class Database:
     def _bound(
         self, sql: str, inputs: Mapping[str, pa.RecordBatchReader], memory_bytes: int
     ) -> Iterator[tuple[Any, _Tables]]:
-        statements = [it.type.name for it in self.connection.extract_statements(sql)]
+        statements = [statement.type.name for statement in self.connection.extract_statements(sql)]
         # Tables and settings that a script creates must not reach the next partition.
         opened = self.connection.cursor() if statements == ["SELECT"] else self._open()
         with closing(opened) as connection:

@@ -70,32 +70,39 @@ class Relation:
     columns: tuple[Column, ...] = (Column(None),)
     sources: frozenset[Source] = frozenset()
     ordered: bool = False
-    """Whether its rows were sorted in each partition."""
+    """Whether the relation's rows were sorted in each partition."""
 
     def groups_by_key(self, columns: Iterable[Column]) -> bool:
         """Whether rows that agree in ``columns`` are in the same partition."""
         keys = {key for column in columns if not column.padded for key in column.keys}
-        return all((it, part) in keys for it in self.sources for part in range(it.width))
+        return all(
+            (source, part) in keys for source in self.sources for part in range(source.width)
+        )
 
     def merged(self, old: Source, new: Source) -> Relation:
         """With ``new`` in place of ``old``; complete if ``new`` belongs to an outer query."""
         columns = tuple(
-            replace(column, keys=frozenset((new if it == old else it, i) for it, i in column.keys))
+            replace(
+                column,
+                keys=frozenset((new if source == old else source, i) for source, i in column.keys),
+            )
             for column in self.columns
         )
         return replace(self, columns=columns, sources=self.sources - {old})
 
     def filtered(self, equalities: Sequence[Equality]) -> Relation:
         """The rows that satisfy ``equalities``, which may involve columns of outer queries."""
-        now = {column: column for one, other, _ in equalities for column in (one, other)}
+        now = {column: column for first, other, _ in equalities for column in (first, other)}
         for _ in equalities:  # enough passes for the longest chain
-            for one, other, null_safe in equalities:
-                left, right = now[one], now[other]
+            for first, other, null_safe in equalities:
+                left, right = now[first], now[other]
                 if not (null_safe and (left.padded or right.padded)):
-                    now[one], now[other] = _equated(left, right), _equated(right, left)
+                    now[first], now[other] = _equated(left, right), _equated(right, left)
         own = [now.get(column, column) for column in self.columns]
         result = replace(self, columns=(*own, *now.values()))
-        while links := [(it, to) for it in result.sources for to in result.linked(it)]:
+        while links := [
+            (candidate, to) for candidate in result.sources for to in result.linked(candidate)
+        ]:
             result = result.merged(*max(links))
         return replace(result, columns=result.columns[: len(own)])
 
@@ -103,7 +110,13 @@ class Relation:
         """The other sources whose key equals that of ``source`` in every row."""
         exact = [column.keys for column in self.columns if not column.padded]
         by_part = (
-            {it for keys in exact if (source, part) in keys for it, i in keys if i == part}
+            {
+                candidate
+                for keys in exact
+                if (source, part) in keys
+                for candidate, i in keys
+                if i == part
+            }
             for part in range(source.width)
         )
         return set.intersection(*by_part) - {source}
@@ -139,7 +152,9 @@ class Scope:
             return []
         kind = condition["type"]
         if kind == "CONJUNCTION_AND":
-            return [it for child in condition["children"] for it in self.equalities(child)]
+            return [
+                equality for child in condition["children"] for equality in self.equalities(child)
+            ]
         if kind == "OPERATOR_IS_NOT_NULL":
             column = self.value(condition["children"][0])
             return [(column, column, False)]
@@ -151,7 +166,9 @@ class Scope:
     def has(self, path: Sequence[str]) -> bool:
         """Whether a name may belong to this query, and not to an outer one."""
         first = path[0].lower()
-        return any(it.name is None or first in (it.name, it.table) for it in self.columns)
+        return any(
+            column.name is None or first in (column.name, column.table) for column in self.columns
+        )
 
     def _find(self, path: Sequence[str]) -> Column:
         *qualifier, name = path
@@ -161,16 +178,18 @@ class Scope:
             if (qualifier == [column.table] if qualifier else not column.hidden)
         ]
         found = next((column for column in visible if column.name == name), None)
-        rivals = [] if qualifier else [it for it in self.outputs if it.name == name]
+        rivals = [] if qualifier else [output for output in self.outputs if output.name == name]
         if found is not None:
-            agree = all(found.keys <= it.keys and it.padded <= found.padded for it in rivals)
+            agree = all(
+                found.keys <= rival.keys and rival.padded <= found.padded for rival in rivals
+            )
             return found if agree else Column()
         is_field = qualifier and any(column.name == path[0] for column in self.columns)
         if is_field or any(column.name is None for column in visible):
             return Column()
         if not qualifier and name in self.aliases:
             node = self.aliases[name]
-            others = {alias: it for alias, it in self.aliases.items() if alias != name}
+            others = {alias: aliased for alias, aliased in self.aliases.items() if alias != name}
             return Column() if node is None else replace(self, aliases=others).value(node)
         return Column() if self.parent is None else self.parent._find(path)
 

@@ -20,7 +20,7 @@ from laminar.io.read.where.sql import Node
 
 
 def used_columns(query: Node, inputs: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
-    """Those of each input's columns that ``query`` needs."""
+    """The columns of each input that ``query`` needs."""
     usage = _Usage(query)
     used = {}
     for name, columns in inputs.items():
@@ -58,7 +58,9 @@ class _Usage:
         names = list(node.get("using_columns", ()))
         if node.get("class") == "STAR":  # the columns that it excludes or renames must exist
             names += node["exclude_list"]
-            names += [it[key] for it in nodes(node) for key in ("key", "column") if key in it]
+            names += [
+                child[key] for child in nodes(node) for key in ("key", "column") if key in child
+            ]
         self.names[""].update(name.lower() for name in names if isinstance(name, str))
         # In x.upper(), the parser takes the column for a schema.
         path = node.get("column_names") or [node.get("catalog"), node.get("schema")]
@@ -121,14 +123,18 @@ class _Usage:
 
 def _depends_on_all_outputs(select: Node) -> bool:
     """Whether the rows of a SELECT change with the columns that a star stands for."""
-    plain = [it for it in select["select_list"] if it["class"] == "STAR" and not it["columns"]]
+    plain = [
+        expression
+        for expression in select["select_list"]
+        if expression["class"] == "STAR" and not expression["columns"]
+    ]
     own = {name: part for name, part in select.items() if name != "cte_map"}
-    stars = [it for it in expressions(own) if it["class"] == "STAR"]
+    stars = [expression for expression in expressions(own) if expression["class"] == "STAR"]
     if len(stars) > len(plain):
         return True
     terms = expressions([select["modifiers"], select["group_expressions"]])
     return bool(plain) and (
         select["aggregate_handling"] != "STANDARD_HANDLING"
-        or any(it["type"] == "DISTINCT_MODIFIER" for it in select["modifiers"])
+        or any(modifier["type"] == "DISTINCT_MODIFIER" for modifier in select["modifiers"])
         or any(ordinal(term) is not None for term in terms)
     )

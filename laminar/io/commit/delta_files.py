@@ -77,7 +77,7 @@ def removal_arguments(table: Any, files: Sequence[LiveFile]) -> tuple[list[Any],
         entries = (file.entry for file in files)
         return [RemoveAction(path, True, now_ms, *details) for path, *details in entries], None
     partitions = [dict(file.partition) for file in files]
-    terms = [_term(name, {it[name] for it in partitions}) for name in partitions[0]]
+    terms = [_term(name, {partition[name] for partition in partitions}) for name in partitions[0]]
     if len(table.file_uris(file_pruning_predicate=terms)) != len(files):
         raise OutputError(
             "deltalake cannot replace this combination of partitions while their files have "

@@ -127,7 +127,11 @@ def indexed_columns(schema: Any, folders: list[str], options: Mapping[str, str])
         for field in kind["fields"]:
             yield from visit(field["type"], (*path, field["name"]))
 
-    paths = [it for it in visit(json.loads(schema.to_json()), ()) if it[0] not in folders]
+    paths = [
+        leaf_path
+        for leaf_path in visit(json.loads(schema.to_json()), ())
+        if leaf_path[0] not in folders
+    ]
     if named := options.get("delta.dataSkippingStatsColumns"):
         prefixes = tuple(f"{name.strip()}." for name in named.lower().replace("`", "").split(","))
         return [path for path in paths if f"{'.'.join(path).lower()}.".startswith(prefixes)]
@@ -150,7 +154,7 @@ def statistics(rows: int, columns: Mapping[FieldPath, Column], paths: Iterable[F
             continue
         column = columns[path]
         kind = storage(column.field.type)
-        least, most = (_bound(one, kind) for one in column.bounds(STRING_BOUND_LENGTH))
+        least, most = (_bound(bound, kind) for bound in column.bounds(STRING_BOUND_LENGTH))
         if pa.types.is_floating(kind) and column.nans != 0:  # engines disagree on the order of NaN
             least = most = None
         if None in (least, most) and column.nulls != rows and not is_bytes(kind):

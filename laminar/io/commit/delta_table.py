@@ -135,7 +135,7 @@ class DeltaTable:
             elif base != self._version():
                 earlier = deltalake.DeltaTable(**self._options, version=base)
                 before = list(live_files(earlier, self.folder))
-            removed = replaced_files(before, removed, {partition_of(it.name) for it in files})
+            removed = replaced_files(before, removed, {partition_of(file.name) for file in files})
         check_removable(removed)
         self.removal = Removal.of(removed, self._version())
         return removed
@@ -211,7 +211,7 @@ class DeltaTable:
                 if path not in fields or not is_same_type(column.field.type, fields[path].type):
                     raise OutputError(f"column {'.'.join(path)!r} no longer matches the table")
             present = {*self._partition_by, *(path[0] for path in columns)}
-            for name in (it.name for it in wanted if columns and not it.nullable):
+            for name in (field.name for field in wanted if columns and not field.nullable):
                 if name not in present:
                     raise OutputError(f"the table now requires column {name!r}")
             values = delta_schema.delta_partition(file.name, wanted)

@@ -29,7 +29,11 @@ class VerifyingCatalog:
         try:
             return self._catalog.commit_table(table, requirements, updates)
         except Exception:  # catalogs pass on the errors of their clients
-            ours = {it.snapshot.snapshot_id for it in updates if isinstance(it, AddSnapshotUpdate)}
+            ours = {
+                update.snapshot.snapshot_id
+                for update in updates
+                if isinstance(update, AddSnapshotUpdate)
+            }
             current = with_retries(table.location(), lambda: self._catalog.load_table(table.name()))
             if not with_retries(table.location(), lambda: has_any(current, ours, table.io)):
                 raise
@@ -42,4 +46,6 @@ def has_any(table: Any, snapshots: set[int], io: Any) -> bool:
     if any(snapshot.snapshot_id in snapshots for snapshot in table.snapshots()):
         return True
     head = table.current_snapshot()  # a snapshot may have expired already; its manifests stay
-    return head is not None and any(it.added_snapshot_id in snapshots for it in head.manifests(io))
+    return head is not None and any(
+        manifest.added_snapshot_id in snapshots for manifest in head.manifests(io)
+    )

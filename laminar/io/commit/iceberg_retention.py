@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 MARK: Final = {"laminar.stream": "true"}
-"""In the summary of a snapshot that a stream has committed."""
+"""The summary key that marks a snapshot as committed by a stream."""
 
 SNAPSHOTS_KEPT: Final = 100
 EXPIRED_AT_ONCE: Final = 50
@@ -31,7 +31,7 @@ _METADATA_KEPT: Final = "write.metadata.previous-versions-max"
 
 
 def missing_properties(properties: Mapping[str, str]) -> dict[str, str]:
-    """Those that make the catalog's client delete old metadata files."""
+    """The properties to add so that the catalog's client deletes old metadata files."""
     if _DELETES_METADATA in properties or not _may_delete(properties):
         return {}
     return {_DELETES_METADATA: "true", _METADATA_KEPT: properties.get(_METADATA_KEPT, "10")}
@@ -55,10 +55,14 @@ def expire(table: Any) -> None:
     if len(expired) < EXPIRED_AT_ONCE:
         return
     manifests = {
-        it.manifest_path: it for snapshot in expired for it in snapshot.manifests(table.io)
+        manifest_file.manifest_path: manifest_file
+        for snapshot in expired
+        for manifest_file in snapshot.manifests(table.io)
     }
-    table.maintenance.expire_snapshots().by_ids([it.snapshot_id for it in expired]).commit()
-    oldest = min(it.sequence_number or 0 for it in manifests.values())
+    table.maintenance.expire_snapshots().by_ids(
+        [old_snapshot.snapshot_id for old_snapshot in expired]
+    ).commit()
+    oldest = min(manifest_file.sequence_number or 0 for manifest_file in manifests.values())
     remaining = {snapshot.snapshot_id for snapshot in table.snapshots()}
     for snapshot in table.snapshots():
         # A stream's snapshot has no older manifest that its parent lacks.
@@ -67,7 +71,7 @@ def expire(table: Any) -> None:
             continue
         for manifest in snapshot.manifests(table.io):
             manifests.pop(manifest.manifest_path, None)
-    for path in (*manifests, *(it.manifest_list for it in expired)):
+    for path in (*manifests, *(old_snapshot.manifest_list for old_snapshot in expired)):
         table.io.delete(path)
 
 

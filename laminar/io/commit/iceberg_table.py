@@ -87,7 +87,10 @@ class IcebergTable:
             for field in _effective(self._table.spec())
         ]
         names = tuple(column.name for column in hidden)
-        implied = {*names, *(it.source for it in hidden if it.function == "iceberg:identity")}
+        implied = {
+            *names,
+            *(derived.source for derived in hidden if derived.function == "iceberg:identity"),
+        }
         if not set(writing.partition_by) <= implied or not set(writing.derived) <= set(hidden):
             raise OutputError(f"{name} is partitioned by its own spec: omit --partition-by")
         return replace(writing, partition_by=names, derived=tuple(hidden))
@@ -125,12 +128,16 @@ class IcebergTable:
 
     def accepts(self, files: Sequence[File]) -> bool:
         """See :meth:`.tables.Table.accepts`. Only a table that was recreated does not."""
-        specs = [[it.field_id for it in _effective(spec)] for spec in self._table.specs().values()]
+        specs = [
+            [field.field_id for field in _effective(spec)] for spec in self._table.specs().values()
+        ]
         schemas = (walk(schema.as_arrow()) for schema in self._table.schemas().values())
         known = {(path, tag(field, FIELD_ID)) for fields in schemas for path, field in fields}
         return all(
             list(_folders(file)) in specs
-            and all((path, tag(it.field, FIELD_ID)) in known for path, it in columns.items())
+            and all(
+                (path, tag(column.field, FIELD_ID)) in known for path, column in columns.items()
+            )
             for file, columns in zip(files, read_statistics(self.folder, files), strict=True)
         )
 
@@ -193,7 +200,7 @@ class IcebergTable:
         removed = list(self._live_files(self._table.current_snapshot(), spec))
         if self.writing.replace_partitions:
             partition = partition_reader(spec, spec, self._table.schema())
-            partitions = {partition(it.partition) for it in added}
+            partitions = {partition(data_file.partition) for data_file in added}
             before = self._live_files(earlier, spec) if is_changed else removed
             removed = replaced_files(before, removed, partitions)
         self.removal = None if self._version() == EMPTY else Removal.of(removed, self._version())
@@ -210,7 +217,7 @@ class IcebergTable:
         properties: dict[str, str],
         summary: dict[str, str],
     ) -> bool:
-        """False if a concurrent commit won."""
+        """Try to commit; returns False if a concurrent commit won."""
         table = self._table
         spec = self._spec_of(files[0]) if files else table.spec()
         added = list(self._data_files(folder, files, spec))
@@ -265,7 +272,10 @@ class IcebergTable:
         for file, columns in zip(files, read_statistics(folder, files), strict=True):
             texts = _folders(file)
             values = [iceberg_transforms.parse(texts.get(n), kind) for n, kind in types.items()]
-            by_id = {int(tag(it.field, FIELD_ID) or ids[path]): it for path, it in columns.items()}
+            by_id = {
+                int(tag(column.field, FIELD_ID) or ids[path]): column
+                for path, column in columns.items()
+            }
             data_file = DataFile.from_args(
                 content=DataFileContent.DATA,
                 file_path=f"{root}/{file.name}",
@@ -299,7 +309,8 @@ def _metrics(columns: Mapping[int, Column], plan: Mapping[int, Any]) -> dict[str
             values += [column.values, column.nulls, column.nans]
         if mode.type in (MetricModeTypes.TRUNCATE, MetricModeTypes.FULL):
             values += [
-                None if it is None else to_bytes(kind, it) for it in column.bounds(mode.length)
+                None if bound is None else to_bytes(kind, bound)
+                for bound in column.bounds(mode.length)
             ]
         for section, value in zip(metrics.values(), values, strict=False):
             if value is not None:

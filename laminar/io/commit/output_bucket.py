@@ -102,7 +102,7 @@ class BucketOutput:
             try:
                 self._bucket.write(marker, UNFINISHED_TEXT)
                 self._bucket.delete({SUCCESS}.intersection(earlier))
-                all_results(lambda one: self._bucket.complete(*one), done)
+                all_results(lambda upload: self._bucket.complete(*upload), done)
                 self._check_no_other_run({*earlier, *names})
             except StoreError:
                 with suppress(StoreError):

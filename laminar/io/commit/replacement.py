@@ -25,7 +25,7 @@ class LiveFile:
     """A file of one version of a table."""
 
     name: str
-    """As an input would name it."""
+    """The file's name, as an input would spell it."""
     partition: Partition
     rows: int
     is_data: bool = True
@@ -43,7 +43,7 @@ class Removal:
 
     rows: int
     is_exact: bool
-    """Otherwise ``rows`` includes some that delete files had removed already."""
+    """False if ``rows`` includes rows that delete files had removed already."""
     version: int | None
     """The Delta version or Iceberg snapshot before the commit; a folder has none."""
     uncounted: int = 0
@@ -64,7 +64,9 @@ def in_partitions(files: Iterable[LiveFile], partitions: Collection[Partition]) 
     def projected(fields: frozenset[Hashable]) -> set[Partition]:
         return {_only(partition, fields) for partition in partitions}
 
-    return [it for it in files if _only(it.partition, known) in projected(_fields(it.partition))]
+    return [
+        file for file in files if _only(file.partition, known) in projected(_fields(file.partition))
+    ]
 
 
 def replaced_files(

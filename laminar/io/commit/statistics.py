@@ -35,7 +35,7 @@ class Column:
     nans: int | None
     least: Any
     most: Any
-    """Like ``least``, it ignores NaN."""
+    """The greatest value. Like ``least``, it ignores NaN."""
 
     def bounds(self, length: int | None) -> tuple[Any, Any]:
         """A lower and an upper bound, with strings and bytes truncated to ``length``."""
@@ -64,11 +64,15 @@ def _read(name: str) -> dict[FieldPath, Column]:
     footer = parsed(footer_of(InputFile(name, needs_tail=True)))
     nans = json.loads((footer.metadata or {}).get(NAN_COUNTS, b"{}"))
     groups = [footer.row_group(index) for index in range(footer.num_row_groups)]
-    fields = [it for it in walk(footer.schema.to_arrow_schema()) if not it[1].type.num_fields]
+    fields = [
+        entry for entry in walk(footer.schema.to_arrow_schema()) if not entry[1].type.num_fields
+    ]
     if len(fields) != footer.num_columns:  # nested extension types, in files of release 0.1
         return {}
     return {
-        path: _column(field, [it.column(n) for it in groups if it.num_rows], nans.get(str(n)))
+        path: _column(
+            field, [group.column(n) for group in groups if group.num_rows], nans.get(str(n))
+        )
         for n, (path, field) in enumerate(fields)
     }
 
@@ -76,12 +80,12 @@ def _read(name: str) -> dict[FieldPath, Column]:
 def _column(field: Field, chunks: Sequence[Any], nans: int | None) -> Column:
     known = [chunk.statistics for chunk in chunks]
     nulls = least = most = None
-    if all(one is not None and one.has_null_count for one in known):
-        nulls = sum(one.null_count for one in known)
-        filled = [one for one in known if one.num_values]
-        if filled and all(one.has_min_max for one in filled):  # Arrow omits very long values
-            least = min(_value(one.min_raw, storage(field.type)) for one in filled)
-            most = max(_value(one.max_raw, storage(field.type)) for one in filled)
+    if all(stats is not None and stats.has_null_count for stats in known):
+        nulls = sum(stats.null_count for stats in known)
+        filled = [stats for stats in known if stats.num_values]
+        if filled and all(stats.has_min_max for stats in filled):  # Arrow omits very long values
+            least = min(_value(stats.min_raw, storage(field.type)) for stats in filled)
+            most = max(_value(stats.max_raw, storage(field.type)) for stats in filled)
     size = sum(chunk.total_compressed_size for chunk in chunks)
     return Column(field, size, sum(chunk.num_values for chunk in chunks), nulls, nans, least, most)
 

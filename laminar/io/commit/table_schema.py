@@ -42,7 +42,9 @@ def fit(schema: pa.Schema, written: Collection[str], wanted: pa.Schema, table: s
         for field in schema
     ]
     # Readers of a table take the schema from its log, and most know only one calendar.
-    metadata: Any = {key: it for key, it in (schema.metadata or {}).items() if key != spark.SCHEMA}
+    metadata: Any = {
+        key: value for key, value in (schema.metadata or {}).items() if key != spark.SCHEMA
+    }
     return spark.with_calendar(pa.schema(fields, metadata), julian=False)
 
 

@@ -43,7 +43,7 @@ class Table(Protocol):
     folder: str
     """Where the table keeps data files by default."""
     writing: OutputOptions
-    """The options it was opened with, partitioned as the table is."""
+    """The options that the table was opened with, partitioned as the table is."""
     removal: Removal | None
     """What :meth:`add` has replaced."""
     may_have_committed: bool

@@ -80,12 +80,18 @@ def common_type(name: str, kinds: Sequence[Any], files: Mapping[str, Any]) -> An
     Raises :class:`~laminar.errors.InputError` if they order the same categories differently.
     """
     kind = max(kinds, key=_capacity)
-    arrays = {file: one.cast(kind.value_type) for file, one in files.items() if len(one)}
-    ordered = all(one.ordered for one in kinds)
+    arrays = {
+        file: categories.cast(kind.value_type)
+        for file, categories in files.items()
+        if len(categories)
+    }
+    ordered = all(file_type.ordered for file_type in kinds)
     if not arrays:
         return kind
     first = next(iter(arrays))
-    other = next((file for file, one in arrays.items() if not one.equals(arrays[first])), None)
+    other = next(
+        (file for file, categories in arrays.items() if not categories.equals(arrays[first])), None
+    )
     if ordered and other is not None:
         order: TopologicalSorter[Any] = TopologicalSorter()
         for array in arrays.values():

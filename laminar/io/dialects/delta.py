@@ -36,7 +36,7 @@ def members(kind: Any, path: FieldPath = ()) -> Iterator[tuple[FieldPath, Any, A
     """The path, type and metadata of everything within a JSON type."""
     if isinstance(kind, str):
         return
-    parts = [(it["name"], it["type"], it["metadata"]) for it in kind.get("fields", ())]
+    parts = [(field["name"], field["type"], field["metadata"]) for field in kind.get("fields", ())]
     parts += [(key.removesuffix("Type"), kind[key], {}) for key in kind if key.endswith("Type")]
     for name, child, metadata in parts:
         yield (*path, name), child, metadata

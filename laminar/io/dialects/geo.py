@@ -24,13 +24,15 @@ def describe(schema: pa.Schema, stated: Mapping[str, Any], notes: list[str]) -> 
     for field in schema:
         name, kind = field.name, storage(field.type)
         entries = {
-            file: it["columns"][name] for file, it in stated.items() if name in it["columns"]
+            file: file_entry["columns"][name]
+            for file, file_entry in stated.items()
+            if name in file_entry["columns"]
         }
         if entries and (is_bytes(kind) or kind.num_fields):
             columns[name] = _column(name, entries, schema, notes)
     if not columns:
         raise NotImplementedError("the output has no geometry column")
-    newest = max(stated.values(), key=lambda one: one.get("version", ""))
+    newest = max(stated.values(), key=lambda file_entry: file_entry.get("version", ""))
     primary = newest["primary_column"] if newest["primary_column"] in columns else min(columns)
     return newest | {"primary_column": primary, "columns": columns}
 

@@ -22,7 +22,9 @@ KEY: Final = b"laminar:int96"
 def leaf_numbers(footer: Any) -> frozenset[int]:
     """The INT96 columns of a file's ``FileMetaData``."""
     columns = map(footer.schema.column, range(footer.num_columns))
-    return frozenset(number for number, one in enumerate(columns) if one.physical_type == "INT96")
+    return frozenset(
+        number for number, column in enumerate(columns) if column.physical_type == "INT96"
+    )
 
 
 def columns_with(schema: pa.Schema, numbers: frozenset[int]) -> list[str]:

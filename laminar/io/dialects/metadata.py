@@ -45,7 +45,7 @@ _OF_ONE_FILE: Final = (
 """Prefixes of entries that describe the columns, rows or encoding of the file they are in."""
 
 _R_ATTRIBUTES: Final = b"r"
-"""May have attributes for each row, by position."""
+"""R's metadata entry, which may have attributes for each row, by position."""
 
 _MEANINGS: Final = {
     logical_types.KEY: "Parquet logical types",
@@ -63,12 +63,16 @@ def merged(
     Raises :class:`~laminar.errors.InputError` if two inputs contradict each other.
     """
     distinct: dict[bytes, tuple[str, pa.Schema]] = {}
-    for name, one in inputs:
-        distinct.setdefault(one.remove_metadata().serialize().to_pybytes(), (name, one))
+    for name, file_schema in inputs:
+        distinct.setdefault(
+            file_schema.remove_metadata().serialize().to_pybytes(), (name, file_schema)
+        )
     notes: list[str] = []
     if len(distinct) > 1:
         schema = _merge_fields(schema, dict(distinct.values()), notes)
-    schema = _merge_entries(schema, {name: one.metadata or {} for name, one in inputs}, notes)
+    schema = _merge_entries(
+        schema, {name: file_schema.metadata or {} for name, file_schema in inputs}, notes
+    )
     return schema, tuple(dict.fromkeys(notes))
 
 
@@ -132,8 +136,8 @@ def _recompute(
 
 def _merge_fields(schema: pa.Schema, files: Mapping[str, pa.Schema], notes: list[str]) -> pa.Schema:
     by_path: dict[FieldPath, dict[str, Field]] = defaultdict(dict)
-    for name, one in files.items():
-        for path, field in walk(one):
+    for name, file_schema in files.items():
+        for path, field in walk(file_schema):
             if not pa.types.is_null(field.type):
                 by_path[path][name] = field
     dropped: set[bytes] = set()
@@ -141,8 +145,10 @@ def _merge_fields(schema: pa.Schema, files: Mapping[str, pa.Schema], notes: list
     def merge(path: FieldPath, field: Field) -> Field:
         fields = by_path[path]
         kept: Any = {}
-        for key in dict.fromkeys(key for one in fields.values() for key in one.metadata or ()):
-            values = {tag(one, key): name for name, one in fields.items()}
+        for key in dict.fromkeys(
+            key for file_field in fields.values() for key in file_field.metadata or ()
+        ):
+            values = {tag(file_field, key): name for name, file_field in fields.items()}
             if len(values) == 1:
                 (kept[key],) = values
             elif key in _MEANINGS and (key != categories.POLARS_ENUM or _is_dictionary(field)):

@@ -64,12 +64,12 @@ def describe(schema: pa.Schema, stated: Mapping[str, Any], notes: list[str]) -> 
     fields = {field.name: field for field in schema}
     entries: dict[str, Any] = {}
     indexes: dict[tuple[str, ...], str] = {}
-    for file, one in stated.items():
-        for entry in one["columns"]:
+    for file, file_entry in stated.items():
+        for entry in file_entry["columns"]:
             entries.setdefault(entry.get("field_name", entry["name"]), entry)
-        if index := tuple(it for it in one["index_columns"] if str(it) in fields):
+        if index := tuple(level for level in file_entry["index_columns"] if str(level) in fields):
             indexes.setdefault(index, file)
-        if any(isinstance(it, dict) for it in one["index_columns"]):
+        if any(isinstance(level, dict) for level in file_entry["index_columns"]):
             notes.append("pandas' RangeIndex is dropped: name the index to keep it with its rows")
     if len(indexes) > 1:
         (index, file), (other, other_file), *_ = indexes.items()
@@ -80,9 +80,16 @@ def describe(schema: pa.Schema, stated: Mapping[str, Any], notes: list[str]) -> 
     first = next(iter(stated.values()))
     merged = first | {
         "index_columns": list(next(iter(indexes), ())),
-        "columns": [_entry(it, fields[name]) for name, it in entries.items() if name in fields],
+        "columns": [
+            _entry(column_entry, fields[name])
+            for name, column_entry in entries.items()
+            if name in fields
+        ],
     }
-    if any(one.get("attributes", {}) != first.get("attributes", {}) for one in stated.values()):
+    if any(
+        file_entry.get("attributes", {}) != first.get("attributes", {})
+        for file_entry in stated.values()
+    ):
         merged["attributes"] = {}
         notes.append("pandas' attrs differ between the inputs and are dropped")
     if fields.keys() - entries.keys():  # an added name may not parse as a label of that type

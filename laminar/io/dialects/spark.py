@@ -66,9 +66,11 @@ def _struct(fields: Iterable[Field], stated: Mapping[str, Any]) -> Any:
     for field in fields:
         members = by_name.get(field.name, {})
         metadata = _parts(members, "metadata")
-        _agreed(field, {file: one.get("__COLLATIONS") for file, one in metadata.items()})
+        _agreed(field, {file: entries.get("__COLLATIONS") for file, entries in metadata.items()})
         first, *others = list(metadata.values()) or [{}]
-        shared = {key: it for key, it in first.items() if all(o.get(key) == it for o in others)}
+        shared = {
+            key: value for key, value in first.items() if all(o.get(key) == value for o in others)
+        }
         kind = _type(field, _parts(members, "type"))
         if isinstance(kind, str) and kind != "string":
             shared.pop("__COLLATIONS", None)
@@ -99,7 +101,9 @@ def _type(field: Field, stated: Mapping[str, Any]) -> Any:
         element = _type(parts["element"], _parts(stated, "elementType"))
         return {"type": "array", "elementType": element, "containsNull": parts["element"].nullable}
     plain = _primitive(field)
-    if any(str(one).startswith(_REFINEMENTS.get(plain, ())) for one in stated.values()):
+    if any(
+        str(spark_type).startswith(_REFINEMENTS.get(plain, ())) for spark_type in stated.values()
+    ):
         return _agreed(field, stated)
     return plain
 
@@ -120,11 +124,17 @@ def _primitive(field: Field) -> str:
 
 
 def _parts(stated: Mapping[str, Any], key: str) -> dict[str, Any]:
-    return {file: one[key] for file, one in stated.items() if isinstance(one, dict) and key in one}
+    return {
+        file: spark_type[key]
+        for file, spark_type in stated.items()
+        if isinstance(spark_type, dict) and key in spark_type
+    }
 
 
 def _agreed(field: Field, stated: Mapping[str, Any]) -> Any:
-    known = [(file, one) for file, one in stated.items() if one != "void"] or [("", None)]
+    known = [(file, spark_type) for file, spark_type in stated.items() if spark_type != "void"] or [
+        ("", None)
+    ]
     first, value = known[0]
     for file, other in known:
         if other != value:

@@ -52,8 +52,12 @@ def with_only_entry(footer: bytes, key: bytes, value: bytes) -> bytes:
 def around_rows(footer: bytes) -> tuple[bytes, bytes] | None:
     """A ``FileMetaData`` before its row count, and after its row groups; None if in other order."""
     fields = decode(footer)
-    start = encode([{number: it for number, it in fields.items() if number < _ROWS_FIELD}])[:-1]
-    rows = encode([{number: it for number, it in fields.items() if number < _ENTRIES_FIELD}])[:-1]
+    start = encode([{number: field for number, field in fields.items() if number < _ROWS_FIELD}])[
+        :-1
+    ]
+    rows = encode([{number: field for number, field in fields.items() if number < _ENTRIES_FIELD}])[
+        :-1
+    ]
     return (start, footer[len(rows) :]) if footer.startswith(rows) else None
 
 

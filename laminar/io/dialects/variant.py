@@ -49,14 +49,19 @@ def plain_type(kind: Any) -> Any:
 def unshredded(schema: pa.Schema) -> pa.Schema:
     """``schema`` with every variant unshredded, for files that cannot be compared in advance."""
     return map_fields(
-        schema, lambda _, it: it.with_type(plain_type(it.type)) if is_variant(it.type) else it
+        schema,
+        lambda _, field: (
+            field.with_type(plain_type(field.type)) if is_variant(field.type) else field
+        ),
     )
 
 
 def unshred(array: Any) -> Any:
     """A struct array of only ``metadata`` and ``value`` for a shredded one."""
     metadata = array.field("metadata")
-    values = pa.array([one or _NULL for one in _encode(array, metadata.to_pylist())], pa.binary())
+    values = pa.array(
+        [encoded or _NULL for encoded in _encode(array, metadata.to_pylist())], pa.binary()
+    )
     names = ["metadata", "value"]
     return pa.StructArray.from_arrays([metadata, values], names, mask=array.is_null())
 
@@ -86,24 +91,30 @@ def _primitives(array: Any) -> Iterable[bytes]:
         array = array.storage
     kind = array.type
     if pa.types.is_boolean(kind):
-        return [bytes([(_TRUE if one else _FALSE) << 2]) for one in array.to_pylist()]
+        return [bytes([(_TRUE if value else _FALSE) << 2]) for value in array.to_pylist()]
     if is_text(kind) or is_bytes(kind):
         header = bytes([(_STRING if is_text(kind) else _BINARY) << 2])
-        return [header + _pack([len(one)], 4) + one for one in array.cast(pa.binary()).to_pylist()]
+        return [
+            header + _pack([len(value)], 4) + value for value in array.cast(pa.binary()).to_pylist()
+        ]
     if pa.types.is_decimal(kind) and kind.precision <= 38:
-        _, number, size = next(one for one in _DECIMALS if kind.precision <= one[0])
+        _, number, size = next(encoding for encoding in _DECIMALS if kind.precision <= encoding[0])
         header = bytes([number << 2, kind.scale])
     elif kind in _FIXED_WIDTH:
         header, size = bytes([_FIXED_WIDTH[kind] << 2]), kind.byte_width
     else:
         raise pa.ArrowInvalid(f"a VARIANT cannot have a shredded value of type {kind}")
-    return [header + one[:size] for one in array.view(pa.binary(kind.byte_width)).to_pylist()]
+    return [header + value[:size] for value in array.view(pa.binary(kind.byte_width)).to_pylist()]
 
 
 def _arrays(array: Any, metadata: Sequence[bytes]) -> Iterable[bytes]:
     lengths = array.value_lengths().to_pylist()
-    repeated = [one for one, length in zip(metadata, lengths, strict=True) for _ in range(length)]
-    elements = [one or _NULL for one in _encode(array.flatten(), repeated)]
+    repeated = [
+        row_metadata
+        for row_metadata, length in zip(metadata, lengths, strict=True)
+        for _ in range(length)
+    ]
+    elements = [encoded or _NULL for encoded in _encode(array.flatten(), repeated)]
     for start, stop in pairwise(accumulate(lengths, initial=0)):
         yield _container(elements[start:stop], None)
 
@@ -115,7 +126,9 @@ def _objects(array: Any, metadata: Sequence[bytes], rest: Sequence[Any]) -> Iter
         try:
             names, ids = _dictionary(dictionary)
             fields = {names[number]: value for number, value in _fields(others)} if others else {}
-            fields |= {name: one for name, one in zip(shredded, values, strict=True) if one}
+            fields |= {
+                name: encoded for name, encoded in zip(shredded, values, strict=True) if encoded
+            }
             order = sorted(fields)
             yield _container([fields[name] for name in order], [ids[name] for name in order])
         except LookupError as error:

@@ -53,7 +53,8 @@ def unify(
 
 def _without_mixed_numbers(fact: FileFacts, names: Collection[str]) -> FileFacts:
     fitting = tuple(
-        types and tuple(it for it in types if it != ANY_NUMBER or name not in names)
+        types
+        and tuple(candidate for candidate in types if candidate != ANY_NUMBER or name not in names)
         for name, types in zip(fact.schema.names, fact.fitting, strict=False)
     )
     return dataclasses.replace(fact, fitting=fitting)
@@ -102,7 +103,7 @@ def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
         rules=fact.source.rules,
         shadowed=fact.shadowed,
         undecided=fact.undecided,
-        rounded=tuple((path, int(it.loss)) for path, it in fact.precision.lost.items()),
+        rounded=tuple((path, int(rounding.loss)) for path, rounding in fact.precision.lost.items()),
         exact=fact.exact,
         is_simple=fact.stored_schema is not None
         and fact.source.size_bytes <= SMALL_BYTES
@@ -119,14 +120,22 @@ def _settle_json(facts: Sequence[FileFacts], stored: pa.Schema) -> Sequence[File
     files = [fact for fact in facts if fact.source.format == "json"]
     precision = json_numbers.merged([(fact.precision, fact.schema) for fact in files])
     given = {
-        path: it.type for path, it in walk(stored) if files and pa.types.is_decimal128(it.type)
+        path: field.type
+        for path, field in walk(stored)
+        if files and pa.types.is_decimal128(field.type)
     }
-    exact = {it.name: it.type for fact in files for it in fact.schema if it.name in fact.exact}
+    exact = {
+        field.name: field.type
+        for fact in files
+        for field in fact.schema
+        if field.name in fact.exact
+    }
     given = {path: kind for path, kind in given.items() if path[0] not in exact}
     if not precision.lost and not given:
         return facts
     precision = dataclasses.replace(
-        precision, lost={path: it for path, it in precision.lost.items() if path not in given}
+        precision,
+        lost={path: rounding for path, rounding in precision.lost.items() if path not in given},
     )
     # Decimals have no common type with the numbers of other formats.
     others = (stored, *(fact.schema for fact in facts if fact.source.format != "json"))
@@ -178,13 +187,17 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
         pairs = zip(fact.schema.names, fact.fitting, strict=False)
         kinds |= {name: types[0] for name, types in pairs if types and len(types) == 1}
     fitting = candidates(columns)
-    exact = tuple({name: None for it in facts if it.source.format == "csv" for name in it.exact})
+    exact = tuple(
+        {name: None for file in facts if file.source.format == "csv" for name in file.exact}
+    )
     undecided = tuple(
         name
         for name, types in fitting.items()
         if name not in texts and kinds[name] == pa.string() and is_undecided(types)
     )
-    orders = {name: it.field(0).name for name, it in kinds.items() if it in DATE_ORDERS.values()}
+    orders = {
+        name: kind.field(0).name for name, kind in kinds.items() if kind in DATE_ORDERS.values()
+    }
     kinds |= dict.fromkeys(orders, pa.date32())
     # Later values of a column of floats may have any notation, unless they could make it decimal.
     numbers = tuple(
@@ -195,7 +208,7 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
         or (rules.since_0_4 and kind == pa.float64() and types[1:2] == (ANY_NUMBER,))
     )
     kinds |= dict.fromkeys(numbers, pa.float64())
-    short = frozenset(it for it in kinds if rules.since_0_4 and is_short_decimal(kinds[it]))
+    short = frozenset(name for name in kinds if rules.since_0_4 and is_short_decimal(kinds[name]))
     return [
         dataclasses.replace(
             fact,

@@ -84,7 +84,9 @@ def find_sources(
         if first is not file and not (file.schema and search.has_several_versions):
             repeated.append((file.name, first.name))
     if repeated:
-        again, first_name = (display_name(it) if is_uri(it) else it for it in repeated[0])
+        again, first_name = (
+            display_name(location) if is_uri(location) else location for location in repeated[0]
+        )
         kinds.other_notes.add(
             f"files that are named twice, or are in a folder and in a link to it, are read once; "
             f"Spark reads them twice: {len(repeated):,}, such as {again}"
@@ -167,9 +169,9 @@ class _Place:
     name_of: Callable[[str], str]
     """The name of a path as users write it."""
     root: str | None = None
-    """Of a remote listing. Only the folders above it need further requests."""
+    """The root of a remote listing. Only the folders above it need further requests."""
     above: Mapping[str, Future[list[str]]] = field(default_factory=dict)
-    """Listings of such folders that were made beside that of ``root``."""
+    """Listings of the folders above ``root``, made concurrently with the listing of ``root``."""
 
 
 _LOCAL: Final = _Place(LocalListing(), str)
@@ -181,7 +183,9 @@ class _Search:
     def __init__(
         self, kinds: Kinds, rules: Rules = Rules.CURRENT, earlier: Iterable[str] = ()
     ) -> None:
-        self._earlier = {it for path in map(_as_path, earlier) for it in (path, *path.parents)}
+        self._earlier = {
+            ancestor for path in map(_as_path, earlier) for ancestor in (path, *path.parents)
+        }
         self.notes: list[str] = []
         self._kinds, self._rules = kinds, rules
         self._table_kinds: dict[str, TableKind | None] = {}
@@ -205,7 +209,7 @@ class _Search:
                 raise InputError(f"{given}: no input files found (looked for {_KNOWN}){left}")
             files += found
         if outdated := self._files.keys() - set(self._newest.values()):
-            self._files = {it: self._files[it] for it in self._files.keys() - outdated}
+            self._files = {key: self._files[key] for key in self._files.keys() - outdated}
             self._table_index.cache_clear()
             return self.expand_all(inputs)
         return files
@@ -221,7 +225,9 @@ class _Search:
         known = self._newest.setdefault(opened.identity, opened)
         if known.order != opened.order:
             self.has_several_versions = True
-            known = self._newest[opened.identity] = max(known, opened, key=lambda it: it.order)
+            known = self._newest[opened.identity] = max(
+                known, opened, key=lambda version: version.order
+            )
             self._kinds.versions[opened.identity] = known.label
         return known
 
@@ -238,11 +244,14 @@ class _Search:
         base = given
         try:
             if _names_iceberg(given):
-                tables = {self._version("Iceberg", it): it for it in self._iceberg_tables(given)}
+                tables = {
+                    self._version("Iceberg", candidate): candidate
+                    for candidate in self._iceberg_tables(given)
+                }
                 files = [
-                    it
+                    source
                     for table in tables.values()
-                    for it in self._table_files("Iceberg", table, is_root=True)
+                    for source in self._table_files("Iceberg", table, is_root=True)
                 ]
             else:
                 place, path, pattern = _uri_start(given) if is_uri(given) else _local_start(given)
@@ -385,7 +394,7 @@ class _Search:
     def _index(self, kind: TableKind, table: str) -> dict[str, list[tuple[str, SourceFile]]]:
         """A table's files with their paths, under each path and all folders above it."""
         index: dict[str, list[tuple[str, SourceFile]]] = {}
-        files = (it for it in self._table_files(kind, table) if not it.is_empty_table)
+        files = (source for source in self._table_files(kind, table) if not source.is_empty_table)
         for file in sorted(files, key=lambda file: file.name):
             path = PurePosixPath(canonical_name(file.name))
             for start in (path, *path.parents):

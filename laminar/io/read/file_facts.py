@@ -29,7 +29,7 @@ class Piece:
     index: int
     rows: int | None
     size_bytes: int
-    """Its share of the file."""
+    """The piece's share of the file size."""
     ranges: Ranges = field(default_factory=dict)
     """Statistics of the filter columns, if the file has them."""
 
@@ -90,10 +90,10 @@ class FileFacts:
     from_folders: frozenset[str] = frozenset()
     """The columns that have the value of their folder in every file of the data set."""
     stored_schema: pa.Schema | None = None
-    """That of a Parquet file whose values any reader decodes alike; otherwise None."""
+    """The schema of a Parquet file whose values any reader decodes alike; otherwise None."""
     row_groups: int = 0
     footer: bytes = b""
-    """That of a remote Parquet file, if it was asked for; see ``footer.for_sparse_copy``."""
+    """The footer of a remote Parquet file, if requested; see ``footer.for_sparse_copy``."""
 
 
 READ_ERRORS: Final = (pa.ArrowException, OSError, EOFError, ValueError, OverflowError)
@@ -132,7 +132,10 @@ def damaged(source_name: str) -> InputError:
 def schema_keys(facts: Sequence[FileFacts]) -> list[bytes]:
     """For each file, a value that is equal if the columns are. Small files share one schema."""
     schemas = {id(fact.schema): fact.schema for fact in facts}
-    keys = {at: it.remove_metadata().serialize().to_pybytes() for at, it in schemas.items()}
+    keys = {
+        at: file_schema.remove_metadata().serialize().to_pybytes()
+        for at, file_schema in schemas.items()
+    }
     return [keys[id(fact.schema)] for fact in facts]
 
 

@@ -49,7 +49,9 @@ def with_folders(
     for name in given.keys() - inferred.names:
         raise InputError(f"--folder-types names {name!r}, but no partition folder defines it")
     table = next((fact.source.schema for fact in facts if fact.source.schema is not None), None)
-    recorded = [hive.recorded_types(it) for it in _schemas(facts) if inferred and rules.since_0_3]
+    recorded = [
+        hive.recorded_types(schema) for schema in _schemas(facts) if inferred and rules.since_0_3
+    ]
     fields = []
     for index, field in enumerate(inferred):
         name, values = field.name, {key[index][1]: file for file, key in files}
@@ -61,11 +63,11 @@ def with_folders(
             fields.append(table.field(name))
             continue
         else:
-            own = written_type({it[name] for it in recorded if name in it}, values)
+            own = written_type({types[name] for types in recorded if name in types}, values)
             if own is not None and field.type == pa.string() and not is_text(storage(own)):
                 notes.append(f"folder column {name!r} is {own} as it was written, not text")
             kinds = (own, _fitting(_stored_type(facts, name), values), field.type)
-            kind = next(it for it in kinds if it is not None)
+            kind = next(candidate for candidate in kinds if candidate is not None)
             wanted = stored.field(name).type if name in stored.names else kind
             if wanted != kind and not _mismatch(values, wanted):
                 notes.append(f"folder column {name!r} is {wanted} as in the output, not {kind}")
@@ -73,9 +75,9 @@ def with_folders(
         fields.append(field.with_type(kind))
     added = pa.schema(fields)
     decided = frozenset((*added.names, *agreeing))
-    if not (decided or notes or any(hive.recorded_types(it) for it in _schemas(facts))):
+    if not (decided or notes or any(hive.recorded_types(schema) for schema in _schemas(facts))):
         return facts[:count]
-    extended = {id(it): _extended(it, added) for it in _schemas(facts)}
+    extended = {id(schema): _extended(schema, added) for schema in _schemas(facts)}
     names, added_bytes = added.names, row_bytes_of(added)
     return [
         replace(
@@ -96,7 +98,10 @@ def with_folders(
 
 def _stand_ins(opened: FileFacts, closed: Sequence[SourceFile]) -> list[FileFacts]:
     """For each folder of closed files, a file like one that is open."""
-    folders = {(it.name.rpartition("/")[0], it.keys, it.outer_keys): it for it in closed}
+    folders = {
+        (source.name.rpartition("/")[0], source.keys, source.outer_keys): source
+        for source in closed
+    }
     return [replace(opened, source=source) for source in folders.values()]
 
 
@@ -113,7 +118,7 @@ def _partition_keys(
     An outer key counts if it is named or tells files apart.
     """
     sources = [fact.source for fact in facts]
-    found = [dict(it.partition_values) for it in sources]
+    found = [dict(source.partition_values) for source in sources]
     if sources[0].rules.since_0_3:
         found = _in_case_of_columns(facts, found, named)
     outer = [set(source.outer_keys if source.keys is None else ()) for source in sources]
@@ -137,7 +142,7 @@ def _partition_keys(
             for number in () if wins else storing:
                 del found[number][name]
             having = [number for number in having if name in found[number]]
-        differs = len(having) == len(facts) and len({found[it][name] for it in having}) > 1
+        differs = len(having) == len(facts) and len({found[index][name] for index in having}) > 1
         if having and is_outer and not differs and name not in named:
             notes.append(
                 f"the folder {name}=… is above the data set and adds no column "
@@ -158,7 +163,9 @@ def _in_case_of_columns(
         for name in named
         if name.lower() in keys and any(name in fact.schema.names for fact in facts)
     }
-    return [{spellings.get(name, name): value for name, value in it.items()} for it in found]
+    return [
+        {spellings.get(name, name): value for name, value in values.items()} for values in found
+    ]
 
 
 def _precedence(
@@ -170,7 +177,9 @@ def _precedence(
     is_given: bool,
 ) -> tuple[bool, str | None]:
     """Whether the folders replace a column that the files ``storing`` have too, and a note."""
-    ambiguous = next((facts[it] for it in storing if name not in facts[it].as_folders), None)
+    ambiguous = next(
+        (facts[index] for index in storing if name not in facts[index].as_folders), None
+    )
     values = {keys[name]: "" for keys in found if name in keys}
     if not all(name in keys for keys in found):
         wins = False

@@ -48,41 +48,55 @@ def inspect_all(
     """
 
     def inspect_some(some: Sequence[SourceFile], **options: Any) -> list[_Found]:
-        return [_inspected(it, partial(inspect, **options)) for it in some]
+        return [_inspected(source, partial(inspect, **options)) for source in some]
 
     def inspect_each(files: Sequence[SourceFile], bad: BadRows, **options: Any) -> list[_Found]:
-        one: Any = partial(inspect_some, bad_rows=None if report is None else bad, **options)
-        threads = INSPECTION_THREADS if all(local_path(it.name) for it in files) else REMOTE_THREADS
+        inspect_part: Any = partial(
+            inspect_some, bad_rows=None if report is None else bad, **options
+        )
+        threads = (
+            INSPECTION_THREADS
+            if all(local_path(source.name) for source in files)
+            else REMOTE_THREADS
+        )
         step = max(1, len(files) // (threads * 4))
         if len(files) < 2:
-            return list(one(files))
+            return list(inspect_part(files))
         parts = (files[at : at + step] for at in range(0, len(files), step))
         with waiting_for_store() if threads == REMOTE_THREADS else nullcontext():
-            inspected: list[_Found] = list(chain.from_iterable(all_results(one, parts, threads)))
+            inspected: list[_Found] = list(
+                chain.from_iterable(all_results(inspect_part, parts, threads))
+            )
         if step > 1:  # many files: the freed footers of a large table take hundreds of megabytes
             trim_heaps()
         return inspected
 
     with ExitStack() as stack:
         found = inspect_each(sources, bad_rows := stack.enter_context(closing(BadRows())))
-        files = [it for it in found if isinstance(it, FileFacts) and it.source.format == "json"]
-        kinds = majorities(it.votes for it in files)
-        if any(odd_field(it.schema, kinds) for it in files):
+        files = [
+            result
+            for result in found
+            if isinstance(result, FileFacts) and result.source.format == "json"
+        ]
+        kinds = majorities(file.votes for file in files)
+        if any(odd_field(file.schema, kinds) for file in files):
             bad_rows = stack.enter_context(closing(BadRows()))
             found = inspect_each(sources, bad_rows, kinds=kinds)
-        known = [(it.precision, it.schema) for it in found if isinstance(it, FileFacts)]
+        known = [
+            (result.precision, result.schema) for result in found if isinstance(result, FileFacts)
+        ]
         if merged(known).needs_digits:
-            texts = [number for number, it in enumerate(sources) if it.format == "json"]
+            texts = [number for number, source in enumerate(sources) if source.format == "json"]
             with closing(BadRows()) as again:
                 measured = inspect_each(
-                    [sources[it] for it in texts], again, measure=True, kinds=kinds
+                    [sources[index] for index in texts], again, measure=True, kinds=kinds
                 )
             for number, fact in zip(texts, measured, strict=True):
                 found[number] = fact
         if report is not None and write and (bad_rows.count or write_empty):
             bad_rows.write(report)
-    facts = [one for one in found if isinstance(one, FileFacts)]
-    if empty := [one for one in found if isinstance(one, EmptyFileError)]:
+    facts = [result for result in found if isinstance(result, FileFacts)]
+    if empty := [result for result in found if isinstance(result, EmptyFileError)]:
         if not facts:
             raise empty[0]
         note = f"empty files skipped: {len(empty):,} ({empty[0]})"

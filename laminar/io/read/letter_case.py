@@ -42,7 +42,11 @@ def with_common_names(
         for path, names in spellings_of(schema).items():
             found.setdefault(path, set()).update(names)
             apart.update([path] if len(names) > 1 else [])
-    apart.update(it for it in found if len(it) == 1 and len(found[it].intersection(named)) > 1)
+    apart.update(
+        field_path
+        for field_path in found
+        if len(field_path) == 1 and len(found[field_path].intersection(named)) > 1
+    )
     spellings = {
         path: max(names, key=lambda name: (name in named, name in folders, name))
         for path, names in found.items()
@@ -59,7 +63,7 @@ def with_common_names(
 
 
 def incompatible_columns(facts: Sequence[FileFacts], columns: Sequence[str]) -> list[str]:
-    """Those of ``columns`` that have no common type in all files, found by bisection."""
+    """The ``columns`` that have no common type in all files, found by bisection."""
     try:
         if columns:
             reconcile(facts, columns, union_by_name=True)

@@ -105,7 +105,7 @@ class Split:
     exact: tuple[str, ...] = ()
     """The columns of a text file whose types were not inferred: each value must fit exactly."""
     is_simple: bool = False
-    """Whether it is a whole Parquet file whose rows need no correction after Arrow's reader."""
+    """Whether the split is a whole Parquet file that needs no correction after Arrow's reader."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,11 +77,13 @@ class Reader:
         self._row_bytes = row_bytes
         self._budget = budget
         self._dictionary_columns = [
-            one.name
-            for one, other in zip(logical, physical, strict=True)
-            if pa.types.is_dictionary(other.type) and not pa.types.is_dictionary(one.type)
+            field.name
+            for field, other in zip(logical, physical, strict=True)
+            if pa.types.is_dictionary(other.type) and not pa.types.is_dictionary(field.type)
         ]
-        self._short_decimals = {it.name for it in physical if pa.types.is_decimal64(it.type)}
+        self._short_decimals = {
+            field.name for field in physical if pa.types.is_decimal64(field.type)
+        }
         self._groups = RowGroupReader(logical, self._held, self._dictionary_columns, budget, folder)
         self._first_rows: dict[str, list[int]] = {}
         """Where each batch starts, for the last Arrow file that had a pandas range index."""
@@ -192,7 +194,11 @@ class Reader:
             if name in self._held.names:
                 kind = self._logical.field(name).type
                 values = hive.column(value, kind, batch.num_rows)
-                others = [place for place, it in enumerate(batch.schema.names) if it != name]
+                others = [
+                    place
+                    for place, column_name in enumerate(batch.schema.names)
+                    if column_name != name
+                ]
                 batch = batch.select(others) if len(others) < batch.num_columns else batch
                 batch = batch.append_column(name, values)
         return batch
@@ -344,7 +350,7 @@ def _opened(split: Split, ahead: ReadAhead) -> InputFile:
 
 
 def _exact_types(schema: pa.Schema, split: Split) -> dict[str, pa.DataType]:
-    kinds = {it.name: it.type for it in schema if it.name in split.exact}
+    kinds = {field.name: field.type for field in schema if field.name in split.exact}
     return {name: pa.string() if is_text(kind) else kind for name, kind in kinds.items()}
 
 

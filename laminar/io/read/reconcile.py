@@ -34,7 +34,10 @@ def reconcile(
     keys = schema_keys(facts)
     distinct = {key: fact.schema for key, fact in zip(keys, facts, strict=True)}
     if columns is not None:
-        distinct = {key: without(it, {*it.names} - {*columns}) for key, it in distinct.items()}
+        distinct = {
+            key: without(file_schema, {*file_schema.names} - {*columns})
+            for key, file_schema in distinct.items()
+        }
     json_files = (
         (fact.source.name, distinct[key], fact.inspected_rows)
         for key, fact in zip(keys, facts, strict=True)
@@ -60,10 +63,13 @@ def reconcile(
 
     aligned = {key: map_fields(schema, align) for key, schema in distinct.items()}
     own = {id(fact.schema): (key, fact.schema) for key, fact in zip(keys, facts, strict=True)}
-    shared = {at: aligned[key].with_metadata(it.metadata) for at, (key, it) in own.items()}
+    shared = {
+        at: aligned[key].with_metadata(file_schema.metadata)
+        for at, (key, file_schema) in own.items()
+    }
     schemas = [(fact.source.name, shared[id(fact.schema)]) for fact in facts]
-    firsts = {id(it): name for name, it in reversed(schemas)}
-    models = [(firsts[id(it)], it) for it in shared.values()]
+    firsts = {id(file_schema): name for name, file_schema in reversed(schemas)}
+    models = [(firsts[id(file_schema)], file_schema) for file_schema in shared.values()]
     schema = common_schema(models, union_by_name=union_by_name)
     if len(aligned) > 1 and facts[0].source.rules.since_0_3:
         schema = in_any_order(schema, aligned.values())
@@ -84,7 +90,7 @@ def _agree(
     if assumed := [field for field in fields if tag(field, int96.KEY)]:
         if any(field.type.unit == "ns" for field in assumed):
             notes.append(f"column {name!r}: INT96 keeps its nanoseconds, which Spark cannot read")
-        stated = (it.type for it in fields if not tag(it, int96.KEY))
+        stated = (file_field.type for file_field in fields if not tag(file_field, int96.KEY))
         return next(filter(pa.types.is_timestamp, stated), assumed[0].type)
     if not all(map(categories.is_open, fields)):
         return None
@@ -105,7 +111,9 @@ def _check_sortable(
     kinds: Mapping[FieldPath, Any],
 ) -> None:
     for name in sort_by:
-        was_ordered = any(getattr(it.type, "ordered", False) for it in fields.get((name,), ()))
+        was_ordered = any(
+            getattr(file_field.type, "ordered", False) for file_field in fields.get((name,), ())
+        )
         if was_ordered and not getattr(kinds[name,], "ordered", True):
             raise InputError(
                 f"cannot sort by column {name!r}: it has other categories in some files than in "

@@ -27,7 +27,7 @@ from laminar.io.read.text.records import EmptyFileError
 from laminar.io.read.where.bounds import Known
 
 SAMPLES_MAX: Final = 8
-"""So many other files are opened to find the type of a column that has only nulls."""
+"""The most extra files that are opened to find the type of a column that has only nulls."""
 
 TEXT_FILES_MAX: Final = 1024
 SCANNED_BYTES_MAX: Final = 32 << 20
@@ -67,7 +67,7 @@ class Selection:
     def facts(
         self, chosen: Sequence[SourceFile], *, write: bool, likely: str = ""
     ) -> list[FileFacts]:
-        """Those of the ``chosen`` files, and of others without their pieces if types are missing.
+        """The facts of the ``chosen`` files, and of others (without pieces) if types are missing.
 
         Of the others, those whose partition values occur in the text ``likely`` come first.
         """
@@ -77,8 +77,10 @@ class Selection:
         others = without_files(self.sources, chosen)
         if facts:
             spread = others[:: -(-len(others) // SAMPLES_MAX)]
-            return facts + [fact for it in spread if (fact := self._sample(it))]
-        others.sort(key=lambda it: -sum(str(value) in likely for _, value in it.partition_values))
+            return facts + [fact for source in spread if (fact := self._sample(source))]
+        others.sort(
+            key=lambda source: -sum(str(value) in likely for _, value in source.partition_values)
+        )
         if sample := next(filter(None, map(self._sample, others)), None):
             return [sample]
         return inspect_all(others[:1], self._inspected, self._report, write=False)
@@ -133,14 +135,16 @@ class Selection:
         count = 1
         while count < len(files):
             facts = inspect_all(files[:count], self._inspected, self._report, write=False)
-            counts = (it.inspected_rows or sum(p.rows or 0 for p in it.pieces) for it in facts)
+            counts = (
+                fact.inspected_rows or sum(p.rows or 0 for p in fact.pieces) for fact in facts
+            )
             if sum(counts) >= rows:
                 break
             count *= 4
         return files[:count]
 
     def _sample(self, source: SourceFile) -> FileFacts | None:
-        """None if it cannot be read, which is no error unless its rows are needed."""
+        """A file's facts; None if it is unreadable, which matters only if its rows are needed."""
         if source.schema is not None:
             source = replace(source, is_empty_table=True)
         try:
@@ -216,12 +220,12 @@ def matching(
 
 def can_prune(sources: Sequence[SourceFile]) -> bool:
     """Whether anything is known of files before they are opened."""
-    return any(it.statistics or it.partition_values for it in sources)
+    return any(source.statistics or source.partition_values for source in sources)
 
 
 def must_open_all(sources: Sequence[SourceFile], *, union_by_name: bool) -> bool:
     """Any file may add a column, unless a table has the schema. Resumed jobs keep their files."""
-    differ = union_by_name and any(it.schema is None for it in sources)
+    differ = union_by_name and any(source.schema is None for source in sources)
     is_one_file = len(sources) < 2 and not groups_in(sources)
     return differ or is_one_file or not sources[0].rules.since_0_4
 
@@ -237,22 +241,26 @@ def guessed_schema(sources: Sequence[SourceFile]) -> pa.Schema:
     if (table := sources[0].schema) is not None:
         return table
     try:
-        return hive.columns_of([(it.name, it.partition_values) for it in sources])
+        return hive.columns_of([(source.name, source.partition_values) for source in sources])
     except InputError:  # the files may store the columns that some folders lack
         return pa.schema([])
 
 
 def without_files(sources: Iterable[SourceFile], others: Iterable[SourceFile]) -> list[SourceFile]:
     """``sources`` without ``others``."""
-    names = {it.name for it in others}
-    return [it for it in sources if it.name not in names]
+    names = {source.name for source in others}
+    return [source for source in sources if source.name not in names]
 
 
 def _lacks_types(facts: Sequence[FileFacts]) -> bool:
     def untyped(fact: FileFacts) -> set[str]:
-        empty = (name for name, it in zip(fact.schema.names, fact.fitting, strict=False) if not it)
+        empty = (
+            name for name, types in zip(fact.schema.names, fact.fitting, strict=False) if not types
+        )
         nulls = (
-            it.name for it in fact.schema if any(pa.types.is_null(x.type) for x in leaves([it]))
+            field.name
+            for field in fact.schema
+            if any(pa.types.is_null(x.type) for x in leaves([field]))
         )
         return {*empty, *nulls}
 

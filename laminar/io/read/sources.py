@@ -112,7 +112,7 @@ class SourceFile:
     statistics: Callable[[Collection[str]], Ranges] | None = field(default=None, compare=False)
     """What the table's log records of some columns."""
     is_empty_table: bool = False
-    """Whether it stands for a table without files, which only has a schema."""
+    """Whether this source stands for a table without files, which only has a schema."""
     tag: str = field(default="", compare=False)
     """The entity tag of an object, if the listing has given one."""
     group: FileGroup | None = None
@@ -120,7 +120,7 @@ class SourceFile:
 
     @property
     def partition_values(self) -> Keys:
-        """Those in its table's log, or else those of its folders."""
+        """The file's partition values, from its table's log or else from its folders."""
         return keys_of(self.name) if self.keys is None else self.keys
 
 

@@ -118,7 +118,9 @@ class FolderFiles:
                 raise OutputError(f"cannot write {self._folder / name}: {reason(error)}") from error
         parents = {name.rpartition("/")[0] for name in receipts}
         folders = {
-            self._folder / it for name in parents for it in (Path(name), *Path(name).parents)
+            self._folder / ancestor
+            for name in parents
+            for ancestor in (Path(name), *Path(name).parents)
         }
         for folder in folders:
             sync_folder(folder)

@@ -37,7 +37,7 @@ class Written(NamedTuple):
     """A finished file."""
 
     name: str
-    """Its path in the output."""
+    """The file's path in the output."""
     rows: int
     size_bytes: int
 

@@ -36,7 +36,7 @@ OPEN_FILES_MAX: Final = 16
 
 NAME_BYTES_MAX: Final = 255
 PATH_BYTES_MAX: Final = 700
-"""Of a partition folder; the key of an object has at most 1,024 bytes."""
+"""The longest path of a partition folder; the key of an object has at most 1,024 bytes."""
 
 SEGMENTS_MAX: Final = 1000
 """A file is rolled at this many segments, because every checkpoint lists them."""
@@ -47,7 +47,7 @@ class Segment(NamedTuple):
 
     name: str
     folder: str
-    """Its partition folder with a trailing slash, or empty."""
+    """The file's partition folder with a trailing slash, or empty."""
     rows: int
     size_bytes: int
 
@@ -120,7 +120,9 @@ class SegmentWriter:
         self._flush()
         for folder in list(self._open):
             self._close(folder)
-        self._store.files.sync([self._store.prefix + it.name for it in self._closed], content=True)
+        self._store.files.sync(
+            [self._store.prefix + segment.name for segment in self._closed], content=True
+        )
         return self._closed
 
     def _flush(self) -> None:

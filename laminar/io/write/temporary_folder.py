@@ -16,7 +16,7 @@ from typing import Final
 _log = logging.getLogger(__name__)
 
 PLACE: Final = "/var/tmp"
-"""For files that may be large; ``/tmp`` is often in memory."""
+"""The folder for temporary files that may be large; ``/tmp`` is often in memory."""
 
 PREFIX: Final = "laminar-"
 LOCK: Final = f".lock-{os.uname().nodename}"

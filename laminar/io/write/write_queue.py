@@ -100,7 +100,9 @@ class Flusher:
                 for partition in row_groups.keys() - self._outputs.keys():
                     self._outputs[partition] = self._open_output(partition)
                 pending = bundles(row_groups)
-                closing = [it for bundle in pending for it in reversed(bundle)] if close else []
+                closing = (
+                    [number for bundle in pending for number in reversed(bundle)] if close else []
+                )
                 prefetch = _prefetcher([self._outputs[partition] for partition in closing])
                 await self._consume(pending, partial(self._write, last, close, prefetch))
                 self.busy = False

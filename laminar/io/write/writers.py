@@ -209,7 +209,10 @@ class ParquetFile:
         held: list[pa.Table] = []
         for table in tables:
             held.append(table)
-            if sum(one.get_total_buffer_size() for one in held) >= self._budget.row_group_bytes:
+            if (
+                sum(held_batch.get_total_buffer_size() for held_batch in held)
+                >= self._budget.row_group_bytes
+            ):
                 self._append(pa.concat_tables(held))
                 held = []
                 mapped.release()

@@ -109,7 +109,7 @@ class Run:
         self.show("starting")
         self._plan = plan = (await self._prepare_beside(open_output)).plan
         self._packs = list(pack(plan.splits, self._request.readers))
-        self._stragglers = Stragglers([sum(one.size_bytes for one in of) for of in self._packs])
+        self._stragglers = Stragglers([sum(split.size_bytes for split in of) for of in self._packs])
         absent = [member.number for member in self._pool.slots if not member.address]
         schedule = partial(
             Scheduler,
@@ -123,7 +123,7 @@ class Run:
             self._before.check_plan(plan)
             await self._delete_begun(range(self._spec.partitions))
             scheduler = schedule(self._before.received, self._before.rows)
-            due = [one for i, of in enumerate(self._packs) if scheduler.owes(i) for one in of]
+            due = [split for i, of in enumerate(self._packs) if scheduler.owes(i) for split in of]
             self._plan = replace(
                 plan,
                 rows=None if plan.rows is None else sum(split.rows or 0 for split in due),
@@ -241,7 +241,9 @@ class Run:
                 self._stages.read_assigned(number, order, self._seconds)
                 await self._pool.slots[number].send(Work(order, splits))
             elif isinstance(order, Replace):
-                self._losses.replaced(sum(len(self._packs[one]) for one in order.again))
+                self._losses.replaced(
+                    sum(len(self._packs[pack_index]) for pack_index in order.again)
+                )
                 spread = self._plan.layout.spread if self._plan else ()
                 partitions = set(owned(number, self._spec.partitions, self._spec.workers))
                 await self._delete_begun(partitions.difference(spread))
@@ -274,7 +276,7 @@ class Run:
         plan: Planned | None = None
         overdue, crashes = False, 0
         planner: Member | None = None
-        while plan is None or not (overdue or all(one.address for one in self._pool.slots)):
+        while plan is None or not (overdue or all(slot.address for slot in self._pool.slots)):
             member, message = await self._pool.receive()
             match message:
                 case Failure():
@@ -296,7 +298,7 @@ class Run:
                     self.show("starting")
                     await self._pool.start(member.number)
             if planner is None or not planner.address:
-                planner = next((one for one in self._pool.slots if one.address), None)
+                planner = next((slot for slot in self._pool.slots if slot.address), None)
                 if planner is not None and plan is None:
                     await planner.send(self._request)
         return plan

@@ -34,7 +34,9 @@ class Stragglers:
     def observe(self, by: int, reads: Iterable[Read], now: float) -> None:
         """Record the reads that worker ``by`` is executing."""
         known = self._in_progress[by]
-        self._in_progress[by] = {it.number: known.get(it.number, (it.split, now)) for it in reads}
+        self._in_progress[by] = {
+            read.number: known.get(read.number, (read.split, now)) for read in reads
+        }
 
     def done(self, by: int, number: int, now: float) -> None:
         """Record that worker ``by`` has completed a read."""

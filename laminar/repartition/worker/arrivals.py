@@ -25,7 +25,7 @@ class Arrivals:
 
     def __init__(self, since: int = 0, rows: Counts | None = None) -> None:
         self._rows = Counter(rows)
-        """By partition, without the reads in flight."""
+        """The row count of each partition, without the reads in flight."""
         self._since: defaultdict[int, int] = defaultdict(lambda: since)
         """By sender: the lowest read number that is accepted."""
         self._in_flight: dict[int, tuple[int, dict[int, int]]] = {}

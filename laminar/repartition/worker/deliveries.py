@@ -30,7 +30,7 @@ class Rows(NamedTuple):
 
     read: int
     first: bool
-    """Whether they are of the read's first part for that worker."""
+    """Whether the rows belong to the read's first part for that worker."""
     batch: pa.RecordBatch
     runs: Runs
 

@@ -148,7 +148,9 @@ class Fabric:
             sum(link.bytes_sent for link in peers.values()),
             sum(link.bytes_unencoded for link in peers.values()),
             {
-                self._numbers[node]: round(sum(it.blocked_s for it in link.channels.values()), 2)
+                self._numbers[node]: round(
+                    sum(channel.blocked_s for channel in link.channels.values()), 2
+                )
                 for node, link in peers.items()
             },
         )

@@ -246,7 +246,7 @@ class ShuffleWorker:
                 await self._sink.checkpoint(
                     self._tasks,
                     self._checkpoint_started,
-                    lambda it: self._send(CheckpointCompleted(it)),
+                    lambda files: self._send(CheckpointCompleted(files)),
                 )
 
     def _checkpoint_started(self) -> None:

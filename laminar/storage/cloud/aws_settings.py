@@ -103,8 +103,8 @@ def _profile(*, needed: bool) -> dict[str, str]:
         raise ConfigError(
             f"{' or '.join(files)} is not a valid AWS profile file: correct it"
         ) from None
-    sections = {_words(each): parser[each] for each in parser.sections()}
-    found = [sections[each] for each in (("profile", name), (name,)) if each in sections]
+    sections = {_words(header): parser[header] for header in parser.sections()}
+    found = [sections[header] for header in (("profile", name), (name,)) if header in sections]
     if needed and not found and name != "default":
         raise ConfigError(f"AWS_PROFILE is {name!r}, which is not in {' or '.join(files)}")
     profile = {key: value for section in found for key, value in section.items()}

@@ -75,7 +75,7 @@ class Bucket(Protocol):
         """Delete the parts of an upload, if it exists."""
 
     def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
-        """Those of ``uploads`` that are no longer in progress."""
+        """The ``uploads`` that are no longer in progress."""
 
     def uploads(self) -> Iterator[Upload]:
         """List the uploads that were neither completed nor aborted."""

@@ -25,7 +25,7 @@ TAIL_BYTES: Final = 64 << 10
 
 
 class InputFile:
-    """It holds no descriptor. Its methods raise ``OSError``."""
+    """A local or remote input file that holds no descriptor. Methods raise ``OSError``."""
 
     def __init__(
         self, name: str, version: Version | None = None, *, needs_tail: bool = False
@@ -67,7 +67,7 @@ class InputFile:
         self._tail = data
 
     def last(self, size: int) -> bytes:
-        """So many bytes before the end, or all."""
+        """The last ``size`` bytes of the file, or all of a shorter file."""
         start = max(0, self.size - size)
         if self.remote:
             return self.remote.keep(size, start)
@@ -120,7 +120,7 @@ def without_scan(planned: str) -> str:
 
 
 def planned_size(split: Split) -> int:
-    """The size of its whole file."""
+    """The size that the split's whole file had at planning."""
     return int(split.fingerprint.partition(" ")[0])
 
 

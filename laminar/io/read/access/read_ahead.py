@@ -20,7 +20,7 @@ from laminar.support.task_clock import waiting_for_store
 
 FOOTERS_KEPT: Final = 4
 BYTES_MAX: Final = 32 << 20
-"""More would only delay the piece that is needed first."""
+"""The most bytes to read ahead. More would only delay the piece that is needed first."""
 
 UNEVEN_FACTOR: Final = 1.5
 """A row group may exceed the mean of its split by this factor, and still be read ahead."""

@@ -48,14 +48,16 @@ class RemoteFile:
         self.size, self.tag = self._version
 
     def read_at(self, size: int, offset: int) -> bytes:
-        """Fewer than ``size`` bytes only at the end of the file."""
+        """Read ``size`` bytes at ``offset``; fewer only at the end of the file."""
         return b"".join(self._parts(size, offset))
 
     def _parts(self, size: int, offset: int) -> list[Data]:
         parts, stop = [], min(self.size, offset + size)
         while offset < stop:
             held = (*self._prefetched, *self._kept)
-            start, data = next((it for it in held if 0 <= offset - it[0] < len(it[1])), (0, b""))
+            start, data = next(
+                (part for part in held if 0 <= offset - part[0] < len(part[1])), (0, b"")
+            )
             if not data:
                 end = min(
                     (at for at, known in held if offset < at < stop <= at + len(known)),
@@ -177,11 +179,11 @@ class Cursor:
 def requests(ranges: Iterable[range]) -> list[range]:
     """Near ranges are joined, and long ones are divided."""
     joined: list[range] = []
-    for one in sorted(ranges, key=lambda it: it.start):
-        if joined and one.start <= joined[-1].stop + GAP_BYTES_MAX:
-            joined[-1] = range(joined[-1].start, max(joined[-1].stop, one.stop))
+    for byte_range in sorted(ranges, key=lambda span: span.start):
+        if joined and byte_range.start <= joined[-1].stop + GAP_BYTES_MAX:
+            joined[-1] = range(joined[-1].start, max(joined[-1].stop, byte_range.stop))
         else:
-            joined.append(one)
+            joined.append(byte_range)
     return [part for whole in joined for part in _divided(whole)]
 
 
@@ -192,6 +194,6 @@ def _divided(whole: range) -> list[range]:
 
 
 def _version(file: Any) -> Version:
-    """From the answer to the request that opened it."""
+    """An object's size and entity tag, from the response to the request that opened it."""
     tags = (value for key, value in file.metadata().items() if key.lower() == "etag")
     return Version(file.size(), next(tags, b"").decode().strip('"'))

@@ -22,7 +22,7 @@ _INT64_DIGITS: Final = range(10, 19)
 
 
 def is_short_decimal(kind: Any) -> bool:
-    """Whether it is a ``decimal128`` that Parquet stores in 64 bits."""
+    """Whether ``kind`` is a ``decimal128`` that Parquet stores in 64 bits."""
     return pa.types.is_decimal128(kind) and kind.precision in _INT64_DIGITS
 
 

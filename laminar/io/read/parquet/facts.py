@@ -59,7 +59,9 @@ def inspect_parquet(
         pieces = _parquet_pieces(metadata, source.size_bytes, ranged)
         if scan is not None:
             live_rows = Scanner(scan, metadata).live_rows
-            pieces = tuple(dataclasses.replace(it, rows=live_rows(it.index)) for it in pieces)
+            pieces = tuple(
+                dataclasses.replace(piece, rows=live_rows(piece.index)) for piece in pieces
+            )
         step = max(1, metadata.num_row_groups // SAMPLED_ROW_GROUPS)
         groups = [metadata.row_group(i) for i in range(0, metadata.num_row_groups, step)]
         read = set(schema.names)
@@ -70,7 +72,7 @@ def inspect_parquet(
             source,
             file.legacy_schema() if legacy else file.schema(read, sample=sample),
             pieces,
-            _parquet_row_bytes(pa.schema([one for one in schema if one.name in read]), groups)
+            _parquet_row_bytes(pa.schema([field for field in schema if field.name in read]), groups)
             + _repeated_bytes(opened, groups, read),
             _low_cardinality(schema, groups).difference(scan.renames if scan else ()),
             _largest_page(opened, metadata, read),
@@ -210,7 +212,7 @@ def _repeated_bytes(opened: InputFile, groups: list[Any], read: Collection[str])
     if repeated:
         if opened.remote:
             offsets = (chunk.dictionary_page_offset for chunk in repeated)
-            opened.remote.prefetch(range(it, it + HEADER_BYTES) for it in offsets)
+            opened.remote.prefetch(range(offset, offset + HEADER_BYTES) for offset in offsets)
         with opened.open() as file:
             for chunk in repeated:
                 header = page_header(file, chunk.dictionary_page_offset)

@@ -37,7 +37,11 @@ def for_sparse_copy(footer: bytes, file_bytes: int) -> bytes:
     """
     metadata = parsed(footer)
     groups = map(metadata.row_group, range(metadata.num_row_groups))
-    sizes = (it.column(at).total_compressed_size for it in groups for at in range(it.num_columns))
+    sizes = (
+        group.column(at).total_compressed_size
+        for group in groups
+        for at in range(group.num_columns)
+    )
     if len(MAGIC) + sum(sizes) + len(footer) == file_bytes:
         return footer
     return with_trailer(thrift.without_indexes(footer[:-TRAILER_BYTES]))

@@ -51,7 +51,7 @@ class ParquetInput:
 
     @property
     def is_standard(self) -> bool:
-        """Whether it has nothing on which readers differ, such as INT96 or a legacy calendar."""
+        """Whether the file has nothing on which readers differ, like INT96 or a legacy calendar."""
         is_julian = any(self._calendars.values()) or spark.JULIAN in (
             self.schema_arrow.metadata or {}
         )
@@ -156,9 +156,10 @@ class ParquetInput:
                 sizes[name] = len(values)
         chunks = map(self.metadata.row_group(group).column, range(self.metadata.num_columns))
         return bool(sizes) and any(
-            page_header(self._raw, it.dictionary_page_offset).values != sizes[it.path_in_schema]
-            for it in chunks
-            if it.path_in_schema in sizes and it.has_dictionary_page
+            page_header(self._raw, chunk.dictionary_page_offset).values
+            != sizes[chunk.path_in_schema]
+            for chunk in chunks
+            if chunk.path_in_schema in sizes and chunk.has_dictionary_page
         )
 
     def _scan(self, file: pq.ParquetFile, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
@@ -183,7 +184,9 @@ class ParquetInput:
                     f"{problem} and values outside the years 1677 to 2262; no 64-bit timestamp "
                     "holds both: round it to microseconds, or omit it with --select"
                 ) from error
-            if all(getattr(it.type, "unit", None) != "ns" for it in leaves([target.field(name)])):
+            if all(
+                getattr(leaf.type, "unit", None) != "ns" for leaf in leaves([target.field(name)])
+            ):
                 raise ColumnTypeError(f"{problem}, which {target.field(name).type} cannot hold")
             batch = batch.set_column(batch.schema.names.index(name), name, nanos[name])
         return batch

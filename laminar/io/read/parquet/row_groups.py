@@ -51,7 +51,9 @@ class RowGroupReader:
         scanner = split.scan and Scanner(split.scan, file.metadata)
         stored = stored_names(split.scan, file.schema_arrow)
         stored = {name: stored[name] for name in stored if name not in split.shadowed}
-        fields = [it.with_name(stored[it.name]) for it in self._logical if it.name in stored]
+        fields = [
+            field.with_name(stored[field.name]) for field in self._logical if field.name in stored
+        ]
         target = pa.schema(fields).with_metadata(self._logical.metadata)
         columns = file.schema_arrow.names
         if selectable(columns):
@@ -150,7 +152,7 @@ class RowGroupReader:
             )
             if not any(map(is_view, self._held.types)):
                 file.decode_directly(
-                    [it.name for it in self._held if pa.types.is_decimal64(it.type)]
+                    [field.name for field in self._held if pa.types.is_decimal64(field.type)]
                 )
             self._open = source, file
         return self._open
@@ -161,5 +163,5 @@ def simple_rows(data: bytes, wanted: Collection[str] | None) -> list[pa.RecordBa
     source: Any = pa.BufferReader(data)
     file = pq.ParquetFile(source, page_checksum_verification=True, pre_buffer=False)
     names = file.schema_arrow.names if wanted is not None else []
-    columns = [it for it in names if it in wanted] if wanted and selectable(names) else None
+    columns = [name for name in names if name in wanted] if wanted and selectable(names) else None
     return file.read(columns, use_threads=False).to_batches()

@@ -65,18 +65,20 @@ class DeltaVersion:
         """All files, or those of these names, each with the time at which it was written."""
         opened, table = self._table, self._name
         (schema, fields), metadata = self._columns(), opened.metadata()
-        if all(it in self._latest[0] for it in schema) and {*fields} <= {*self._latest[1]}:
+        if all(field in self._latest[0] for field in schema) and {*fields} <= {*self._latest[1]}:
             schema, fields = self._latest  # so that the commits before a new column have it too
         actions = pa.table(opened.get_add_actions(flatten=False))
         if not actions.num_rows:
             return
-        statistics = Statistics(actions, {it.name: it.stored_names[0] for it in fields})
+        statistics = Statistics(actions, {field.name: field.stored_names[0] for field in fields})
         vectors, partitions = _deletion_vectors(opened), metadata.partition_columns
         struct: Any = actions["partition"].combine_chunks() if partitions else None
-        texts = [pc.struct_field(struct, [it]).cast(pa.string()).to_pylist() for it in partitions]
+        texts = [
+            pc.struct_field(struct, [column]).cast(pa.string()).to_pylist() for column in partitions
+        ]
         root = unquote(opened.table_uri).rstrip("/")
         columns: Any = [
-            actions[it].to_pylist() for it in ("path", "size_bytes", "modification_time")
+            actions[column].to_pylist() for column in ("path", "size_bytes", "modification_time")
         ]
         for row, (path, size, written, *values) in enumerate(zip(*columns, *texts, strict=True)):
             name = file_name(table, path)

@@ -54,7 +54,7 @@ class DeltaLog:
         for number in range(self.latest[1], -1, -1) if names else ():
             if (actions := self._actions(number)) is None:  # so a checkpoint has the files
                 return [self.latest[0], number] if self._has_checkpoint(number) else self.latest
-            if any(self._name(it["add"]) in names for it in actions if "add" in it):
+            if any(self._name(action["add"]) in names for action in actions if "add" in action):
                 return [self.latest[0], number]
         return self.latest
 
@@ -110,7 +110,7 @@ class DeltaLog:
         return (canonical_name(name) if is_uri(name) else name).startswith(self._part)
 
     def _actions(self, number: int) -> list[dict[str, Any]] | None:
-        """None if the log lacks the commit."""
+        """The actions of a commit; None if the log lacks the commit."""
         if (file := self._commit_file(number)) is None:
             return None
         return [json.loads(line) for line in file.last(file.size).splitlines() if line.strip()]

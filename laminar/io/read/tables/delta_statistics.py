@@ -17,7 +17,7 @@ _TIE_BREAKERS: Final = f"\x7f\ufffd{_LAST_CHARACTER}"
 
 _MILLISECOND_US: Final = 1000
 _YEAR_1900_DAYS: Final = -25_567
-"""Before it, calendars and the offsets of time zones differ between writers."""
+"""Before 1900, calendars and the offsets of time zones differ between writers."""
 
 
 class Statistics:
@@ -28,7 +28,7 @@ class Statistics:
         self._columns: dict[str, list[tuple[Any, Any, bool]]] = {}
 
     def of(self, file: int, columns: Collection[str]) -> Ranges:
-        """Those of the file in this row of the actions."""
+        """The value ranges of ``columns`` for the file in row ``file`` of the actions."""
         for name in columns:
             if name not in self._columns:
                 self._columns[name] = self._ranges(name)

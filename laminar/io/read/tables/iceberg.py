@@ -147,7 +147,11 @@ class IcebergVersion:
         defaults = {name: field.initial_default for name, field in self._columns.items()}
         index, reader = _DeleteIndex(entries, specs), self._delete_files
         files = []
-        for entry in (it for it in entries if it.data_file.content == DataFileContent.DATA):
+        for entry in (
+            candidate
+            for candidate in entries
+            if candidate.data_file.content == DataFileContent.DATA
+        ):
             file, deletes = entry.data_file, index.of(entry)
             if file.file_format.name != "PARQUET":
                 raise InputError(
@@ -158,7 +162,7 @@ class IcebergVersion:
                 for place, part in enumerate(specs[file.spec_id].fields)
                 if isinstance(part.transform, IdentityTransform) and part.source_id in names
             }
-            paths = tuple(sorted(it.file_path for it in deletes))
+            paths = tuple(sorted(delete_file.file_path for delete_file in deletes))
             load = partial(reader.deleted, file, deletes)
             files.append(
                 SourceFile(
@@ -168,7 +172,9 @@ class IcebergVersion:
                     keys=(),
                     schema=self._schema,
                     fields=fields,
-                    fills=tuple(it for it in (defaults | identities).items() if it[1] is not None),
+                    fills=tuple(
+                        fill for fill in (defaults | identities).items() if fill[1] is not None
+                    ),
                     deletes=Deletes(paths, load) if deletes else None,
                     statistics=partial(self._ranges, file, identities),
                 )
@@ -180,9 +186,11 @@ class IcebergVersion:
         schemas = (*self.table.schemas().values(), self.table.schema())
         fields = {field.field_id: field for schema in schemas for field in schema.fields}
         return {
-            number: pa.field(it.name, schema_to_pyarrow(it.field_type, include_field_ids=False))
-            for number, it in fields.items()
-            if it.field_type.is_primitive
+            number: pa.field(
+                field.name, schema_to_pyarrow(field.field_type, include_field_ids=False)
+            )
+            for number, field in fields.items()
+            if field.field_type.is_primitive
         }
 
     def _ranges(self, file: Any, identities: Mapping[str, Any], columns: Collection[str]) -> Ranges:
@@ -226,17 +234,23 @@ class _DeleteIndex:
             if file.content == DataFileContent.POSITION_DELETES:
                 self._positions.add_delete_file(entry, file.partition)
             elif file.content == DataFileContent.EQUALITY_DELETES:
-                is_global = all(str(it.transform) == "void" for it in specs[file.spec_id].fields)
+                is_global = all(
+                    str(field.transform) == "void" for field in specs[file.spec_id].fields
+                )
                 place = None if is_global else (file.spec_id, file.partition)
                 self._equalities.setdefault(place, []).append(entry)
 
     def of(self, entry: Any) -> list[Any]:
         file, number = entry.data_file, entry.sequence_number or 0
         places = (None, (file.spec_id, file.partition)) if self._equalities else ()
-        candidates = chain.from_iterable(self._equalities.get(it, ()) for it in places)
+        candidates = chain.from_iterable(self._equalities.get(place, ()) for place in places)
         return [
             *self._positions.for_data_file(number, file, file.partition),
-            *(it.data_file for it in candidates if it.sequence_number > number),
+            *(
+                candidate.data_file
+                for candidate in candidates
+                if candidate.sequence_number > number
+            ),
         ]
 
 
@@ -262,7 +276,9 @@ def _manifests_of(_manifest_list: str, _table: Hashable) -> _Manifests:
 
 def entries_of(manifests: Iterable[Any], io: Any, *, with_removed: bool = False) -> list[Any]:
     """The entries of manifests, which are read side by side."""
-    read = side_by_side(lambda it: it.fetch_manifest_entry(io, not with_removed), manifests)
+    read = side_by_side(
+        lambda manifest: manifest.fetch_manifest_entry(io, not with_removed), manifests
+    )
     return list(chain.from_iterable(read))
 
 

@@ -91,7 +91,7 @@ def _after_prefix(prefix: str) -> Any:
 
 
 def _period_bounds(period: Any, first: Any, last: Any, kind: Any) -> tuple[Any, Any]:
-    """From the start of the ``first`` period since 1970 to the end of the ``last``."""
+    """The start of the ``first`` period since 1970, and the end of the ``last``."""
     unit = kind.unit if pa.types.is_timestamp(kind) else "D"
     if first <= 0:  # early writers rounded the periods before 1970 up
         first -= 1

@@ -33,7 +33,7 @@ from laminar.storage.cloud.request_threads import all_results
 KEY_ROWS: Final = 1 << 20
 IN_MEMORY_BYTES: Final = 1 << 20
 DOWNLOADS_AT_ONCE: Final = 4
-"""For each data file that is being inspected."""
+"""The most concurrent downloads for each data file that is being inspected."""
 
 _KEYS: Final = ""
 """Stands for the data file in the content of an equality delete file, which applies to any."""
@@ -145,15 +145,17 @@ class DeleteFiles:
         self, file: InputFile, ids: Sequence[int], data: SourceFile | None
     ) -> Iterator[pa.Table]:
         """The columns ``ids``, which are named by those numbers, in the table's types."""
-        kinds = {str(it): storage(self._columns[it].type) for it in ids}
+        kinds = {str(field_id): storage(self._columns[field_id].type) for field_id in ids}
         yield pa.schema(kinds).empty_table()
         with pq.ParquetFile(file.open(), page_checksum_verification=True, pre_buffer=False) as rows:
             mapped = {
-                name: str(it.id) for it in (data.fields if data else ()) for name in it.stored_names
+                name: str(field.id)
+                for field in (data.fields if data else ())
+                for name in field.stored_names
             }
             numbers = {
-                (tag(it, FIELD_ID) or b"").decode() or mapped.get(it.name): it.name
-                for it in rows.schema_arrow
+                (tag(field, FIELD_ID) or b"").decode() or mapped.get(field.name): field.name
+                for field in rows.schema_arrow
             }
             stored = {number: numbers[number] for number in kinds if number in numbers}
             if data is None and len(stored) < len(kinds):

@@ -31,7 +31,7 @@ class IcebergLog:
         self._name, self._part = table, part and os.path.join(part, "")
         self._opened = IcebergVersion(table)
         self._table = self._opened.table
-        self._snapshots = {it.snapshot_id: it for it in self._table.snapshots()}
+        self._snapshots = {listed.snapshot_id: listed for listed in self._table.snapshots()}
         self._head = self._table.current_snapshot()
         if until is not None and (until[1] is None or until[1] in self._snapshots):
             self._head = self._snapshots.get(until[1])
@@ -69,7 +69,7 @@ class IcebergLog:
         """See ``TableLog``."""
         real = set(map(os.path.realpath, names))
         for snapshot in reversed(self._following(self._version(None))) if names else ():
-            files = (plain_name(it.data_file.file_path) for it in self._own(snapshot))
+            files = (plain_name(entry.data_file.file_path) for entry in self._own(snapshot))
             if not real.isdisjoint(map(os.path.realpath, files)):
                 return self._version(snapshot)
         return self.latest
@@ -106,8 +106,12 @@ class IcebergLog:
     def _before(self, snapshot: Any, version: Version) -> Any:
         """The likely ancestor of a snapshot whose parent has expired; its files confirm that."""
         numbers = range(version[2], snapshot.sequence_number or 0)
-        earlier = (it for it in self._snapshots.values() if (it.sequence_number or 0) in numbers)
-        return max(earlier, key=lambda it: it.sequence_number, default=None)
+        earlier = (
+            candidate
+            for candidate in self._snapshots.values()
+            if (candidate.sequence_number or 0) in numbers
+        )
+        return max(earlier, key=lambda candidate: candidate.sequence_number, default=None)
 
     def _is_next(self, version: Version, snapshot: Any) -> bool:
         """Whether ``snapshot`` is a child of ``version``. An expiry may erase the parent's id."""
@@ -128,13 +132,13 @@ class IcebergLog:
         return version[1] is None and is_whole and summary.operation.value == "append"
 
     def _surviving(self, version: Version, snapshot: Any) -> tuple[list[Any], list[Any]]:
-        """Its entries up to ``version`` and after it, if rows were only appended."""
+        """The snapshot's entries up to ``version`` and after it, if rows were only appended."""
         old: list[Any] = []
         new: list[Any] = []
         for entry in self._entries(snapshot):
             is_old = version[1] is not None and _sequence_number(entry) <= version[2]
             (old if is_old else new).append(entry)
-        rows = sum(it.data_file.record_count for it in old if _is_data(it))
+        rows = sum(old_entry.data_file.record_count for old_entry in old if _is_data(old_entry))
         is_known = version[1] is None or bool(version[2])
         if not (
             is_known and rows == version[3] and (version[1] is None or all(map(_is_data, new)))
@@ -150,10 +154,10 @@ class IcebergLog:
         if operation == "replace":
             return tuple, ""
         is_change = operation != "append" and (
-            any(int((summary and summary[it]) or 0) for it in _REMOVALS)
+            any(int((summary and summary[counter]) or 0) for counter in _REMOVALS)
             or not all(
-                it.status == ManifestEntryStatus.ADDED and _is_data(it)
-                for it in self._own(snapshot)
+                entry.status == ManifestEntryStatus.ADDED and _is_data(entry)
+                for entry in self._own(snapshot)
             )
         )
         change = f"snapshot {snapshot.snapshot_id} ({operation})" * is_change
@@ -165,21 +169,28 @@ class IcebergLog:
     def _own(self, snapshot: Any) -> list[Any]:
         """The files that a snapshot adds or removes."""
         io, own = self._table.io, snapshot.snapshot_id
-        manifests = [it for it in snapshot.manifests(io) if it.added_snapshot_id in (own, None)]
+        manifests = [
+            manifest
+            for manifest in snapshot.manifests(io)
+            if manifest.added_snapshot_id in (own, None)
+        ]
         entries = entries_of(manifests, io, with_removed=True)
         return [
-            it
-            for it in entries
-            if it.snapshot_id == own and it.status != ManifestEntryStatus.EXISTING
+            entry
+            for entry in entries
+            if entry.snapshot_id == own and entry.status != ManifestEntryStatus.EXISTING
         ]
 
     def _files(self, entries: Iterable[Any]) -> list[SourceFile]:
         ordered = sorted(
-            entries, key=lambda it: (it.sequence_number or 0, natural_key(it.data_file.file_path))
+            entries,
+            key=lambda entry: (entry.sequence_number or 0, natural_key(entry.data_file.file_path)),
         )
         files = self._opened.files_of(ordered)
         return [
-            it for it in files if not self._part or canonical_name(it.name).startswith(self._part)
+            file
+            for file in files
+            if not self._part or canonical_name(file.name).startswith(self._part)
         ]
 
 

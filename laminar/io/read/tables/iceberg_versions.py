@@ -34,7 +34,9 @@ def current(
     it has every committed delete. Raises :class:`~laminar.errors.InputError` if it is unknown.
     """
     hint = hint and hint.strip()
-    versions = sorted((int(it[1]), it[0]) for it in map(_VERSION.fullmatch, names) if it)
+    versions = sorted(
+        (int(match[1]), match[0]) for match in map(_VERSION.fullmatch, names) if match
+    )
     newest = versions[-1][1]
     forms = (hint, *(f"{v}{hint}{gz}.metadata.json" for v in ("v", "") for gz in ("", ".gz")))
     hinted = next((name for name in forms if name and name in names), None)

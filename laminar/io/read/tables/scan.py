@@ -147,7 +147,7 @@ def _renamed(kind: Any, renames: Mapping[str, str], path: str) -> Any:
         return pa.struct([renamed_field(field, renames, prefix) for field in kind])
     paths = {name: f"{prefix}{index}" for index, name in enumerate(children(kind))}
     return map_children(
-        kind, lambda name, it: it.with_type(_renamed(it.type, renames, paths[name]))
+        kind, lambda name, child: child.with_type(_renamed(child.type, renames, paths[name]))
     )
 
 

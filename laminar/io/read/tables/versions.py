@@ -24,7 +24,7 @@ class TableVersion(Protocol):
     label: str
 
     def files(self) -> list[SourceFile]:
-        """Its data files; without any, one that stands for the empty table."""
+        """The version's data files, or one placeholder if the table is empty."""
 
     def grouped_files(self) -> list[SourceFile]:
         """Like :meth:`files`, but with a ``FileGroup`` for files whose listing can be spared."""

@@ -66,7 +66,7 @@ def options_for(
 def _first_untyped(text: Any) -> int:
     """Where the first sample starts that shows why the column is text."""
     starts = range(0, len(text), SAMPLE_ROWS // 2)
-    return next((it for it in starts if not _has_type(text[it : it + SAMPLE_ROWS])), 0)
+    return next((start for start in starts if not _has_type(text[start : start + SAMPLE_ROWS])), 0)
 
 
 def _example_row(text: Any) -> int:
@@ -134,7 +134,7 @@ def hints(found: Iterable[Mapping[str, Hint]], schema: pa.Schema) -> tuple[str, 
     ``schema`` is that of all files together.
     """
     columns: dict[str, list[str]] = {}
-    known = {name: hint for one in found for name, hint in one.items()}
+    known = {name: hint for file_hints in found for name, hint in file_hints.items()}
     for name in schema.names:
         if name in known and schema.field(name).type == pa.string():
             columns.setdefault(known[name].option, []).append(name)

@@ -37,14 +37,14 @@ def is_divisible(file: TextFile, options: CsvOptions) -> bool:
 def bytes_of(file: TextFile, piece: int, syntax: Syntax, columns: int) -> range:
     """Where a piece is. Raises :class:`~laminar.errors.InputError`."""
     with file.raw() as raw:
-        start, stop = (_boundary(file, raw, it, syntax, columns) for it in (piece - 1, piece))
+        start, stop = (_boundary(file, raw, index, syntax, columns) for index in (piece - 1, piece))
     if start > stop:
         raise file.error(1, "the file cannot be divided")
     return range(start, stop)
 
 
 def lines_before(file: TextFile, offset: int) -> int:
-    """This reads them, so it is meant for error messages."""
+    """Count the lines before a piece by reading them; meant for error messages."""
     lines, last = 0, b""
     with file.raw() as raw:
         while data := raw.read(min(file.block_bytes, offset - raw.tell())):
@@ -71,8 +71,10 @@ def _likely_start(window: bytes, first: int, syntax: Syntax, columns: int) -> in
     start = first
     for _ in range(SAMPLED_LINES_MAX):
         rest = window[start:]
-        records = [it.text for it in islice(syntax.records(Record(1, rest)), SAMPLED_RECORDS)]
-        widths = {syntax.width(it) for it in records if columns == 1 or it.strip()}
+        records = [
+            record.text for record in islice(syntax.records(Record(1, rest)), SAMPLED_RECORDS)
+        ]
+        widths = {syntax.width(record) for record in records if columns == 1 or record.strip()}
         is_whole = len(records) == SAMPLED_RECORDS
         if widths == {columns} and (is_whole or syntax.is_unfinished(rest, sum(map(len, records)))):
             return start

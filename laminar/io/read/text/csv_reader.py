@@ -101,7 +101,7 @@ class CsvReader:
         detect = options.trim is None and not self._file.rules.legacy
         syntax = self._dialect(trim=detect or bool(options.trim))
         file = replace(self._file, block_bytes=HEAD_BYTES, on_bad_row=None)
-        head = next((one for one in self._blocks(file, syntax) if one.text.strip()), None)
+        head = next((block for block in self._blocks(file, syntax) if block.text.strip()), None)
         if head is None:
             raise EmptyFileError(f"{file.name}: the file is empty and has no header")
         filled = (record for record in syntax.records(head) if record.text.strip())
@@ -245,8 +245,10 @@ class CsvReader:
             ),
         )
         arrays = [
-            self.types.declared(name, one.chunk(0) if one.num_chunks == 1 else one.combine_chunks())
-            for name, one in zip(table.column_names, table.columns, strict=True)
+            self.types.declared(
+                name, column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+            )
+            for name, column in zip(table.column_names, table.columns, strict=True)
         ]
         return pa.RecordBatch.from_arrays(arrays, names=table.column_names)
 
@@ -274,7 +276,7 @@ def _numbered(names: list[str]) -> list[str]:
     for name in names:
         if name in suffixes:
             numbered = (f"{name}_{number}" for number in suffixes[name])
-            unique.append(next(it for it in numbered if it not in taken))
+            unique.append(next(candidate for candidate in numbered if candidate not in taken))
             taken.add(unique[-1])
         else:
             suffixes[name] = count(1)

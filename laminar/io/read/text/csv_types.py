@@ -189,7 +189,7 @@ class ColumnTypes:
                 plain = pc.replace_substring_regex(plain, *OTHER_FORMS[kind])
             return convert(_respelled(plain, kind), kind)
         except pa.ArrowInvalid as error:
-            message = _WITH_POINT.sub(lambda it: it[0].translate(_AS_IN_THE_FILE), str(error))
+            message = _WITH_POINT.sub(lambda match: match[0].translate(_AS_IN_THE_FILE), str(error))
             raise pa.ArrowInvalid(f"cannot convert column {name!r} to {kind}: {message}") from error
 
     def _plain(self, text: Any) -> Any:

@@ -16,7 +16,7 @@ PLACES_MAX: Final = 6
 """Arrow prints a decimal with more places in scientific notation."""
 
 _TIMESTAMP_LENGTHS: Final = (19, 23, 26)
-"""With seconds, milliseconds and microseconds."""
+"""The text lengths of timestamps with seconds, milliseconds and microseconds."""
 
 
 def usual_values(text: Any, kind: Any) -> Any | None:
@@ -73,7 +73,7 @@ def _moments(text: Any, kind: Any) -> Any | None:
     values = text.cast(kind)
     if pa.types.is_timestamp(kind):
         lengths = compute.binary_length(text).unique().drop_null().to_pylist()
-        if not {it - bool(kind.tz) for it in lengths} <= {*_TIMESTAMP_LENGTHS}:
+        if not {length - bool(kind.tz) for length in lengths} <= {*_TIMESTAMP_LENGTHS}:
             return None
         if kind.tz and compute.ends_with(text, "Z").false_count:
             return None

@@ -37,7 +37,7 @@ class Loss(IntEnum):
 
     NONE = 0
     LAST_DIGIT = 1
-    """It looks like a double whose last digit is off, as some JSON libraries print them."""
+    """The number looks like a double whose last digit is off, as some JSON libraries print."""
     DIGITS = 2
 
 
@@ -66,7 +66,7 @@ class Precision:
     @property
     def needs_digits(self) -> bool:
         """Whether a field should be a decimal."""
-        return any(it.loss is Loss.DIGITS for it in self.lost.values())
+        return any(rounding.loss is Loss.DIGITS for rounding in self.lost.values())
 
     def observe(self, text: bytes, table: pa.Table, *, measure: bool) -> None:
         """Add the lines ``text``, which were parsed as ``table``."""
@@ -125,7 +125,7 @@ def decimal_types(
 
 def float_paths(schema: pa.Schema) -> set[FieldPath]:
     """The floating-point fields, at any depth."""
-    return {path for path, it in walk(schema) if pa.types.is_floating(it.type)}
+    return {path for path, column in walk(schema) if pa.types.is_floating(column.type)}
 
 
 def losses(
@@ -212,12 +212,12 @@ def _arrays(table: pa.Table, paths: Collection[FieldPath]) -> Iterator[tuple[Fie
 def _is_large(array: Any) -> bool:
     """Whether a double may have rounded an integer of this magnitude."""
     extremes: Any = pc.min_max(array)
-    return any(abs(it.as_py() or 0) >= FLOAT_INTEGER_MAX for it in extremes.values())
+    return any(abs(extreme.as_py() or 0) >= FLOAT_INTEGER_MAX for extreme in extremes.values())
 
 
 def _large_integers(table: pa.Table) -> Iterator[tuple[FieldPath, Lost]]:
     """Integers that would be rounded if other rows made their field a float."""
-    integers = {path for path, it in walk(table.schema) if pa.types.is_int64(it.type)}
+    integers = {path for path, column in walk(table.schema) if pa.types.is_int64(column.type)}
     for path, array in _arrays(table, integers):
         if _is_large(array):
             doubles = array.cast(pa.float64(), safe=False)

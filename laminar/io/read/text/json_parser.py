@@ -96,18 +96,22 @@ def parse_with_arrow(text: bytes, schema: pa.Schema | None, unexpected: Unexpect
 
 def _column(values: list[Any], kind: Any, path: str, unexpected: Unexpected) -> Any:
     """The values of one field as an array of type ``kind``, which is inferred if None."""
-    found = [_KINDS[it] for it in dict.fromkeys(map(type, values)) if it in _KINDS]
+    found = [
+        _KINDS[python_type]
+        for python_type in dict.fromkeys(map(type, values))
+        if python_type in _KINDS
+    ]
     if kind is not None and pa.types.is_decimal(kind) and found == ["number"]:
         return pa.array(values, pa.string()).cast(kind)  # Arrow refuses integers past 64 bits
     if kind is not None and not _json_kind(kind):
         # Other files gave the field a type such as decimal or timestamp, which Arrow parses.
-        lines = "".join(f'{{"value":{encoded(it)}}}\n' for it in values or [None]).encode()
+        lines = "".join(f'{{"value":{encoded(value)}}}\n' for value in values or [None]).encode()
         parsed = parse_with_arrow(lines, pa.schema({"value": kind}), unexpected)
         return parsed[0].combine_chunks()[: len(values)]
     if not found:
         return pa.nulls(len(values), kind)
     expected = found[0] if kind is None else _json_kind(kind)
-    if other := next((it for it in found if it != expected), None):
+    if other := next((json_kind for json_kind in found if json_kind != expected), None):
         raise ValueError(f"JSON parse error: Column({path}) changed from {expected} to {other}")
     if expected == "object":
         return _struct(values, kind, path, unexpected)
@@ -148,7 +152,9 @@ def _struct(objects: list[Any], kind: Any, path: str, unexpected: Unexpected) ->
                 raise ValueError(f"JSON parse error: Column({path}/{name}) was specified twice")
             columns[name][row] = value
     if not columns:
-        return pa.array([None if it is None else {} for it in objects], pa.struct([]))
+        return pa.array(
+            [None if json_object is None else {} for json_object in objects], pa.struct([])
+        )
     rows = range(len(objects))
     arrays = [
         _column(list(map(values.get, rows)), known.get(name), f"{path}/{name}", unexpected)
@@ -176,7 +182,9 @@ def encoded(value: Any) -> str:
     """A decoded value as JSON text, with each :class:`Number` as it was written."""
     value = tuple(value.items()) if isinstance(value, dict) else value
     if isinstance(value, tuple):
-        return "{" + ",".join(f"{json.dumps(name)}:{encoded(it)}" for name, it in value) + "}"
+        return (
+            "{" + ",".join(f"{json.dumps(name)}:{encoded(member)}" for name, member in value) + "}"
+        )
     if isinstance(value, list):
         return "[" + ",".join(map(encoded, value)) + "]"
     return value if isinstance(value, Number) else json.dumps(value)

@@ -209,7 +209,7 @@ class JsonReader:
         if self._exact:
             given = self._exact_schema
             found = pa.schema(
-                given.field(it.name) if it.name in self._exact else it for it in found
+                given.field(field.name) if field.name in self._exact else field for field in found
             )
         schema = pa.unify_schemas([self.schema, found], promote_options="permissive")
         if schema != self.schema:
@@ -282,7 +282,7 @@ class JsonReader:
         self._reject(record, cause)
         if self._file.rules.since_0_4:
             votes = json_types.votes_in_text(record.text).items()
-            self.votes.update({it: count for it, count in votes if self._is_wanted(it[0][0])})
+            self.votes.update({vote: count for vote, count in votes if self._is_wanted(vote[0][0])})
 
     def _reject_type(self, record: Record, cause: str) -> None:
         if self._file.on_bad_row is None:
@@ -336,7 +336,9 @@ def _empty_as_null(value: Any, kind: Any) -> Any:
     """Replace ``{}`` wherever the type is null."""
     if isinstance(value, dict) and pa.types.is_struct(kind):
         known = (field for field in kind if field.name in value)
-        return value | {it.name: _empty_as_null(value[it.name], it.type) for it in known}
+        return value | {
+            field.name: _empty_as_null(value[field.name], field.type) for field in known
+        }
     if isinstance(value, list) and pa.types.is_list(kind):
         return [_empty_as_null(item, kind.value_type) for item in value]
     return None if value == {} and pa.types.is_null(kind) else value
@@ -349,5 +351,7 @@ def replace_types(kind: Any, matches: Callable[[Any], bool], other: pa.DataType)
     if pa.types.is_list(kind):
         return pa.list_(replace_types(kind.value_type, matches, other))
     if pa.types.is_struct(kind):
-        return pa.struct([it.with_type(replace_types(it.type, matches, other)) for it in kind])
+        return pa.struct(
+            [field.with_type(replace_types(field.type, matches, other)) for field in kind]
+        )
     return kind

@@ -71,13 +71,13 @@ def coerced(value: Any, kind: pa.DataType) -> Any:
 
 
 def votes_in(table: pa.Table) -> Votes:
-    """Those of parsed rows."""
+    """Count the kinds of JSON value that each field has in parsed rows."""
 
     def visit(path: FieldPath, array: Any) -> Iterator[tuple[tuple[FieldPath, str], int]]:
         if kind := _kind_of(array.type):
             yield (path, kind), len(array) - array.null_count
         # Arrow's lists of nulls are corrupt, and must not be touched.
-        if any(_kind_of(it.type) for it in children(array.type).values()):
+        if any(_kind_of(field.type) for field in children(array.type).values()):
             for name, child in zip(children(array.type), child_arrays(array), strict=True):
                 yield from visit((*path, name), child)
 
@@ -89,7 +89,7 @@ def votes_in(table: pa.Table) -> Votes:
 
 
 def votes_in_text(line: bytes) -> Votes:
-    """Those of a valid line that the parser has refused."""
+    """Count the kinds of JSON value per field in a valid line that the parser has refused."""
 
     def visit(path: FieldPath, value: Any) -> Iterator[tuple[FieldPath, str]]:
         if path and value is not None:
@@ -99,7 +99,9 @@ def votes_in_text(line: bytes) -> Votes:
         for item in value if isinstance(value, list) else ():
             yield from visit((*path, "element"), item)
 
-    return Counter(it for row, _ in objects_in(line.decode(), VERBATIM) for it in visit((), row))
+    return Counter(
+        vote for row, _ in objects_in(line.decode(), VERBATIM) for vote in visit((), row)
+    )
 
 
 def majorities(files: Iterable[Votes]) -> dict[FieldPath, str]:
@@ -109,7 +111,9 @@ def majorities(files: Iterable[Votes]) -> dict[FieldPath, str]:
         total.update(votes)
     kinds: dict[FieldPath, list[str]] = {}
     for kind in _KINDS.values():
-        for path in (path for (path, it), count in total.items() if count and it == kind):
+        for path in (
+            path for (path, voted_kind), count in total.items() if count and voted_kind == kind
+        ):
             kinds.setdefault(path, []).append(kind)
     return {
         path: max(found, key=lambda kind: total[path, kind])
@@ -119,7 +123,7 @@ def majorities(files: Iterable[Votes]) -> dict[FieldPath, str]:
 
 
 def nested_kinds(stored: Mapping[str, pa.DataType]) -> dict[FieldPath, str]:
-    """Those of the columns that are structs or lists where the rows go."""
+    """The JSON kinds of the columns that are structs or lists at the rows' destination."""
     return {
         (name,): "array" if is_list(kind) else "object"
         for name, kind in stored.items()

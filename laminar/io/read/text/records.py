@@ -59,7 +59,7 @@ class TextFile:
     opened: InputFile | None = None
     """Saves the requests that open a remote file again."""
     lines_before: Callable[[], int] = int
-    """Those that precede line 1, if only a part of the file is read."""
+    """Counts the lines that precede line 1, if only a part of the file is read."""
 
     @property
     def compression(self) -> str | None:

@@ -54,11 +54,11 @@ class _CsvScan:
     @property
     def is_final(self) -> bool:
         """A single candidate stays, and the reader checks the values of a declared type."""
-        return all(it and len(it) == 1 for it in self.types)
+        return all(column_types and len(column_types) == 1 for column_types in self.types)
 
     def add(self, batch: pa.RecordBatch, columns: ColumnTypes) -> None:
-        each = zip(batch.schema.names, batch.columns, self.types, strict=True)
-        self.types = [columns.fitting(*it) for it in each]
+        per_column = zip(batch.schema.names, batch.columns, self.types, strict=True)
+        self.types = [columns.fitting(*arguments) for arguments in per_column]
         self.rows, self.size_bytes = self.rows + len(batch), self.size_bytes + batch.nbytes
 
 
@@ -89,7 +89,7 @@ def inspect_csv(
             break
     best = [kinds[0] if kinds else pa.string() for kinds in scan.types]
     schema = pa.schema(
-        zip(names, [pa.float64() if it == ANY_NUMBER else it for it in best], strict=True)
+        zip(names, [pa.float64() if kind == ANY_NUMBER else kind for kind in best], strict=True)
     )
     return FileFacts(
         source,
@@ -118,9 +118,11 @@ def _exact_in_csv(
         skipping = replace(file, on_bad_row=file.on_bad_row and (lambda *_: None))
         reader = CsvReader(skipping, options)
         if batch := next(reader.batches(), None):
-            for name in [it for it in reader.names if given.get(it) == pa.date32()]:
+            for name in [column for column in reader.names if given.get(column) == pa.date32()]:
                 types = reader.types.fitting(name, batch[name]) or ()
-                if pa.date32() not in types and any(it in types for it in DATE_ORDERS.values()):
+                if pa.date32() not in types and any(
+                    date_type in types for date_type in DATE_ORDERS.values()
+                ):
                     del given[name]
     return given
 
@@ -148,7 +150,9 @@ def _types_of_pieces(
             found = list(threads.map(scanned, pieces))
         except InputError:
             return None
-    common = candidates((str(at), it) for types in found for at, it in enumerate(types))
+    common = candidates(
+        (str(at), column_types) for types in found for at, column_types in enumerate(types)
+    )
     return list(common.values())
 
 
@@ -184,7 +188,9 @@ def inspect_json(
             break
     if not rows:
         raise EmptyFileError(f"{source.name}: the file has no JSON objects")
-    found = pa.schema(it.with_type(given.get(it.name, it.type)) for it in reader.schema)
+    found = pa.schema(
+        column.with_type(given.get(column.name, column.type)) for column in reader.schema
+    )
     if not (schema := found).names and wanted is None:
         raise InputError(
             f"{source.name}: its JSON objects have no fields: remove it from the input"

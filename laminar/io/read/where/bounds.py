@@ -30,40 +30,48 @@ class Bounds(NamedTuple):
     low: Any
     high: Any
     nulls: Any
-    """Whether it may have nulls."""
+    """Whether each piece may have nulls."""
     is_constant: bool
     """Whether each piece has only the value ``low``, which may be null."""
 
 
 def bounds_of(field: pa.Field[Any], pieces: Sequence[Known]) -> Bounds:
-    """Those of a column, in its type."""
+    """The bounds of a column in each piece, in the column's type."""
     name, kind = field.name, field.type
-    keys = [dict(it) for _, it in pieces]
-    if all(name in it for it in keys):
+    keys = [dict(folder_values) for _, folder_values in pieces]
+    if all(name in folder_values for folder_values in keys):
         try:
-            known = {text: hive.column(text, kind, 1) for text in {it[name] for it in keys}}
+            known = {
+                text: hive.column(text, kind, 1)
+                for text in {folder_values[name] for folder_values in keys}
+            }
         except pa.ArrowException:
             pass  # reading reports it
         else:
-            values = pa.concat_arrays([known[it[name]] for it in keys])
+            values = pa.concat_arrays([known[folder_values[name]] for folder_values in keys])
             return Bounds(values, values, values.is_null(), True)
     ranges = [
-        _UNKNOWN if name in own or not is_ordered(kind) else it.get(name, _UNKNOWN)
-        for (it, _), own in zip(pieces, keys, strict=True)
+        _UNKNOWN if name in own or not is_ordered(kind) else statistics.get(name, _UNKNOWN)
+        for (statistics, _), own in zip(pieces, keys, strict=True)
     ]
-    nulls = pa.array([it[2] for it in ranges], pa.bool_())
+    nulls = pa.array([value_range[2] for value_range in ranges], pa.bool_())
     if not is_ordered(kind):
-        nulls = pa.array([it.get(name, _UNKNOWN)[2] or name in dict(own) for it, own in pieces])
+        nulls = pa.array(
+            [statistics.get(name, _UNKNOWN)[2] or name in dict(own) for statistics, own in pieces]
+        )
         return Bounds(pa.nulls(len(pieces), kind), pa.nulls(len(pieces), kind), nulls, False)
     plain = pa.string() if is_text(kind) else kind
-    low, high = (pa.array([_converted(it[n], plain) for it in ranges], plain) for n in (0, 1))
+    low, high = (
+        pa.array([_converted(value_range[n], plain) for value_range in ranges], plain)
+        for n in (0, 1)
+    )
     single = pc.and_not(pc.equal(low, high), nulls).true_count
-    is_constant = single + sum(it is ALL_NULL for it in ranges) == len(pieces)
+    is_constant = single + sum(value_range is ALL_NULL for value_range in ranges) == len(pieces)
     return Bounds(low.cast(kind), high.cast(kind), nulls, is_constant)
 
 
 def is_ordered(kind: pa.DataType) -> bool:
-    """Whether its bounds are used. Floats are not: NaN is greater than the recorded maximum."""
+    """Whether bounds of this type are used. Not for floats: NaN exceeds the recorded maximum."""
     types = pa.types
     simple = is_text(kind) or kind in (pa.date32(), pa.bool_())
     return simple or types.is_integer(kind) or types.is_timestamp(kind) or types.is_decimal128(kind)
@@ -87,8 +95,12 @@ def holds_only(group: Any, name: str, kind: pa.DataType, value: str | None) -> b
     """Whether the statistics of a row group show that a column has only a folder's value."""
     if value is None:
         chunks = map(group.column, range(group.num_columns))
-        known = [it.statistics for it in chunks if it.path_in_schema == name and it.is_stats_set]
-        return any(it.has_null_count and it.null_count == group.num_rows for it in known)
+        known = [
+            chunk.statistics
+            for chunk in chunks
+            if chunk.path_in_schema == name and chunk.is_stats_set
+        ]
+        return any(stats.has_null_count and stats.null_count == group.num_rows for stats in known)
     low, high, nulls = ranges_of(group, [name]).get(name, _UNKNOWN)
     try:
         wanted = hive.column(value, kind, 1)[0]
@@ -98,7 +110,7 @@ def holds_only(group: Any, name: str, kind: pa.DataType, value: str | None) -> b
 
 
 def _bounds(known: Any) -> tuple[Any, Any] | None:
-    """From the raw values: Python's dates have a smaller range than Parquet's."""
+    """Decode bounds from the raw values: Python's dates have a smaller range than Parquet's."""
     logical = json.loads(known.logical_type.to_json())
     raw = known.min_raw, known.max_raw
     kind: Any = {"Date": pa.date32(), "String": pa.binary()}.get(logical["Type"])
@@ -108,8 +120,11 @@ def _bounds(known: Any) -> tuple[Any, Any] | None:
     if kind is not None:
         return pa.scalar(raw[0], kind), pa.scalar(raw[1], kind)
     if logical["Type"] == "Decimal":
-        unscaled = (int.from_bytes(it, signed=True) if isinstance(it, bytes) else it for it in raw)
-        low, high = (Decimal(f"{it}E{-logical['scale']}") for it in unscaled)
+        unscaled = (
+            int.from_bytes(bound, signed=True) if isinstance(bound, bytes) else bound
+            for bound in raw
+        )
+        low, high = (Decimal(f"{bound}E{-logical['scale']}") for bound in unscaled)
         return low, high
     exact = known.physical_type in ("INT32", "INT64", "BOOLEAN")
     return (known.min, known.max) if exact and logical["Type"] in ("Int", "None") else None

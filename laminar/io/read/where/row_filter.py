@@ -108,7 +108,9 @@ class RowFilter:
         if found != pa.bool_():
             raise SqlError(f"expected a boolean condition, got {found}")
         # DuckDB converts a string literal only when it meets a row.
-        if literals := [engine.render(it) for it in descendants(tree) if self._parses_text(it)]:
+        if literals := [
+            engine.render(node) for node in descendants(tree) if self._parses_text(node)
+        ]:
             nulls = pa.table({field.name: pa.nulls(1, field.type) for field in self._schema})
             engine.evaluate(f"[{', '.join(literals)}]", nulls)
         return engine, tree
@@ -132,8 +134,8 @@ class RowFilter:
 
 def likely_matches(where: str, schema: pa.Schema, pieces: Sequence[Known]) -> set[int]:
     """A guess at :meth:`RowFilter.possible` from the types of only some columns."""
-    fields = [it for it in schema if it.name in columns_in(where)]
-    if known := pa.schema([(it.name, _plain_type(it.type)) for it in fields]):
+    fields = [field for field in schema if field.name in columns_in(where)]
+    if known := pa.schema([(field.name, _plain_type(field.type)) for field in fields]):
         with suppress(SqlError):
             engine = Engine(time_zone(known))
             return Pruner(engine, known, pieces).possible(engine.parse(where))
@@ -166,7 +168,11 @@ def columns_in(where: str | None) -> tuple[str, ...]:
 
 def _check_pure(where: str, tree: Node, engine: Engine) -> None:
     nodes = list(descendants(tree))
-    impure = engine.impure_functions() if any("function_name" in it for it in nodes) else set()
+    impure = (
+        engine.impure_functions()
+        if any("function_name" in tree_node for tree_node in nodes)
+        else set()
+    )
     for node in nodes:
         function = node.get("function_name", "").lower()
         name = _IMPURE_SYNTAX.get(node["class"]) or function or column_name(node) or ""
