@@ -1,0 +1,34 @@
+"""The etcd client recognises by an error's text that it needs a new token, or none."""
+
+from random import Random
+
+import pytest
+
+from laminar.cluster.etcd.client import EtcdClient
+from laminar.cluster.etcd.messages import text
+from laminar.cluster.etcd.statistics import EtcdCounters
+from laminar.config import EtcdConfig
+from tests import etcd_server
+
+pytestmark = etcd_server.missing
+
+
+@pytest.fixture
+def etcd(tmp_path):
+    server = etcd_server.EtcdServer(tmp_path)
+    yield server
+    server.kill()
+
+
+async def test_a_client_outlasts_enabling_authentication_and_losing_its_token(etcd):
+    config = EtcdConfig(endpoints=(etcd.endpoint,), username="root", password="secret")
+    user = {"name": "root", "password": "secret"}
+    key = {"key": text(b"key")}
+    async with EtcdClient(config, None, Random(0), EtcdCounters()) as client:
+        await client.call("auth/user/add", user)  # "authentication is not enabled"
+        await client.call("auth/user/grant", {"user": "root", "role": "root"})
+        await client.call("auth/enable", {})
+        await client.call("kv/put", key)  # "user name is empty"
+        await client.call("auth/user/changepw", user)
+        response = await client.call("kv/range", key)  # "invalid auth token"
+    assert response["count"] == "1"
