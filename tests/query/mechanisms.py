@@ -11,6 +11,7 @@ from laminar.query import planning
 from laminar.query.plan import key_filters, properties, stages
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan.join_costs import JoinCosts, StageScope
 from laminar.query.plan.operators import Operator, Read
 from laminar.query.tasks import binding
 from laminar.query.worker.feeds import Fetch
@@ -24,10 +25,10 @@ def with_filters(monkeypatch, *, bloom, broadcasts=False):
 
     monkeypatch.setattr(stages, "can_filter", is_allowed)
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
-    monkeypatch.setattr(stages.StagePlanner, "_is_worth_sending", lambda *_, **__: not bloom)
-    monkeypatch.setattr(stages.StagePlanner, "_is_worth_a_bloom_filter", lambda *_: bloom)
+    monkeypatch.setattr(JoinCosts, "is_worth_a_broadcast", lambda *_, **__: not bloom)
+    monkeypatch.setattr(JoinCosts, "is_worth_a_bloom_filter", lambda *_: bloom)
     if not broadcasts:
-        monkeypatch.setattr(stages._Scope, "can_absorb", lambda *_: False)
+        monkeypatch.setattr(StageScope, "can_absorb", lambda *_: False)
 
 
 def with_merged_outputs(monkeypatch):

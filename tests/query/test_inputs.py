@@ -14,7 +14,7 @@ from deltalake import DeltaTable, write_deltalake
 
 from laminar.query.plan import operators
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.scans import file_groups, scanned_columns
+from laminar.query.plan.scans import leaf_partitions, scanned_columns
 from tests.io.test_input_options import read
 from tests.query.workers import assert_same, run
 from tests.storage import moto_server
@@ -65,7 +65,7 @@ def write_arrow(rows, path):
         file.write(rows)
 
 
-def single(rows, **options):
+def single_file(rows, **options):
     return lambda folder: pq.write_table(rows, folder / "0.parquet", **options)
 
 
@@ -78,7 +78,7 @@ def delta(folder):
     DeltaTable(folder).delete("id < 4")
 
 
-def widened(folder):
+def mixed_integer_widths(folder):
     pq.write_table(ROWS, folder / "0.parquet")
     pq.write_table(ROWS.set_column(0, "id", ROWS["id"].cast("int32")), folder / "1.parquet")
 
@@ -91,12 +91,15 @@ def pandas_index(folder):
 INPUTS = {
     "parquet": (in_parts(pq.write_table, "parquet"), True),
     "parquet folders": (in_parts(pq.write_table, "parquet", folders=True), True),
-    "types": (single(TYPES), True),
+    "types": (single_file(TYPES), True),
     "delta": (delta, True),
-    "other types": (single(OTHER_TYPES), False),
-    "int96": (single(TYPES.select(["id", "moment"]), use_deprecated_int96_timestamps=True), False),
+    "other types": (single_file(OTHER_TYPES), False),
+    "int96": (
+        single_file(TYPES.select(["id", "moment"]), use_deprecated_int96_timestamps=True),
+        False,
+    ),
     "null folder": (null_folder, False),
-    "widened": (widened, False),
+    "widened": (mixed_integer_widths, False),
     "pandas index": (pandas_index, False),
     "csv": (in_parts(pcsv.write_csv, "csv"), False),
     "csv folders": (in_parts(pcsv.write_csv, "csv", folders=True), False),
@@ -105,9 +108,11 @@ INPUTS = {
 }
 
 
-def scans(outcome):
-    nodes = [node for stage in outcome.stages for node in operators.walk(stage.plan)]
-    return [node for node in nodes if getattr(node, "kind", None) in operators.FILE_SCANS]
+def file_scans(outcome):
+    nodes = []
+    for stage in outcome.stages:
+        nodes += operators.walk_operators(stage.plan)
+    return [node for node in nodes if node.kind in operators.FILE_SCANS]
 
 
 @pytest.mark.parametrize("name", INPUTS)
@@ -119,18 +124,21 @@ def test_a_table_has_the_values_that_a_shuffle_reads(name, tmp_path):
     outcome = run("select * from t order by id", {"t": tmp_path}, workers=2)
     assert outcome.table.schema.names == expected.schema.names
     assert_same(outcome.table, expected, ordered=False)
-    assert [scan.kind is Kind.PARQUET_SCAN for scan in scans(outcome)] == [is_plain]
+    assert [scan.kind is Kind.PARQUET_SCAN for scan in file_scans(outcome)] == [is_plain]
     last = expected.schema.names[-1]
     counts = run(f'select count(*), count("{last}") from t', {"t": tmp_path}, workers=2).table
-    assert [it[0].as_py() for it in counts] == [len(expected), len(expected[last].drop_null())]
+    assert [count[0].as_py() for count in counts] == [
+        len(expected),
+        len(expected[last].drop_null()),
+    ]
 
 
 def test_datafusion_prunes_columns_and_folders(tmp_path):
     INPUTS["parquet folders"][0](tmp_path)
     outcome = run("select sum(id) from t where part > 2", {"t": tmp_path})
-    [scan] = scans(outcome)
+    [scan] = file_scans(outcome)
     assert outcome.table.column(0).to_pylist() == [sum(range(2, 30, 3))]
-    assert (len(file_groups(scan)), scanned_columns(scan)) == (1, ["id"])
+    assert (leaf_partitions(scan), scanned_columns(scan)) == (1, ["id"])
 
 
 def test_sorted_row_groups_do_not_make_a_sorted_file(tmp_path):
@@ -144,10 +152,8 @@ def test_a_folder_value_is_found_in_any_spelling(tmp_path):
     (tmp_path / "month=01").mkdir()
     pq.write_table(ROWS, tmp_path / "month=01" / "0.parquet")
     types = {"t": {"month": "int64"}}
-    assert (
-        len(run("select id from t where month = 1", {"t": tmp_path}, folder_types=types).table)
-        == 30
-    )
+    outcome = run("select id from t where month = 1", {"t": tmp_path}, folder_types=types)
+    assert len(outcome.table) == 30
 
 
 def test_input_options_apply_before_the_query(tmp_path):
@@ -173,7 +179,7 @@ def test_datafusion_scans_plain_parquet_in_s3(tmp_path, monkeypatch):
             "with recursive r(n) as (select sum(id) from t union select 0 from r) select * from r"
         )
         assert sorted(run(recursive, inputs).table["n"].to_pylist()) == [0, 870]
-    assert [scan.kind for scan in scans(outcome)] == [Kind.PARQUET_SCAN]
+    assert [scan.kind for scan in file_scans(outcome)] == [Kind.PARQUET_SCAN]
     assert outcome.table.sort_by("d").to_pydict() == {
         "d": ["2024-01-01", "2024-01-02"],
         "s": [57, 57],

@@ -1,1 +1,8 @@
-"""The inputs of a query: which of their files and row groups it needs, and how tasks get them."""
+"""The input tables of a query: which files and row groups it needs, and how DataFusion reads them.
+
+- ``choosing``: lists the inputs, and chooses the files to open.
+- ``pruning``: skips files and row groups by their statistics and partition values.
+- ``predicates``: rewrites a condition on rows into a condition on statistics, for ``pruning``.
+- ``tables``: describes an input, and registers it with DataFusion.
+- ``plain_parquet``: decides whether DataFusion's own Parquet scan can read a table.
+"""

@@ -1,7 +1,8 @@
-"""Chooses the files of an input that a query needs, before any other is opened.
+"""Chooses the files of each input that a query needs, so that the others are never opened.
 
 A query cannot be planned without the columns of its inputs, so it is first planned with one sample
-of each. That plan shows the conditions on every scan, and with them the files to open.
+of each input. That plan shows the conditions on every scan, which select the files to open. With
+``WHERE day = '2026-01-01'``, for example, only the files of that partition are chosen.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import compress
-from typing import Any, Final
+from typing import Final
 
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.input_schema import Stored
@@ -21,119 +22,150 @@ from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.selection import can_prune, groups_in, known_of
 from laminar.io.read.sources import SourceFile
 from laminar.query.engine import Engine
-from laminar.query.inputs.pruning import possible
+from laminar.query.inputs.pruning import Pruning, prune
 from laminar.query.inputs.tables import Table
 from laminar.query.job import SqlJob
 from laminar.query.plan.demands import Demand
 
+# A search in the SQL text can only show what a query lacks: a match may be a name or a literal.
 _CLOCK: Final = re.compile(r"\b(now|today|current_\w+|localtime\w*)\b")
-_FILTERS: Final = re.compile(r"\b(where|join|having|qualify|intersect)\b")
-_LIMITS: Final = re.compile(r"\b(limit|fetch)\b")
-_ORDERS: Final = re.compile(r"\border\s+by\b[^()]*?\b(limit|fetch)\b")
-
-
-def text_of(job: SqlJob) -> str:
-    """The statements in lower case. A search in it tells what the query cannot have."""
-    return "\n".join([*job.views, job.text]).lower().replace('""', '"')
-
-
-def uses_clock(job: SqlJob) -> bool:
-    """Whether its conditions may differ each time it is planned."""
-    return _CLOCK.search(text_of(job)) is not None
+_FILTER: Final = re.compile(r"\b(where|join|having|qualify|intersect)\b")
+_LIMIT: Final = re.compile(r"\b(limit|fetch)\b")
+_ORDERED_LIMIT: Final = re.compile(r"\border\s+by\b[^()]*?\b(limit|fetch)\b")
 
 
 class QueryInput:
-    """An input, and those of its files that are chosen. If ``cautious``, no sample is trusted."""
+    """An input of a query, with the growing set of files that are chosen for its scans.
+
+    With ``cautious``, nothing is concluded from a sample.
+    """
 
     def __init__(
         self,
         job: SqlJob,
         name: str,
-        found: Found,
+        listing: Found,
         cache: InputCache,
         stored: Stored,
         *,
         cautious: bool,
     ) -> None:
         self.name = name
-        self.files: Sequence[SourceFile] = found.files
-        self._job, self._cache, self._cautious, self._texts = job, cache, cautious, stored.texts
-        self._spec, self._text = job.spec.input_specs[name], text_of(job)
+        self.files: Sequence[SourceFile] = listing.files
+        """All listed files. An entry may stand for a group of files that is not listed yet."""
+        self._job = job
+        self._cache = cache
+        self._cautious = cautious
+        self._output_texts = stored.texts
+        self._spec = job.spec.input_specs[name]
+        self._query_text = _searchable_text(job)
         request = PlanRequest(self._spec, cautious)
-        self._planner = InputPlanner(request, found, stored, keep_footers=True)
-        may_limit = len(_LIMITS.findall(self._text)) > len(_ORDERS.findall(self._text))
-        may_filter = _FILTERS.search(self._text) and can_prune(self.files)
-        is_choosy = not self._planner.opens_all and (may_limit or may_filter)
-        self._chosen = set() if is_choosy else {file.name for file in self.files}
+        self._planner = InputPlanner(request, listing, stored, keep_footers=True)
+        self._chosen_names: set[str] = set()
         self._table: Table | None = None
+        """The table of the chosen files, until more are chosen."""
+        if not self._may_skip_files():
+            self.choose_all()
 
     @property
     def is_whole(self) -> bool:
         """Whether all files are chosen."""
-        return len(self._chosen) == len(self.files)
+        return len(self._chosen_names) == len(self.files)
 
     def table(self) -> Table:
-        """The chosen files. Raises the errors of a batch job's planner."""
-        if self._table is None:
-            chosen = [file for file in self.files if file.name in self._chosen]
-
-            def inspected() -> tuple[Table, Sequence[FileFacts]]:
-                plan, facts = self._planner.plan(chosen, likely=self._job.text)
-                return Table.of(self.name, self._spec, plan, facts), facts
-
-            key = self.name, frozenset(self._texts), self.is_whole or frozenset(self._chosen)
-            with naming_input(self.name):
-                table = self._cache.get(key, self._spec, self.files, self._cautious, inspected)
-            if "input_file_name" in self._text:  # DataFusion would give the path of a link
-                table = replace(table, is_plain=False, has_file_column=True)
-            self._table = replace(table, time_zone=self._job.session.time_zone)
+        """Return the table of the chosen files. Raises the errors of a batch job's planner."""
+        if self._table is not None:
+            return self._table
+        selection = True if self.is_whole else frozenset(self._chosen_names)
+        key = (self.name, frozenset(self._output_texts), selection)
+        with naming_input(self.name):
+            table = self._cache.get(key, self._spec, self.files, self._cautious, self._inspect)
+        if "input_file_name" in self._query_text:  # DataFusion would give the path of a link
+            table = replace(table, is_plain=False, has_file_column=True)
+        self._table = replace(table, time_zone=self._job.session.time_zone)
         return self._table
 
     def choose_all(self) -> None:
-        """Add every file."""
-        self._add([file.name for file in self.files])
+        """Choose every file of the input."""
+        self._add(self.files)
 
     def choose(self, engine: Engine, table: Table, demand: Demand) -> bool:
-        """Add the files that a scan of ``table`` may need; returns whether any is new."""
+        """Choose the files that a scan of ``table`` may need. Returns whether any is new."""
         if self.is_whole:
             return False
-        columns, folders = demand.columns, table.from_folders
-        if groups := groups_in(self.files):
-            known = [known_of(group, columns, folders) for group in groups]
-            wanted = list(compress(groups, possible(engine, table, demand, known).parts))
+        groups = groups_in(self.files)
+        if groups:
+            pruning = _prune_files(engine, table, demand, groups)
+            needed_groups = list(compress(groups, pruning.may_match))
             with naming_input(self.name):
-                self.files = self._planner.selection.ungrouped(self.files, wanted)
-        single = [file for file in self.files if not file.group]
-        known = [known_of(file, columns, folders) for file in single]
-        kept, is_exact = possible(engine, table, demand, known)
-        files: Sequence[Any] = list(compress(single, kept))
-        if demand.rows is not None and is_exact and self._spec.reading.where is None:
-            with naming_input(self.name):
-                files = self._planner.selection.first(files, demand.rows)
-        return self._add([file.name for file in files])
+                self.files = self._planner.selection.ungrouped(self.files, needed_groups)
 
-    def _add(self, names: Sequence[str]) -> bool:
-        if is_new := not self._chosen.issuperset(names):
-            self._chosen.update(names)
-            self._table = None
-        return is_new
+        single_files = [file for file in self.files if not file.group]
+        pruning = _prune_files(engine, table, demand, single_files)
+        needed_files: Sequence[SourceFile] = list(compress(single_files, pruning.may_match))
+        all_rows_pass = pruning.is_exact and self._spec.reading.where is None
+        if demand.rows is not None and all_rows_pass:
+            with naming_input(self.name):
+                needed_files = self._planner.selection.first(needed_files, demand.rows)
+        return self._add(needed_files)
+
+    def _may_skip_files(self) -> bool:
+        """Whether the query may have a filter, or a limit without an order, that excludes files."""
+        text = self._query_text
+        may_stop_early = len(_LIMIT.findall(text)) > len(_ORDERED_LIMIT.findall(text))
+        may_prune = _FILTER.search(text) is not None and can_prune(self.files)
+        return not self._planner.opens_all and (may_stop_early or may_prune)
+
+    def _inspect(self) -> tuple[Table, Sequence[FileFacts]]:
+        """Open the chosen files, and plan how to read them."""
+        chosen_files = [file for file in self.files if file.name in self._chosen_names]
+        plan, facts = self._planner.plan(chosen_files, likely=self._job.text)
+        return Table.of(self.name, self._spec, plan, facts), facts
+
+    def _add(self, files: Sequence[SourceFile]) -> bool:
+        """Choose ``files``. Returns whether any is new."""
+        names = [file.name for file in files]
+        if self._chosen_names.issuperset(names):
+            return False
+        self._chosen_names.update(names)
+        self._table = None
+        return True
 
 
 def listed_inputs(job: SqlJob) -> dict[str, Found]:
-    """An input whose name is not in the query only matters if the output might overwrite it."""
-    specs = {
-        name: it
-        for name, it in job.spec.input_specs.items()
-        if job.writes_files or name.lower() in text_of(job)
-    }
-    return input_files(job.spec, specs, has_conditions=_FILTERS.search(text_of(job)) is not None)
+    """List the files of each input that the query names, or that its output might overwrite."""
+    text = _searchable_text(job)
+    specs = dict(job.spec.input_specs)
+    if not job.writes_files:
+        specs = {name: spec for name, spec in specs.items() if name.lower() in text}
+    return input_files(job.spec, specs, has_conditions=_FILTER.search(text) is not None)
 
 
 def used_inputs(
     job: SqlJob, listed: dict[str, Found], cache: InputCache, *, cautious: bool
 ) -> Iterator[QueryInput]:
-    """Those whose name occurs in the query."""
+    """Yield the ``listed`` inputs whose names occur in the query."""
     stored = Stored(texts=output_texts(job.spec))
-    for name, found in listed.items():
-        if name.lower() in text_of(job):
-            yield QueryInput(job, name, found, cache, stored, cautious=cautious)
+    text = _searchable_text(job)
+    for name, listing in listed.items():
+        if name.lower() in text:
+            yield QueryInput(job, name, listing, cache, stored, cautious=cautious)
+
+
+def uses_clock(job: SqlJob) -> bool:
+    """Whether the query may read the clock, so that its conditions differ with each planning."""
+    return _CLOCK.search(_searchable_text(job)) is not None
+
+
+def _searchable_text(job: SqlJob) -> str:
+    """Return the views and the query in lower case, with the quotes in identifiers unescaped."""
+    return "\n".join([*job.views, job.text]).lower().replace('""', '"')
+
+
+def _prune_files(
+    engine: Engine, table: Table, demand: Demand, files: Sequence[SourceFile]
+) -> Pruning:
+    """Prune ``files`` by what is known without opening them."""
+    columns = demand.columns
+    statistics = [known_of(file, columns, table.from_folders) for file in files]
+    return prune(engine, table, demand, statistics)

@@ -1,96 +1,148 @@
-"""Applies the demand of a scan to the files of an input, or to the row groups of those files."""
+"""Skips the parts of an input, files or row groups, that cannot have rows which a scan needs.
+
+The statistics of all parts form a small table, on which DataFusion evaluates the ``predicates`` for
+the scan's conditions. For ``x = 5``::
+
+    part   low(x)   high(x)   may match
+    0      1        4         no
+    1      3        9         yes
+    2      null     null      yes: nothing is known
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import accumulate, compress
-from typing import NamedTuple
+from itertools import compress
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
 from laminar.errors import QueryError
+from laminar.io.read.file_facts import Piece
+from laminar.io.read.plan import Split
 from laminar.io.read.where.bounds import Known, bounds_of
 from laminar.query.engine import Engine, engine_errors
+from laminar.query.inputs.predicates import PredicateBuilder
 from laminar.query.inputs.tables import Table, table_of, write_arrow
 from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.demands import Demand, Rewriter
+from laminar.query.plan.demands import Demand
 from laminar.query.plan.expressions import UNKNOWN
 
 
-class Possible(NamedTuple):
-    """The outcome of a demand's conditions."""
+class Pruning(NamedTuple):
+    """The result of testing conditions on the parts of a table."""
 
-    parts: list[bool]
-    """Whether each part may have a row that passes."""
+    may_match: list[bool]
+    """For each part, whether it may have a row that passes."""
     is_exact: bool
-    """Whether all rows of those parts pass."""
+    """Whether all rows of the matching parts pass, so that their row counts can satisfy a limit."""
 
 
-def possible(engine: Engine, table: Table, demand: Demand, parts: Sequence[Known]) -> Possible:
-    """Evaluate the conditions for ``parts`` of ``table``."""
-    kept = np.ones(len(parts), np.bool_)
-    fields = {it.name: it for it in table.schema if it.name in demand.columns}
-    if not (parts and demand.conditions) or len(fields) < len(demand.columns):
-        return Possible(kept.tolist(), not demand.conditions)
-    bounds = {name: bounds_of(field, parts) for name, field in fields.items()}
-    scanned = table.scanned_schema(engine)
-    types = {name: scanned.field(name).type for name in fields}
-    rewriter = Rewriter(types, [name for name, it in bounds.items() if it.is_constant])
-    columns = [
-        array
-        for name, (low, high, nulls, _) in bounds.items()
-        for array in (low.cast(types[name]), high.cast(types[name]), nulls)
-    ]
-    is_exact = bool(columns) and all(map(rewriter.is_exact, demand.conditions))
-    if tests := [it for it in map(rewriter.may, demand.conditions) if it != UNKNOWN and columns]:
-        rows = pa.record_batch(columns, [str(number) for number in range(len(columns))])
-        write_arrow(engine.folder / "bounds.arrow", rows.schema, [rows])
-        scan = scans.arrow_scan(engine.encoded_schema(rows.schema), ["bounds.arrow"])
-        for test in tests:
+def prune(engine: Engine, table: Table, demand: Demand, parts: Sequence[Known]) -> Pruning:
+    """Test the conditions of ``demand`` on the statistics and partition values of ``parts``."""
+    columns = demand.columns
+    fields = {field.name: field for field in table.schema if field.name in columns}
+    if not parts or not columns or len(fields) < len(columns):
+        return Pruning([True] * len(parts), is_exact=not demand.conditions)
+
+    scanned_schema = table.scanned_schema(engine)
+    types = {}
+    constant_columns = []
+    statistics = []
+    for name, field in fields.items():
+        bounds = bounds_of(field, parts)
+        types[name] = scanned_schema.field(name).type
+        statistics += [bounds.low.cast(types[name]), bounds.high.cast(types[name]), bounds.nulls]
+        if bounds.is_constant:
+            constant_columns.append(name)
+
+    builder = PredicateBuilder(types, constant_columns)
+    is_exact = all(map(builder.is_exact, demand.conditions))
+    predicates = map(builder.predicate, demand.conditions)
+    known_predicates = [predicate for predicate in predicates if predicate != UNKNOWN]
+    may_match = np.ones(len(parts), np.bool_)
+    if known_predicates:
+        scan = _write_statistics(engine, statistics)
+        for predicate in known_predicates:
             try:
-                with engine_errors("a filter"):
-                    plan = engine.load(ops.encode(building.project(scan, [("may", test)])))
-                    outcomes = [
-                        it for batch in engine.execute(plan, 0) for it in batch[0].to_pylist()
-                    ]
-                kept &= [it is not False for it in outcomes]
-            except QueryError:  # the query reports it if a row causes it too
+                may_match &= _evaluate(engine, scan, predicate)
+            except QueryError:  # if a row causes this error too, the query reports it
                 is_exact = False
-    return Possible(kept.tolist(), is_exact)
+    return Pruning(may_match.tolist(), is_exact)
+
+
+def _write_statistics(engine: Engine, arrays: list[pa.Array[Any]]) -> ops.Operator:
+    """Write the table of statistics to the engine's store, and return a scan of it."""
+    names = [str(position) for position in range(len(arrays))]
+    batch = pa.record_batch(arrays, names)
+    write_arrow(engine.folder / "bounds.arrow", batch.schema, [batch])
+    return scans.arrow_scan(engine.encoded_schema(batch.schema), ["bounds.arrow"])
+
+
+def _evaluate(engine: Engine, scan: ops.Operator, predicate: ops.Expression) -> list[bool]:
+    """Return for each row of ``scan`` whether ``predicate`` is true or null."""
+    outcomes = []
+    with engine_errors("a filter"):
+        plan = engine.load(ops.encode(building.project(scan, [("may", predicate)])))
+        for batch in engine.execute(plan, 0):
+            outcomes += batch[0].to_pylist()
+    return [outcome is not False for outcome in outcomes]
 
 
 class Narrowing:
-    """Gives each scan a table with only the row groups that it needs."""
+    """Prunes row groups, by giving each scan a copy of its table with only those that it needs."""
 
     def __init__(self, engine: Engine, tables: dict[int, Table]) -> None:
         self._engine = engine
         self.tables = tables
-        """By their numbers. The narrowed ones are added."""
-        self._made: dict[object, int] = {}
+        """All tables by number, to which the pruned copies are added."""
+        self._copy_numbers: dict[object, int] = {}
+        """The number of each copy, by original table and kept pieces. Equal scans share a copy."""
 
     def scan(self, scan: ops.Operator, demand: Demand) -> ops.Operator:
-        """DataFusion itself skips what it need not read of local Parquet files."""
+        """Return ``scan``, pointing to a pruned table if ``demand`` excludes any piece."""
         table = table_of(scan, self.tables)
+        # DataFusion itself skips what it need not read of local Parquet files.
         if table is None or table.is_in_place:
             return scan
-        pieces = table.pieces
-        if table.is_plain:  # DataFusion has applied the conditions on folders
-            files = {table.file(it.path).source for it in scans.files_of(scan)}
-            pieces = [it for it in pieces if it[0].source in files]
-        columns = demand.columns
-        known = [(table.ranges(split, piece, columns), split.constants) for split, piece in pieces]
-        kept, is_exact = possible(self._engine, table, demand, known)
-        pieces = list(compress(pieces, kept))
-        if demand.rows is not None and is_exact and table.spec.reading.where is None:
-            before = accumulate((piece.rows or 0 for _, piece in pieces), initial=0)
-            pieces = [it for it, rows in zip(pieces, before, strict=False) if rows < demand.rows]
+        pieces = self._needed_pieces(scan, table, demand)
         if len(pieces) == len(table.pieces):
             return scan
-        key = table.number, tuple((split.source, piece.index) for split, piece in pieces)
-        if key not in self._made:
-            narrowed = table.with_pieces(pieces)
-            self.tables[narrowed.number], self._made[key] = narrowed, narrowed.number
-        return replace(scan, table=self._made[key])
+        piece_ids = tuple((split.source, piece.index) for split, piece in pieces)
+        key = (table.number, piece_ids)
+        if key not in self._copy_numbers:
+            pruned_table = table.with_pieces(pieces)
+            self.tables[pruned_table.number] = pruned_table
+            self._copy_numbers[key] = pruned_table.number
+        return replace(scan, table=self._copy_numbers[key])
+
+    def _needed_pieces(
+        self, scan: ops.Operator, table: Table, demand: Demand
+    ) -> list[tuple[Split, Piece]]:
+        pieces = table.pieces
+        if table.is_plain:  # DataFusion has already applied the conditions on folders
+            sources = {table.source_of(file.path) for file in scans.files_of(scan)}
+            pieces = [(split, piece) for split, piece in pieces if split.source in sources]
+        columns = demand.columns
+        statistics = []
+        for split, piece in pieces:
+            statistics.append((table.statistics(split, piece, columns), split.constants))
+        pruning = prune(self._engine, table, demand, statistics)
+        pieces = list(compress(pieces, pruning.may_match))
+        all_rows_pass = pruning.is_exact and table.spec.reading.where is None
+        if demand.rows is not None and all_rows_pass:
+            return _first_pieces(pieces, demand.rows)
+        return pieces
+
+
+def _first_pieces(pieces: list[tuple[Split, Piece]], rows: int) -> list[tuple[Split, Piece]]:
+    """Return the shortest prefix of ``pieces`` that is known to have ``rows`` rows, or all."""
+    known_rows = 0
+    for index, (_, piece) in enumerate(pieces):
+        if known_rows >= rows:
+            return pieces[:index]
+        known_rows += piece.rows or 0
+    return pieces

@@ -1,4 +1,7 @@
-"""New serialized operators, and changed copies of DataFusion's."""
+"""Constructs serialized operators, and rewrites single operators that DataFusion planned.
+
+Plans are immutable, so no function changes its arguments. Scans are constructed in ``scans``.
+"""
 
 from __future__ import annotations
 
@@ -22,129 +25,187 @@ from laminar.query.plan.fields import (
     SortExec,
     SortExpr,
 )
-from laminar.query.plan.operators import Expression, Operator, Plan
+from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan
 from laminar.query.plan.properties import join_keys, join_type
 from laminar.query.plan.protobuf import Message
 
-_ALL_ROWS: Final = -1
+_NO_LIMIT: Final = -1
+
+_SWAPPED_JOIN_TYPE: Final = {
+    JoinType.INNER: JoinType.INNER,
+    JoinType.FULL: JoinType.FULL,
+    JoinType.LEFT: JoinType.RIGHT,
+    JoinType.RIGHT: JoinType.LEFT,
+    JoinType.LEFT_SEMI: JoinType.RIGHT_SEMI,
+    JoinType.RIGHT_SEMI: JoinType.LEFT_SEMI,
+    JoinType.LEFT_ANTI: JoinType.RIGHT_ANTI,
+    JoinType.RIGHT_ANTI: JoinType.LEFT_ANTI,
+    JoinType.LEFT_MARK: JoinType.RIGHT_MARK,
+    JoinType.RIGHT_MARK: JoinType.LEFT_MARK,
+}
+_EMITS_BOTH_SIDES: Final = (JoinType.INNER, JoinType.LEFT, JoinType.RIGHT, JoinType.FULL)
 
 
 def project(plan: Plan, columns: Iterable[tuple[str, Expression]]) -> Operator:
-    """Compute the named expressions."""
+    """Build a projection of ``plan``, from the name and the expression of each column."""
     fields: list[tuple[int, str | Expression]] = []
-    for name, value in columns:
-        fields += [(ProjectionExec.EXPR, value), (ProjectionExec.EXPR_NAME, name)]
+    for name, expression in columns:
+        fields.append((ProjectionExec.EXPR, expression))
+        fields.append((ProjectionExec.EXPR_NAME, name))
     return Operator(Kind.PROJECTION, Message.of(*fields), (plan,))
 
 
-def sort(plan: Plan, keys: Sequence[Message]) -> Operator:
-    """Sort each partition. DataFusion skips it if it can prove that the input is sorted."""
-    message = Message.of(
-        *((SortExec.EXPR, Message.of((Expr.SORT, key))) for key in keys),
-        (SortExec.FETCH, _ALL_ROWS),
-        (SortExec.PRESERVE_PARTITIONING, True),
-    )
-    return Operator(Kind.SORT, message, (plan,))
-
-
-def key_on(key: Message, value: Expression) -> Message:
-    """A sort key with the same direction, for another value."""
-    return key.replace(SortExpr.EXPR, value)
-
-
-def spillable(plan: Operator, top_k_rows_max: int) -> Operator:
-    """A sort with a large limit as a sort and a limit: DataFusion's top-k cannot spill."""
-    fetch = plan.message.integer(SortExec.FETCH)
-    if not top_k_rows_max < fetch < 2**32:
-        return plan
-    whole = plan.message.replace(SortExec.FETCH, _ALL_ROWS).replace(SortExec.DYNAMIC_FILTER)
-    return limit(replace(plan, message=whole), fetch)
-
-
 def limit(plan: Plan, rows: int) -> Operator:
-    """The first rows of each partition."""
+    """Keep the first ``rows`` rows of each partition."""
     return Operator(Kind.LOCAL_LIMIT, Message.of((LocalLimitExec.FETCH, rows)), (plan,))
 
 
-def with_subqueries(plan: Plan, subqueries: Sequence[Plan]) -> Plan:
-    """``plan``, whose expressions refer to the values of ``subqueries`` by position."""
-    return Operator(Kind.SCALAR_SUBQUERIES, Message(), (plan, *subqueries)) if subqueries else plan
+def copy_batches(plan: Plan, column_count: int, batch_rows: int) -> Operator:
+    """Copy the rows of ``plan`` into new batches.
 
-
-def without_subqueries(plan: Plan) -> tuple[Plan, tuple[Plan, ...]]:
-    """The inverse of :func:`with_subqueries`. DataFusion may have put operators above them."""
-    if not isinstance(plan, Operator) or len(plan.inputs) == 0:
-        return plan, ()
-    if plan.kind is Kind.SCALAR_SUBQUERIES:
-        return plan.inputs[0], plan.inputs[1:]
-    below, subqueries = without_subqueries(plan.inputs[0])
-    return plan.over(below, *plan.inputs[1:]), subqueries
-
-
-def copied(plan: Plan, columns: int, batch_rows: int) -> Operator:
-    """The same rows in new batches: a filter copies batches below half of its own batch size."""
+    A filter that is always true does this, because it copies batches below half of its batch size.
+    """
+    all_columns = [(FilterExec.PROJECTION, position) for position in range(column_count)]
     message = Message.of(
         (FilterExec.EXPR, boolean(True)),
-        *((FilterExec.PROJECTION, position) for position in range(columns)),
+        *all_columns,
         (FilterExec.BATCH_SIZE, 2 * batch_rows),
     )
     return Operator(Kind.FILTER, message, (plan,))
 
 
+def empty(schema: Message) -> Operator:
+    """Build an operator with one partition and no rows."""
+    return Operator(Kind.EMPTY, Message.of((EmptyExec.SCHEMA, schema)))
+
+
+def schema_probe(plan: Plan) -> Operator:
+    """Build a plan that emits one empty batch with the schema of ``plan``, and reads nothing.
+
+    DataFusion's Python API does not give the schema of a physical plan, so two joins reveal it::
+
+        NestedLoopJoin    emits an empty batch if it has no results
+          Empty
+          CrossJoin       opens its right input, but never polls it if the left one is empty
+            Empty
+            plan
+    """
+    if isinstance(plan, Operator) and plan.kind is Kind.SCALAR_SUBQUERIES:
+        main_query, *subqueries = plan.inputs
+        return plan.over(schema_probe(main_query), *subqueries)
+    cross_join = Operator(Kind.CROSS_JOIN, Message(), (empty(Message()), plan))
+    return Operator(Kind.NESTED_LOOP_JOIN, Message(), (empty(Message()), cross_join))
+
+
+# -- sorts ---------------------------------------------------------------------------------------
+
+
+def sort(plan: Plan, keys: Sequence[Message]) -> Operator:
+    """Sort each partition. DataFusion skips the sort if it can prove that the input is sorted."""
+    key_fields = [(SortExec.EXPR, Message.of((Expr.SORT, key))) for key in keys]
+    message = Message.of(
+        *key_fields,
+        (SortExec.FETCH, _NO_LIMIT),
+        (SortExec.PRESERVE_PARTITIONING, True),
+    )
+    return Operator(Kind.SORT, message, (plan,))
+
+
+def with_sort_expression(key: Message, expression: Expression) -> Message:
+    """Return a sort key that orders ``expression`` in the direction of ``key``."""
+    return key.replace(SortExpr.EXPR, expression)
+
+
+def make_spillable(sort_operator: Operator, top_k_rows_max: int) -> Operator:
+    """Turn a large top-k, which DataFusion cannot spill, into a full sort and a limit."""
+    fetch = sort_operator.message.integer(SortExec.FETCH)
+    if not top_k_rows_max < fetch < 2**32:
+        return sort_operator
+    message = sort_operator.message.replace(SortExec.FETCH, _NO_LIMIT)
+    message = message.without(SortExec.DYNAMIC_FILTER)
+    return limit(replace(sort_operator, message=message), fetch)
+
+
+# -- scalar subqueries ---------------------------------------------------------------------------
+
+
+def with_subqueries(plan: Plan, subqueries: Sequence[Plan]) -> Plan:
+    """Attach the scalar subqueries that the expressions of ``plan`` refer to by position."""
+    if not subqueries:
+        return plan
+    return Operator(Kind.SCALAR_SUBQUERIES, Message(), (plan, *subqueries))
+
+
+def without_subqueries(plan: Plan) -> tuple[Plan, tuple[Plan, ...]]:
+    """Split ``plan`` into its main query and its scalar subqueries."""
+    if not isinstance(plan, Operator) or not plan.inputs:
+        return plan, ()
+    if plan.kind is Kind.SCALAR_SUBQUERIES:
+        return plan.inputs[0], plan.inputs[1:]
+    # DataFusion may have put operators above the one that holds the subqueries.
+    first_input, subqueries = without_subqueries(plan.inputs[0])
+    return plan.over(first_input, *plan.inputs[1:]), subqueries
+
+
+# -- joins ---------------------------------------------------------------------------------------
+
+
 def with_shared_build_side(join: Operator) -> Operator:
-    """A partitioned hash join as one whose build side has a single partition."""
-    return replace(join, message=join.message.replace(HashJoinExec.PARTITION_MODE))
-
-
-def swapped(join: Operator, before: int, after: int) -> Operator:
-    """A hash join with the same output and its sides swapped, which have so many columns."""
-    mirrored = {"LEFT": "RIGHT", "RIGHT": "LEFT"}
-    side, _, variant = join_type(join).name.partition("_")
-    kind = JoinType[f"{mirrored.get(side, side)}_{variant}".rstrip("_")]
-    pairs = map(_key_pair, join_keys(join, 1), join_keys(join, 0))
-    message = join.message.replace(HashJoinExec.JOIN_TYPE, kind).replace(HashJoinExec.ON, *pairs)
-    if message.has(HashJoinExec.FILTER):
-        condition = message.message(HashJoinExec.FILTER)
-        columns = (
-            it.replace(ColumnIndex.SIDE, 1 - it.integer(ColumnIndex.SIDE))
-            for it in condition.messages(JoinFilter.COLUMN_INDICES)
-        )
-        condition = condition.replace(JoinFilter.COLUMN_INDICES, *columns)
-        message = message.replace(HashJoinExec.FILTER, condition)
-    if not variant:  # semi, anti and mark joins emit the columns of one side
-        moved = {n: n + after if n < before else n - before for n in range(before + after)}
-        kept = message.packed(HashJoinExec.PROJECTION) or moved
-        message = message.replace(HashJoinExec.PROJECTION, *(moved.get(n, n) for n in kept))
-    return Operator(join.kind, message, join.inputs[::-1])
+    """Turn a partitioned hash join into one whose probe partitions share one hash table."""
+    return replace(join, message=join.message.without(HashJoinExec.PARTITION_MODE))
 
 
 def semi_join(
     join: Operator, build: Plan, probe: Plan, on: Iterable[tuple[Expression, Expression]]
 ) -> Operator:
-    """The rows of ``probe`` that have a key of ``build``, comparing nulls as ``join`` does."""
+    """Keep the rows of ``probe`` whose key is in ``build``, comparing nulls as ``join`` does."""
+    key_fields = [(HashJoinExec.ON, _key_pair(left, right)) for left, right in on]
     message = Message.of(
-        *((HashJoinExec.ON, _key_pair(left, right)) for left, right in on),
+        *key_fields,
         (HashJoinExec.JOIN_TYPE, JoinType.RIGHT_SEMI),
         (HashJoinExec.NULL_EQUALITY, join.message.integer(HashJoinExec.NULL_EQUALITY)),
     )
     return Operator(Kind.HASH_JOIN, message, (build, probe))
 
 
-def empty(schema: Message) -> Operator:
-    """One partition without rows."""
-    return Operator(Kind.EMPTY, Message.of((EmptyExec.SCHEMA, schema)))
+def swap_join_sides(join: Operator, build_width: int, probe_width: int) -> Operator:
+    """Swap the inputs of a hash join without changing its output.
 
+    The widths are the column counts of the inputs before the swap::
 
-def schema_probe(plan: Plan) -> Operator:
-    """An operator that emits one empty batch with the schema of ``plan``, and reads nothing.
-
-    Plans have no schema in Python. A cross join with an empty side opens the other side, but never
-    polls it; a nested loop join without results emits an empty batch.
+        HashJoin(LEFT)   ->   HashJoin(RIGHT, projection=[1, 2, 0])
+          a(x, y)               b(z)
+          b(z)                  a(x, y)
     """
-    if isinstance(plan, Operator) and plan.kind is Kind.SCALAR_SUBQUERIES:
-        return plan.over(schema_probe(plan.inputs[0]), *plan.inputs[1:])
-    unread = Operator(Kind.CROSS_JOIN, Message(), (empty(Message()), plan))
-    return Operator(Kind.NESTED_LOOP_JOIN, Message(), (empty(Message()), unread))
+    new_type = _SWAPPED_JOIN_TYPE[join_type(join)]
+    key_pairs = map(_key_pair, join_keys(join, PROBE_SIDE), join_keys(join, BUILD_SIDE))
+    message = join.message.replace(HashJoinExec.JOIN_TYPE, new_type)
+    message = message.replace(HashJoinExec.ON, *key_pairs)
+    if message.has(HashJoinExec.FILTER):
+        join_filter = _swap_filter_sides(message.message(HashJoinExec.FILTER))
+        message = message.replace(HashJoinExec.FILTER, join_filter)
+    if new_type in _EMITS_BOTH_SIDES:
+        positions = message.packed(HashJoinExec.PROJECTION) or range(build_width + probe_width)
+        projection = [_position_after_swap(old, build_width, probe_width) for old in positions]
+        message = message.replace(HashJoinExec.PROJECTION, *projection)
+    build, probe = join.inputs
+    return Operator(join.kind, message, (probe, build))
+
+
+def _swap_filter_sides(join_filter: Message) -> Message:
+    columns = []
+    for column in join_filter.messages(JoinFilter.COLUMN_INDICES):
+        other_side = 1 - column.integer(ColumnIndex.SIDE)
+        columns.append(column.replace(ColumnIndex.SIDE, other_side))
+    return join_filter.replace(JoinFilter.COLUMN_INDICES, *columns)
+
+
+def _position_after_swap(position: int, build_width: int, probe_width: int) -> int:
+    if position < build_width:
+        return position + probe_width
+    if position < build_width + probe_width:
+        return position - build_width
+    return position  # not a column of either side
 
 
 def _key_pair(left: Expression, right: Expression) -> Message:

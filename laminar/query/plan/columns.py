@@ -1,69 +1,134 @@
-"""Follows a column down a plan, through the operators that pass it on unchanged.
+"""Column lineage: traces output columns to the input that supplies them unchanged.
 
-Invariant: dropping the rows with certain values in that column of the input drops just the rows
-with those values from the output. An operator for which that is not known ends the trail.
+``key_filters`` uses the lineage to push a filter down, and ``in_place`` to find the file columns
+behind the key of an exchange.
+
+Invariant: a filter on a traced column gives the same result below the operator as above it. Where
+that is not known, as for a limit or the null-extended side of an outer join, the trace ends.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from laminar.query.plan import expressions, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column
 from laminar.query.plan.fields import JoinType, Kind
-from laminar.query.plan.operators import Exchange, Operator, Plan
+from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Exchange, Operator, Plan
 
-_EMITTED_SIDES = {
-    JoinType.LEFT_SEMI: 0,
-    JoinType.LEFT_ANTI: 0,
-    JoinType.RIGHT_SEMI: 1,
-    JoinType.RIGHT_ANTI: 1,
+_EMITTED_SIDE = {
+    JoinType.LEFT_SEMI: BUILD_SIDE,
+    JoinType.LEFT_ANTI: BUILD_SIDE,
+    JoinType.RIGHT_SEMI: PROBE_SIDE,
+    JoinType.RIGHT_ANTI: PROBE_SIDE,
 }
-_PRESERVED_SIDES = {JoinType.INNER: (0, 1), JoinType.LEFT: (0,), JoinType.RIGHT: (1,)}
+"""The only side whose columns a semi or anti join emits."""
+
+_PRESERVED_SIDES = {
+    JoinType.INNER: (BUILD_SIDE, PROBE_SIDE),
+    JoinType.LEFT: (BUILD_SIDE,),
+    JoinType.RIGHT: (PROBE_SIDE,),
+}
+"""The sides whose columns a join never fills with nulls."""
 
 
-def source(plan: Plan, column: Column) -> tuple[int, Column] | None:
-    """The input of ``plan`` that ``column`` comes from, and the column there.
+class Origin(NamedTuple):
+    """An input of an operator, and some columns of that input."""
 
-    For a file scan, that is the column of the file. Names serve as a check of the positions.
+    input_index: int
+    columns: list[Column]
+
+
+def trace_columns(plan: Plan, columns: Iterable[Column | None]) -> Origin | None:
+    """Trace output columns of ``plan`` one level down; for a file scan, to the file's columns.
+
+    Returns None unless all come unchanged from the same input. None among ``columns`` stands for a
+    computed value, which has no origin.
+    """
+    input_indexes = set()
+    input_columns = []
+    for column in columns:
+        if column is None:
+            return None
+        traced = _trace_column(plan, column)
+        if traced is None:
+            return None
+        input_index, input_column = traced
+        input_indexes.add(input_index)
+        input_columns.append(input_column)
+    if len(input_indexes) != 1:
+        return None
+    return Origin(input_indexes.pop(), input_columns)
+
+
+def _trace_column(plan: Plan, column: Column) -> tuple[int, Column] | None:
+    """Return the index of the input that supplies ``column``, and the column there.
+
+    Columns are identified by position. Their names only serve as a check.
     """
     if isinstance(plan, Exchange):
-        names = plan.schema.names[column.position : column.position + 1]
-        return (0, column) if names == [column.name] else None
+        names = plan.schema.names
+        if column.position < len(names) and names[column.position] == column.name:
+            return 0, column
+        return None
     if not isinstance(plan, Operator) or properties.stops_early(plan):
         return None
     if plan.kind is Kind.COOPERATIVE:
         return 0, column
-    if plan.kind in (Kind.FILTER, Kind.HASH_JOIN):
-        if kept := properties.kept_columns(plan):
-            if column.position >= len(kept):
-                return None
-            column = column._replace(position=kept[column.position])
-        return _in_join(plan, column) if plan.kind is Kind.HASH_JOIN else (0, column)
-    outputs = (
-        scans.output_columns(plan)
-        if plan.kind in ops.FILE_SCANS
-        else properties.named_outputs(plan)
-    )
-    if column.position >= len(outputs) or outputs[column.position][0] != column.name:
+    if plan.kind not in (Kind.FILTER, Kind.HASH_JOIN):
+        return _trace_named_output(plan, column)
+    projection = properties.embedded_projection(plan)
+    if projection:
+        if column.position >= len(projection):
+            return None
+        column = Column(column.name, projection[column.position])
+    if plan.kind is Kind.HASH_JOIN:
+        return _trace_through_join(plan, column)
+    return 0, column
+
+
+def _trace_named_output(operator: Operator, column: Column) -> tuple[int, Column] | None:
+    """Trace a column of a scan, a projection or a partial aggregation."""
+    if operator.kind in ops.FILE_SCANS:
+        outputs = scans.output_columns(operator)
+    else:
+        outputs = properties.named_outputs(operator)
+    if column.position >= len(outputs):
         return None
-    found = expressions.as_column(outputs[column.position][1])
-    return found and (0, found)
-
-
-def _in_join(join: Operator, column: Column) -> tuple[int, Column] | None:
-    kind = properties.join_type(join)
-    if kind in _EMITTED_SIDES:
-        return None if properties.is_null_aware(join) else (_EMITTED_SIDES[kind], column)
-    if (width := _width(join.inputs[0])) is None:
+    name, expression = outputs[column.position]
+    if name != column.name:
         return None
-    side = int(column.position >= width)
-    if side not in _PRESERVED_SIDES.get(kind, ()):
+    input_column = expressions.as_column(expression)
+    if input_column is None:
         return None
-    return side, column._replace(position=column.position - side * width)
+    return 0, input_column
 
 
-def _width(plan: Plan) -> int | None:
-    """The number of its columns, where the plan itself shows that."""
+def _trace_through_join(join: Operator, column: Column) -> tuple[int, Column] | None:
+    join_type = properties.join_type(join)
+    if join_type in _EMITTED_SIDE:
+        if properties.is_null_aware(join):
+            return None
+        return _EMITTED_SIDE[join_type], column
+    # The output has the columns of the build side, followed by those of the probe side.
+    build_width = _column_count(join.inputs[BUILD_SIDE])
+    if build_width is None:
+        return None
+    side = BUILD_SIDE
+    if column.position >= build_width:
+        side = PROBE_SIDE
+        column = Column(column.name, column.position - build_width)
+    if side not in _PRESERVED_SIDES.get(join_type, ()):
+        return None
+    return side, column
+
+
+def _column_count(plan: Plan) -> int | None:
+    """Count the output columns of ``plan``; None if its top node does not list them."""
     if not isinstance(plan, Operator):
         return len(plan.schema)
-    return len(properties.named_outputs(plan)) if plan.kind is Kind.PROJECTION else None
+    if plan.kind is Kind.PROJECTION:
+        return len(properties.named_outputs(plan))
+    return None

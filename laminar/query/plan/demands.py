@@ -1,39 +1,26 @@
-"""Which rows the operators above a scan can use, and which parts of a table may have such rows.
+"""Collects the filters and the limit above each scan: the scan's *demand*.
 
-Invariant: a part is ruled out only if none of its rows passes. The conditions are rewritten into
-ones on the bounds of columns, which DataFusion evaluates too, so both agree on every cast.
+``query.inputs`` uses the demand to skip files and row groups. Conditions are therefore translated
+through projections, into conditions on the columns of the table::
+
+    Limit(10)
+      Filter(d > 5 AND b = 1)        ->   Demand(conditions=(a * 2 > 5, b = 1), rows=10)
+        Projection(a * 2 AS d, b)
+          Scan(a, b)
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
-import pyarrow as pa
-
-from laminar.io.exact import is_number
 from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.expressions import (
-    UNKNOWN,
-    UTC_NAMES,
-    Column,
-    Parsed,
-    binary,
-    boolean,
-    columns_in,
-    substituted,
-)
-from laminar.query.plan.fields import Kind, Node
+from laminar.query.plan.expressions import Column, Parsed, columns_in, substitute_columns
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Expression, Operator, Plan
 
-LIST_VALUES_MAX: Final = 256
-"""DataFusion evaluates a chain of ``OR`` recursively."""
-
-PARTS: Final = ("low", "high", "nulls")
-"""The columns of a table of bounds, for each column of a condition."""
-
-_PASSING: Final = (
+_ROW_WISE_KINDS: Final = (
     Kind.FILTER,
     Kind.PROJECTION,
     Kind.COOPERATIVE,
@@ -41,23 +28,24 @@ _PASSING: Final = (
     Kind.LOCAL_LIMIT,
     Kind.GLOBAL_LIMIT,
 )
-_NEGATED: Final = {"Eq": "NotEq", "Lt": "GtEq", "LtEq": "Gt"}
-_NEGATED.update({second: first for first, second in _NEGATED.items()})
-_MIRRORED: Final = {"Lt": "Gt", "LtEq": "GtEq", "Gt": "Lt", "GtEq": "LtEq"}
+"""Operators that pass on or drop rows one by one."""
 
 
 class Demand(NamedTuple):
-    """What a query needs of a scan."""
+    """The rows that a query needs from a scan."""
 
     conditions: tuple[Expression, ...] = ()
-    """On the columns of the table."""
+    """Predicates on the columns of the table. A row is needed only if it passes all of them."""
     rows: int | None = None
-    """Any so many rows that pass them will do."""
+    """The query needs only this many passing rows, no matter which; None if it needs all."""
 
     @property
     def columns(self) -> list[str]:
-        """Those of the conditions."""
-        return sorted({name for it in self.conditions for name in columns_in(it)[0]})
+        """The sorted names of the columns that the conditions use."""
+        names: set[str] = set()
+        for condition in self.conditions:
+            names |= columns_in(condition).names
+        return sorted(names)
 
 
 def with_demands(
@@ -66,135 +54,82 @@ def with_demands(
     functions: Collection[str] = (),
     above: Sequence[Operator] = (),
 ) -> Plan:
-    """``plan`` with ``change(scan, demand)`` for each file scan. ``functions`` are the user's."""
+    """Replace each file scan in ``plan`` with ``change(scan, demand)``.
+
+    ``functions`` names the user's functions, whose results count as unknown. The recursion passes
+    the row-wise operators directly ``above`` the plan, nearest first.
+    """
     if not isinstance(plan, Operator):
         return plan
     if plan.kind in ops.FILE_SCANS:
-        return change(plan, _demand(plan, above, functions))
-    above = (plan, *above) if plan.kind in _PASSING else ()
-    return plan.over(*(with_demands(it, change, functions, above) for it in plan.inputs))
+        return change(plan, _collect_demand(plan, above, functions))
+    above_inputs = (plan, *above) if plan.kind in _ROW_WISE_KINDS else ()
+    inputs = [with_demands(child, change, functions, above_inputs) for child in plan.inputs]
+    return plan.over(*inputs)
 
 
 def limited_scan(plan: Plan) -> tuple[Operator, int] | None:
-    """The scan of a stage that only filters rows and stops early, and the rows that it needs."""
-    node, above = building.without_subqueries(plan)[0], list[Operator]()
-    while isinstance(node, Operator) and node.kind in _PASSING:
-        above.append(node)
+    """Return the scan and the limit of a stage that only filters one scan and stops early.
+
+    The limit is the number of output rows that is enough. Returns None for any other stage.
+    """
+    node, _ = building.without_subqueries(plan)
+    top_down: list[Operator] = []
+    while isinstance(node, Operator) and node.kind in _ROW_WISE_KINDS:
+        top_down.append(node)
         [node] = node.inputs
-    if not (isinstance(node, Operator) and node.kind in ops.FILE_SCANS):
+    if not isinstance(node, Operator) or node.kind not in ops.FILE_SCANS:
         return None
-    for operator in (*above, node):
-        if (rows := _fetch(operator)) is not None and operator.kind is not Kind.GLOBAL_LIMIT:
-            return node, rows
-        if operator.kind in (Kind.FILTER, Kind.GLOBAL_LIMIT):  # it would drop some of those rows
-            break
+    for operator in (*top_down, node):
+        limit = _row_limit(operator)
+        if limit is not None and operator.kind is not Kind.GLOBAL_LIMIT:
+            return node, limit
+        if operator.kind in (Kind.FILTER, Kind.GLOBAL_LIMIT):
+            break  # this operator would drop some of the rows that a lower limit has counted
     return None
 
 
-def _demand(scan: Operator, above: Sequence[Operator], functions: Collection[str]) -> Demand:
-    """``above`` are the operators that its rows pass one by one, the nearest first."""
-    own = (value for _, value in scans.output_columns(scan))
-    values = [substituted(it, lambda column: expressions.column(*column), functions) for it in own]
+def _collect_demand(
+    scan: Operator, above: Sequence[Operator], functions: Collection[str]
+) -> Demand:
+    """Collect the conditions from ``scan`` upwards, as far as the first limit."""
+    # The output columns of the last visited operator, as expressions on the table's columns.
+    outputs: list[Expression] = []
+    for _, expression in scans.output_columns(scan):
+        # The columns stay the same, but opaque calls become unknown.
+        outputs.append(substitute_columns(expression, _same_column, functions))
+
+    def on_table_columns(expression: Expression) -> Expression:
+        return substitute_columns(expression, lambda column: outputs[column.position], functions)
+
     conditions: list[Expression] = []
-
-    def over_table(expression: Expression) -> Expression:
-        return substituted(expression, lambda column: values[column.position], functions)
-
     for operator in (scan, *above):
         if operator.kind is Kind.PROJECTION:
-            values = [over_table(value) for _, value in properties.named_outputs(operator)]
+            outputs = [on_table_columns(value) for _, value in properties.named_outputs(operator)]
         elif operator.kind is Kind.FILTER:
-            condition = Parsed.of(whole := over_table(properties.condition(operator)))
-            conditions += condition.operands if condition.operator == "And" else [whole]
-            values = [values[it] for it in properties.kept_columns(operator)] or values
-        if (rows := _fetch(operator)) is not None:
-            return Demand(tuple(conditions), rows)
+            condition = on_table_columns(properties.filter_condition(operator))
+            conditions += _split_conjunction(condition)
+            projection = properties.embedded_projection(operator)
+            if projection:
+                outputs = [outputs[position] for position in projection]
+        limit = _row_limit(operator)
+        if limit is not None:
+            return Demand(tuple(conditions), limit)
     return Demand(tuple(conditions))
 
 
-def _fetch(operator: Operator) -> int | None:
-    return (
-        scans.limit_of(operator)
-        if operator.kind in ops.FILE_SCANS
-        else properties.rows_taken(operator)
-    )
+def _same_column(column: Column) -> Expression:
+    return expressions.column(column.name, column.position)
 
 
-class Rewriter:
-    """Rewrites conditions for a table that has the :data:`PARTS` of each column of ``types``.
-
-    The ``constant`` columns have the single value ``low`` in each part.
-    """
-
-    def __init__(self, types: Mapping[str, pa.DataType], constant: Collection[str]) -> None:
-        self._types, self._constant = types, constant
-        self._positions = {name: len(PARTS) * number for number, name in enumerate(types)}
-
-    def is_exact(self, condition: Expression) -> bool:
-        """Whether all rows of a part pass if one does."""
-        names, is_known = columns_in(condition)
-        return is_known and all(name in self._constant for name in names)
-
-    def may(self, condition: Expression, outcome: bool = True) -> Expression:
-        """It is false only if ``condition`` has that outcome for no row; or it is unknown."""
-        if self.is_exact(condition):
-            return binary("IsNotDistinctFrom", self._on("low", condition), boolean(outcome))
-        parsed = Parsed.of(condition)
-        node, operator, operands = parsed.node, parsed.operator, parsed.operands
-        if node is Node.NOT:
-            return self.may(operands[0], not outcome)
-        if operator in ("And", "Or"):
-            parts = [self.may(operand, outcome) for operand in operands]
-            return _joined(parts, every=(operator == "And") == outcome)
-        if operator == "IsNotDistinctFrom" and outcome and len(operands) == 2:
-            if operands[1] == boolean(True):
-                return self.may(operands[0])
-            operator = "Eq"  # with null, the comparison is null, which rules out nothing
-        if operator in _NEGATED and len(operands) == 2:
-            left, right = operands if columns_in(operands[0])[0] else operands[::-1]
-            operator = operator if left is operands[0] else _MIRRORED.get(operator, operator)
-            return self._compared(left, operator if outcome else _NEGATED[operator], right)
-        if node is Node.IN_LIST and len(operands) <= LIST_VALUES_MAX:
-            inside = parsed.is_negated != outcome
-            test = "Eq" if inside else "NotEq"
-            return _joined(
-                [self._compared(operands[0], test, it) for it in operands[1:]], every=not inside
-            )
-        if node is (Node.IS_NULL if outcome else Node.IS_NOT_NULL):
-            return self._on("nulls", operands[0]) if expressions.as_column(operands[0]) else UNKNOWN
-        return self._compared(condition, "Eq", boolean(outcome)) if node is Node.COLUMN else UNKNOWN
-
-    def _compared(self, value: Expression, operator: str, constant: Expression) -> Expression:
-        if not (self._keeps_order(value) and columns_in(constant) == (set(), True)):
-            return UNKNOWN
-        low, high = self._on("low", value), self._on("high", value)
-        if operator == "Eq":
-            return binary("And", binary("LtEq", low, constant), binary("GtEq", high, constant))
-        return binary("Or", binary(operator, low, constant), binary(operator, high, constant))
-
-    def _keeps_order(self, value: Expression) -> bool:
-        """Whether it is a column, or a cast of one under which its bounds stay bounds."""
-        parsed = Parsed.of(value)
-        if parsed.node is not Node.CAST or not (
-            column := expressions.as_column(parsed.operands[0])
-        ):
-            return parsed.node is Node.COLUMN
-        kind = self._types[column.name]
-        if is_number(kind):
-            return parsed.casts_to_number
-        is_utc = kind == pa.date32() or (pa.types.is_timestamp(kind) and kind.tz in UTC_NAMES)
-        return is_utc and parsed.casts_to_utc
-
-    def _on(self, part: str, expression: Expression) -> Expression:
-        def bound(column: Column) -> Expression:
-            position = self._positions[column.name] + PARTS.index(part)
-            return expressions.column(str(position), position)
-
-        return substituted(expression, bound)
+def _split_conjunction(condition: Expression) -> list[Expression]:
+    parsed = Parsed.of(condition)
+    if parsed.operator == "And":
+        return parsed.operands
+    return [condition]
 
 
-def _joined(parts: Sequence[Expression], *, every: bool) -> Expression:
-    known = [part for part in parts if part != UNKNOWN]
-    if not known or not (every or len(known) == len(parts)):
-        return UNKNOWN
-    return binary("And" if every else "Or", *known)
+def _row_limit(operator: Operator) -> int | None:
+    if operator.kind in ops.FILE_SCANS:
+        return scans.limit_of(operator)
+    return properties.row_limit(operator)

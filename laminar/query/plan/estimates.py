@@ -1,8 +1,11 @@
-"""Guesses which side of a join between two large inputs is the smaller, and so should run first."""
+"""Estimates which side of a join between two large inputs is smaller, and so should run first.
+
+DataFusion does not multiply the selectivities of the filters along a chain of joins. This module
+does, with a fixed selectivity for every filter.
+"""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -11,42 +14,51 @@ from laminar.query.plan import properties
 from laminar.query.plan.fields import JoinType, Kind
 from laminar.query.plan.operators import Operator, Plan
 
-FILTER_SHARE: Final = 1 / 3
-"""The share of its rows that any filter is taken to keep."""
+FILTER_SELECTIVITY: Final = 1 / 3
+"""The fraction of its rows that any filter is assumed to keep."""
 
-_NARROWING: Final = (JoinType.INNER, JoinType.LEFT_SEMI, JoinType.RIGHT_SEMI)
-_PASSING: Final = (Kind.PROJECTION, Kind.REPARTITION, Kind.COOPERATIVE)
+_FILTERING_JOINS: Final = (JoinType.INNER, JoinType.LEFT_SEMI, JoinType.RIGHT_SEMI)
+"""Joins whose output shrinks with a filter on either side."""
+_KEEPS_ROW_COUNT: Final = (Kind.PROJECTION, Kind.REPARTITION, Kind.COOPERATIVE)
 
 
 class _Estimate(NamedTuple):
-    largest_rows: float
-    """Those of the largest table below."""
-    share: float
+    largest_table_rows: float
+    selectivity: float
+    """The product of the selectivities of all filters in the plan."""
 
 
 def has_smaller_probe_side(join: Operator, table_rows: Callable[[Operator], float]) -> bool:
-    """DataFusion does not multiply the filters along a chain of joins.
+    """Whether the probe side is filtered so much more that it should become the build side.
 
-    A build side that is the smaller table stays, since it may be broadcast.
+    ``table_rows`` gives the row count of a scan's table.
     """
-
-    def estimate(plan: Plan) -> _Estimate | None:
-        if not isinstance(plan, Operator):
-            return None
-        if plan.kind in ops.FILE_SCANS:
-            return _Estimate(table_rows(plan), 1.0)
-        is_join = plan.kind is Kind.HASH_JOIN and properties.join_type(plan) in _NARROWING
-        if not (is_join or plan.kind is Kind.FILTER or plan.kind in _PASSING):
-            return None
-        inputs = [found for one in plan.inputs if (found := estimate(one))]
-        if len(inputs) < len(plan.inputs):
-            return None
-        own = FILTER_SHARE if plan.kind is Kind.FILTER else 1.0
-        return _Estimate(
-            max(it.largest_rows for it in inputs), own * math.prod(it.share for it in inputs)
-        )
-
-    build, probe = map(estimate, join.inputs)
-    if build is None or probe is None or build.largest_rows < probe.largest_rows:
+    build = _estimate(join.inputs[ops.BUILD_SIDE], table_rows)
+    probe = _estimate(join.inputs[ops.PROBE_SIDE], table_rows)
+    if build is None or probe is None:
         return False
-    return probe.share < build.share / 4
+    if build.largest_table_rows < probe.largest_table_rows:
+        return False  # the smaller table remains the build side, since it may be broadcast
+    return probe.selectivity < build.selectivity / 4
+
+
+def _estimate(plan: Plan, table_rows: Callable[[Operator], float]) -> _Estimate | None:
+    """Estimate ``plan``; None if the effect of some operator on the row count is unknown."""
+    if not isinstance(plan, Operator):
+        return None
+    if plan.kind in ops.FILE_SCANS:
+        return _Estimate(table_rows(plan), selectivity=1.0)
+    if plan.kind is Kind.HASH_JOIN:
+        if properties.join_type(plan) not in _FILTERING_JOINS:
+            return None
+    elif plan.kind is not Kind.FILTER and plan.kind not in _KEEPS_ROW_COUNT:
+        return None
+    largest_table_rows = 0.0
+    selectivity = FILTER_SELECTIVITY if plan.kind is Kind.FILTER else 1.0
+    for child in plan.inputs:
+        estimate = _estimate(child, table_rows)
+        if estimate is None:
+            return None
+        largest_table_rows = max(largest_table_rows, estimate.largest_table_rows)
+        selectivity *= estimate.selectivity
+    return _Estimate(largest_table_rows, selectivity)

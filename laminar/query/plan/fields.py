@@ -1,8 +1,8 @@
-"""The numbers in DataFusion's ``datafusion.proto`` and ``datafusion_common.proto`` that are used.
+"""The field numbers that Laminar uses from ``datafusion.proto`` and ``datafusion_common.proto``.
 
-A class is a message or an enum, and an attribute one of its fields or values, each with the name
-that it has there. ``tests/verify/test_plan_fields.py`` compares them with those files, and lists
-the few other names.
+A class stands for a message or an enum, and an attribute for one of its fields or values. Both are
+named as in those files. ``tests/verify/test_plan_fields.py`` checks the numbers against the files,
+and lists the few names that differ.
 """
 
 # ruff: noqa: D101
@@ -13,7 +13,10 @@ from enum import IntEnum
 
 
 class Kind(IntEnum):
-    """The allow-list of ``PhysicalPlanNode``: their partitions may run in different processes."""
+    """The kinds of ``PhysicalPlanNode`` whose partitions may run in different processes.
+
+    A query with any other operator runs in one task.
+    """
 
     PARQUET_SCAN = 1
     EMPTY = 3
@@ -51,19 +54,25 @@ class UnionExec:
 
 
 class ScalarSubqueryExec:
-    INPUT, SUBQUERIES = 1, 2
+    INPUT = 1
+    SUBQUERIES = 2
 
 
 class ProjectionExec:
-    EXPR, EXPR_NAME = 2, 3
+    EXPR = 2
+    EXPR_NAME = 3
 
 
 class FilterExec:
-    EXPR, PROJECTION, BATCH_SIZE, FETCH = 2, 9, 10, 11
+    EXPR = 2
+    PROJECTION = 9
+    BATCH_SIZE = 10
+    FETCH = 11
 
 
 class GlobalLimitExec:
-    SKIP, FETCH = 2, 3
+    SKIP = 2
+    FETCH = 3
 
 
 class LocalLimitExec:
@@ -75,15 +84,20 @@ class CoalescePartitionsExec:
 
 
 class SortExec:
-    EXPR, FETCH, PRESERVE_PARTITIONING, DYNAMIC_FILTER = 2, 3, 4, 5
+    EXPR = 2
+    FETCH = 3
+    PRESERVE_PARTITIONING = 4
+    DYNAMIC_FILTER = 5
 
 
 class SortPreservingMergeExec:
-    EXPR, FETCH = 2, 3
+    EXPR = 2
+    FETCH = 3
 
 
 class RepartitionExec:
-    PARTITIONING, PRESERVE_ORDER = 5, 6
+    PARTITIONING = 5
+    PRESERVE_ORDER = 6
 
 
 class Partitioning:
@@ -95,23 +109,35 @@ class HashRepartition:
 
 
 class AggregateExec:
-    GROUP_EXPR, AGGR_EXPR, MODE, INPUT, GROUP_EXPR_NAME = 1, 2, 3, 4, 5
-    NULL_EXPR, LIMIT, HAS_GROUPING_SET = 8, 11, 12
+    GROUP_EXPR = 1
+    AGGR_EXPR = 2
+    MODE = 3
+    INPUT = 4
+    GROUP_EXPR_NAME = 5
+    NULL_EXPR = 8
+    LIMIT = 11
+    HAS_GROUPING_SET = 12
 
 
 class AggregateMode:
-    PARTIAL, FINAL, FINAL_PARTITIONED, SINGLE_PARTITIONED = 0, 1, 2, 4
+    PARTIAL = 0
+    FINAL = 1
+    FINAL_PARTITIONED = 2
+    SINGLE_PARTITIONED = 4
 
 
 class WindowAggExec:
-    WINDOW_EXPR, LINEAR, PARTIALLY_SORTED, SORTED = 2, 7, 8, 9
+    WINDOW_EXPR = 2
+    LINEAR = 7
+    PARTIALLY_SORTED = 8
+    SORTED = 9
 
 
 # -- joins ---------------------------------------------------------------------------------------
 
 
 class JoinType(IntEnum):
-    """The left input is the build side."""
+    """The type of a join. The left input is the build side, and the right one the probe side."""
 
     INNER = 0
     LEFT = 1
@@ -128,12 +154,19 @@ class JoinType(IntEnum):
 class JoinExec:
     """Any join."""
 
-    LEFT, RIGHT = 1, 2
+    LEFT = 1
+    RIGHT = 2
 
 
 class HashJoinExec:
-    ON, JOIN_TYPE, PARTITION_MODE, NULL_EQUALITY = 3, 4, 6, 7
-    FILTER, PROJECTION, NULL_AWARE, FETCH = 8, 9, 10, 12
+    ON = 3
+    JOIN_TYPE = 4
+    PARTITION_MODE = 6
+    NULL_EQUALITY = 7
+    FILTER = 8
+    PROJECTION = 9
+    NULL_AWARE = 10
+    FETCH = 12
 
 
 class NestedLoopJoinExec:
@@ -145,7 +178,8 @@ class PartitionMode:
 
 
 class JoinOn:
-    LEFT, RIGHT = 1, 2
+    LEFT = 1
+    RIGHT = 2
 
 
 class JoinFilter:
@@ -160,17 +194,20 @@ class ColumnIndex:
 
 
 class EmptyExec:
-    """Also a placeholder row."""
+    """An empty relation, or a placeholder row."""
 
-    SCHEMA, PARTITIONS = 1, 2
+    SCHEMA = 1
+    PARTITIONS = 2
 
 
 class MemoryScanExec:
-    PARTITIONS, SCHEMA = 1, 2
+    PARTITIONS = 1
+    SCHEMA = 2
 
 
 class GenerateSeries:
-    SCHEMA, INT64_ARGS = 1, 4
+    SCHEMA = 1
+    INT64_ARGS = 4
 
 
 class FileScanExec:
@@ -180,8 +217,14 @@ class FileScanExec:
 
 
 class FileScanExecConf:
-    FILE_GROUPS, SCHEMA, LIMIT, STATISTICS, OBJECT_STORE_URL = 1, 2, 5, 6, 8
-    OUTPUT_ORDERING, CONSTRAINTS, PROJECTION_EXPRS = 9, 11, 13
+    FILE_GROUPS = 1
+    SCHEMA = 2
+    LIMIT = 5
+    STATISTICS = 6
+    OBJECT_STORE_URL = 8
+    OUTPUT_ORDERING = 9
+    CONSTRAINTS = 11
+    PROJECTION_EXPRS = 13
 
 
 class FileGroup:
@@ -189,11 +232,15 @@ class FileGroup:
 
 
 class PartitionedFile:
-    PATH, SIZE, RANGE, STATISTICS = 1, 2, 5, 6
+    PATH = 1
+    SIZE = 2
+    RANGE = 5
+    STATISTICS = 6
 
 
 class FileRange:
-    START, END = 1, 2
+    START = 1
+    END = 2
 
 
 class ScanLimit:
@@ -205,7 +252,8 @@ class ProjectionExprs:
 
 
 class ProjectionExpr:
-    ALIAS, EXPR = 1, 2
+    ALIAS = 1
+    EXPR = 2
 
 
 class Statistics:
@@ -237,11 +285,13 @@ class Node(IntEnum):
 class Expr:
     """Further kinds of ``PhysicalExprNode``."""
 
-    AGGREGATE_EXPR, SORT = 4, 10
+    AGGREGATE_EXPR = 4
+    SORT = 10
 
 
 class Column:
-    NAME, INDEX = 1, 2
+    NAME = 1
+    INDEX = 2
 
 
 class ScalarValue:
@@ -255,45 +305,62 @@ class UnaryExpr:
 
 
 class BinaryExpr:
-    L, R, OP, OPERANDS = 1, 2, 3, 4
+    L = 1
+    R = 2
+    OP = 3
+    OPERANDS = 4
 
 
 class Case:
-    EXPR, WHEN_THEN_EXPR, ELSE_EXPR = 1, 2, 3
+    EXPR = 1
+    WHEN_THEN_EXPR = 2
+    ELSE_EXPR = 3
 
 
 class WhenThen:
-    WHEN_EXPR, THEN_EXPR = 1, 2
+    WHEN_EXPR = 1
+    THEN_EXPR = 2
 
 
 class Cast:
-    """Also ``TRY_CAST``."""
+    """A ``CAST`` or a ``TRY_CAST``."""
 
     ARROW_TYPE = 2
 
 
 class InList:
-    EXPR, LIST, NEGATED = 1, 2, 3
+    EXPR = 1
+    LIST = 2
+    NEGATED = 3
 
 
 class LikeExpr:
-    EXPR, PATTERN = 3, 4
+    EXPR = 3
+    PATTERN = 4
 
 
 class ScalarUdf:
-    NAME, ARGS, FUN_DEFINITION = 1, 2, 3
+    NAME = 1
+    ARGS = 2
+    FUN_DEFINITION = 3
 
 
 class SortExpr:
-    EXPR, ASC, NULLS_FIRST = 1, 2, 3
+    EXPR = 1
+    ASC = 2
+    NULLS_FIRST = 3
 
 
 class AggregateExpr:
-    DISTINCT, ORDERING_REQ = 3, 5
+    DISTINCT = 3
+    ORDERING_REQ = 5
 
 
 class WindowExpr:
-    USER_DEFINED_AGGR_FUNCTION, PARTITION_BY, ORDER_BY, NAME = 3, 5, 6, 8
+    USER_DEFINED_AGGR_FUNCTION = 3
+    PARTITION_BY = 5
+    ORDER_BY = 6
+    NAME = 8
 
 
 # -- types ---------------------------------------------------------------------------------------
@@ -304,12 +371,24 @@ class Schema:
 
 
 class Field:
-    NAME, ARROW_TYPE = 1, 2
+    NAME = 1
+    ARROW_TYPE = 2
 
 
 class ArrowType:
-    UINT8, INT8, UINT16, INT16, UINT32, INT32, UINT64, INT64 = 3, 4, 5, 6, 7, 8, 9, 10
-    FLOAT32, FLOAT64, DATE32, TIMESTAMP, DECIMAL128 = 12, 13, 17, 20, 24
+    UINT8 = 3
+    INT8 = 4
+    UINT16 = 5
+    INT16 = 6
+    UINT32 = 7
+    INT32 = 8
+    UINT64 = 9
+    INT64 = 10
+    FLOAT32 = 12
+    FLOAT64 = 13
+    DATE32 = 17
+    TIMESTAMP = 20
+    DECIMAL128 = 24
 
 
 class Timestamp:

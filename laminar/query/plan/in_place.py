@@ -1,51 +1,76 @@
-"""Finds the exchanges whose rows come from files that are already partitioned by the same key."""
+"""Avoids the shuffle of files that are already partitioned by the key, as in a bucketed join.
+
+:func:`marked` finds such exchanges when the query is planned. The stage planner then drops them,
+unless it prefers a broadcast::
+
+    Aggregate(final)                        Aggregate(final)
+      Exchange(hash k, stored_key=k)   ->     Aggregate(partial)
+        Aggregate(partial)                      Scan(partitioned_by=k)
+          Scan
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from laminar.query.plan import expressions, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.columns import source
+from laminar.query.plan.columns import trace_columns
+from laminar.query.plan.expressions import Column
 from laminar.query.plan.operators import Exchange, Operator, Plan
 
 DEPTH_MAX: Final = 6
-"""These operators join the stage above, for which the cutter has left only so much room."""
+"""The most levels of operators below an exchange that is dropped. These operators join the stage
+above, in which ``cutting`` has left only a margin."""
 
 
 def scanned_key(exchange: Exchange) -> tuple[Operator, tuple[str, ...]] | None:
-    """The scan below a hash exchange, and its columns that are the key, if they are unchanged."""
-    plan, columns = exchange.input, [expressions.as_column(key) for key in exchange.keys]
-    while columns and isinstance(plan, Operator) and ops.depth(plan) <= DEPTH_MAX:
-        columns = [found and found[1] for found in (it and source(plan, it) for it in columns)]
-        if None in columns or len(plan.inputs) > 1:
-            break
+    """Return the scan below a hash exchange, and the names of the key's columns in its files.
+
+    Returns None unless the key consists of distinct, unchanged columns of one partitionable scan.
+    """
+    plan = exchange.input
+    columns: Sequence[Column | None] = [expressions.as_column(key) for key in exchange.keys]
+    if not columns or ops.depth(plan) > DEPTH_MAX:
+        return None
+    while isinstance(plan, Operator) and len(plan.inputs) <= 1:
+        origin = trace_columns(plan, columns)
+        if origin is None:
+            return None
         if plan.kind in ops.FILE_SCANS:
-            names = tuple(column.name for column in columns if column)
-            is_divisible = scans.leaf_partitions(plan) > 1 and len(set(names)) == len(names)
-            return (plan, names) if is_divisible else None
+            names = tuple(column.name for column in origin.columns)
+            are_distinct = len(set(names)) == len(names)
+            if scans.leaf_partitions(plan) > 1 and are_distinct:
+                return plan, names
+            return None
         plan = plan.inputs[0]
+        columns = origin.columns
     return None
 
 
 def marked(plan: Plan, is_partitioned: Callable[[Operator, tuple[str, ...]], bool]) -> Plan:
-    """``plan``, whose exchanges record the keys by which their scans are partitioned."""
+    """Set ``stored_key`` on each exchange for whose scan and key ``is_partitioned`` is true."""
     if isinstance(plan, Operator):
-        return plan.over(*(marked(one, is_partitioned) for one in plan.inputs))
+        inputs = [marked(child, is_partitioned) for child in plan.inputs]
+        return plan.over(*inputs)
     if not isinstance(plan, Exchange):
         return plan
-    if (found := scanned_key(plan)) and is_partitioned(*found):
-        return replace(plan, stored_key=found[1])
+    scan_and_key = scanned_key(plan)
+    if scan_and_key is not None:
+        scan, key = scan_and_key
+        if is_partitioned(scan, key):
+            return replace(plan, stored_key=key)
     return replace(plan, input=marked(plan.input, is_partitioned))
 
 
-def by_partition(plan: Plan, key: tuple[str, ...]) -> Plan:
-    """The input of a marked exchange, whose scan then has a partition for each group."""
+def scan_by_partition(plan: Plan, key: tuple[str, ...]) -> Plan:
+    """Make the scan in the input of a marked exchange read its files by stored partition."""
     if not isinstance(plan, Operator):
         return plan
     if plan.kind in ops.FILE_SCANS:
         return replace(plan, partitioned_by=key)
-    *filtering, rows = plan.inputs
-    return plan.over(*filtering, by_partition(rows, key))
+    # A key filter may have added a semi join, whose last input leads to the scan.
+    *filter_inputs, rows = plan.inputs
+    return plan.over(*filter_inputs, scan_by_partition(rows, key))

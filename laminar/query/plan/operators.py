@@ -1,4 +1,14 @@
-"""A plan as a tree of DataFusion's serialized operators and Laminar's exchanges."""
+"""A query plan as an immutable tree, and its conversion from and to DataFusion's bytes.
+
+A decoded plan has only :class:`Operator` nodes. ``cutting`` adds an :class:`Exchange` at each stage
+boundary. ``stages`` runs the input of each exchange, and leaves a :class:`Read` in its place::
+
+    decoded                 cut                     stage 1             stage 2
+    Aggregate(final)        Aggregate(final)                            Aggregate(final)
+      Repartition(k)          Exchange(hash k)                            Read(stage 1)
+        Aggregate(partial)      Aggregate(partial)  Aggregate(partial)
+          Scan                    Scan                Scan
+"""
 
 from __future__ import annotations
 
@@ -23,13 +33,26 @@ STORE: Final = "laminar://files"
 """The object store of all files in a plan. Each process maps it to a folder of its own."""
 
 Expression: TypeAlias = bytes
+"""A serialized ``PhysicalExprNode``."""
+
 Distribution: TypeAlias = Literal[
     "hash", "broadcast", "gather", "merge", "spread", "range", "bloom", "sample"
 ]
-"""``merge`` is a gather in which the output of each task remains a partition of its own.
-``spread`` moves the output of each task to any partition. ``range`` orders the partitions.
-``bloom`` is a broadcast of a Bloom filter of the keys. ``sample`` keeps no rows."""
+"""How the output of a stage reaches the tasks that read it.
 
+- ``hash``: rows with equal keys go to the same partition.
+- ``broadcast``: every task reads all rows.
+- ``gather``: one task reads all rows, as one partition.
+- ``merge``: one task reads all rows, with a partition for each task that wrote them.
+- ``spread``: the output of each task goes to any partition.
+- ``range``: each partition gets a range of the sort key, so the partitions are in order.
+- ``bloom``: a Bloom filter of the keys is broadcast instead of the rows.
+- ``sample``: the sort keys are sampled, and no rows are kept.
+"""
+
+# The positions of a join's inputs.
+BUILD_SIDE: Final = 0
+PROBE_SIDE: Final = 1
 
 FILE_SCANS: Final = (Kind.PARQUET_SCAN, Kind.ARROW_SCAN)
 JOINS: Final = (Kind.HASH_JOIN, Kind.NESTED_LOOP_JOIN, Kind.CROSS_JOIN)
@@ -43,9 +66,11 @@ _INPUT_FIELDS: Final[dict[Kind, tuple[int, ...]]] = {
     Kind.UNION: (UnionExec.INPUTS,),
     Kind.SCALAR_SUBQUERIES: (ScalarSubqueryExec.INPUT, ScalarSubqueryExec.SUBQUERIES),
 }
+"""The fields that hold the inputs of each kind of operator. Later entries override the first."""
+
 DEPTH_MAX: Final = 28
-"""Of a stage. DataFusion decodes 100 levels of messages: two for each operator, and for each level
-of its expressions."""
+"""The most levels of operators in one stage. DataFusion decodes 100 levels of messages, and needs
+two for each operator and for each level of its expressions."""
 
 
 class NotDistributableError(Exception):
@@ -54,18 +79,19 @@ class NotDistributableError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Operator:
-    """A ``PhysicalPlanNode``; ``message`` has its fields other than the inputs."""
+    """One of DataFusion's physical operators: a ``PhysicalPlanNode``."""
 
     kind: Kind
     message: Message
+    """All fields of the operator except its inputs."""
     inputs: tuple[Plan, ...] = ()
     partitioned_by: tuple[str, ...] = ()
-    """For a scan that takes the place of a hash exchange: the key of its files."""
+    """For a scan that replaces a hash exchange: the columns that its files are partitioned by."""
     table: int | None = None
-    """For a scan that needs only some row groups of its table: the table that has just those."""
+    """For a pruned scan: the number of the table that has only the row groups to read."""
 
     def over(self, *inputs: Plan) -> Operator:
-        """This operator with other inputs."""
+        """Return a copy of this operator that reads ``inputs``."""
         return replace(self, inputs=inputs)
 
 
@@ -79,32 +105,34 @@ class SortKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """Rows change partition here."""
+    """A stage boundary, at which the rows of ``input`` move to other partitions."""
 
     input: Plan
     distribution: Distribution
     schema: pa.Schema
     keys: tuple[Expression, ...] = ()
+    """The expressions that a hash exchange partitions by; empty for any other exchange."""
     key_types: tuple[pa.DataType, ...] = ()
     is_optional: bool = False
-    """Whether only the join directly above relies on it."""
+    """Whether only the join directly above needs the exchange, so a broadcast can replace it."""
     order: tuple[SortKey, ...] = ()
-    """For ranges."""
+    """The sort key of a range exchange."""
     stored_key: tuple[str, ...] = ()
-    """The columns of the scan below by which its files are already partitioned in this way."""
+    """If the files below are already partitioned by ``keys``: the names of those columns."""
     filters: tuple[int, ...] = ()
-    """The stages with Bloom filters that its keys must pass."""
+    """The stages whose Bloom filters a row's key must pass for the row to be sent."""
 
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """The output of a finished stage: as many of its first columns as ``schema`` has."""
+    """A leaf that reads the output of an earlier stage."""
 
     stage: int
     distribution: Distribution
     schema: pa.Schema
+    """The leading columns of the output. Further columns, such as computed keys, are not read."""
     files: tuple[str, ...] = ()
-    """Once the stage has tasks: the file that holds each partition's rows on a worker."""
+    """The file on a worker that holds each partition's rows; set when tasks are created."""
 
 
 Plan: TypeAlias = Operator | Exchange | Read
@@ -112,53 +140,77 @@ Plan: TypeAlias = Operator | Exchange | Read
 
 def decode(data: bytes) -> Operator:
     """Parse a plan. Raises :class:`NotDistributableError` for an operator not in :class:`Kind`."""
-    [(number, _)] = (node := Message.decode(data)).fields
+    node = Message.decode(data)
+    [(number, _)] = node.fields  # the number of the only field identifies the operator
     if number not in _INPUT_FIELDS:
         raise NotDistributableError(f"operator {number} of DataFusion's PhysicalPlanNode")
-    kind, message = Kind(number), node.message(number)
+    kind = Kind(number)
+    message = node.message(number)
     inputs: list[Plan] = []
     for field in _INPUT_FIELDS[kind]:
         inputs += map(decode, message.repeated(field))
-        message = message.replace(field)
+        message = message.without(field)
     return Operator(kind, message, tuple(inputs))
 
 
 def encode(plan: Plan, leaf: Callable[[Any], Operator] | None = None) -> bytes:
-    """Serialize a plan, with the operator that ``leaf`` gives for each exchange or read."""
+    """Serialize a plan. ``leaf`` returns the operator that stands in for an exchange or a read."""
     if not isinstance(plan, Operator):
         if leaf is None:
             raise TypeError(f"DataFusion has no operator for {type(plan).__name__}")
         return encode(leaf(plan), leaf)
-    fields = _INPUT_FIELDS[plan.kind]
-    fields += fields[-1:] * (len(plan.inputs) - len(fields))  # the last one may be repeated
-    inputs = zip(fields, (encode(one, leaf) for one in plan.inputs), strict=True)
-    return Message.of((plan.kind, Message((*plan.message.fields, *inputs)))).encode()
+    input_fields = _INPUT_FIELDS[plan.kind]
+    # Unions and subqueries have any number of inputs, for which their last field is repeated.
+    extra_inputs = len(plan.inputs) - len(input_fields)
+    input_fields += input_fields[-1:] * extra_inputs
+    fields = list(plan.message.fields)
+    for field, child in zip(input_fields, plan.inputs, strict=True):
+        fields.append((field, encode(child, leaf)))
+    return Message.of((plan.kind, Message(tuple(fields)))).encode()
 
 
 def walk(plan: Plan, *, across: bool = False) -> Iterator[Plan]:
-    """The nodes of one stage, parents first; with ``across``, also those below its exchanges."""
+    """Yield the nodes of one stage, parents first; with ``across``, also the stages below."""
     yield plan
-    below = [plan.input] if across and isinstance(plan, Exchange) else getattr(plan, "inputs", ())
-    for one in below:
-        yield from walk(one, across=across)
+    if isinstance(plan, Operator):
+        for child in plan.inputs:
+            yield from walk(child, across=across)
+    elif across and isinstance(plan, Exchange):
+        yield from walk(plan.input, across=across)
 
 
-def depth(plan: Plan) -> int:
-    """The levels of operators in one stage."""
-    return 1 + max(map(depth, plan.inputs), default=0) if isinstance(plan, Operator) else 0
+def walk_operators(plan: Plan, *, across: bool = False) -> Iterator[Operator]:
+    """Yield the operators among the nodes that :func:`walk` visits."""
+    for node in walk(plan, across=across):
+        if isinstance(node, Operator):
+            yield node
+
+
+def reads(plan: Plan) -> list[Read]:
+    """Return the reads of one stage."""
+    return [node for node in walk(plan) if isinstance(node, Read)]
 
 
 def hash_exchanges(plan: Plan) -> list[Exchange]:
-    """The exchanges that give a stage its partitioning."""
-    return [one for one in walk(plan) if isinstance(one, Exchange) and one.keys]
+    """Return the exchanges that give a stage its partitioning."""
+    return [node for node in walk(plan) if isinstance(node, Exchange) and node.keys]
+
+
+def depth(plan: Plan) -> int:
+    """Count the levels of operators in one stage."""
+    if not isinstance(plan, Operator):
+        return 0
+    return 1 + max(map(depth, plan.inputs), default=0)
 
 
 def contains(plan: Plan, *kinds: Kind) -> bool:
-    """Whether an operator of one of these kinds is at or below ``plan``."""
-    return any(isinstance(one, Operator) and one.kind in kinds for one in walk(plan, across=True))
+    """Whether ``plan`` has an operator of one of these kinds, in any of its stages."""
+    return any(operator.kind in kinds for operator in walk_operators(plan, across=True))
 
 
 def is_random(plan: Plan) -> bool:
-    """Whether it may call one of DataFusion's volatile functions."""
-    operators = (one for one in walk(plan, across=True) if isinstance(one, Operator))
-    return any(re.search(b"random|uuid", one.message.encode()) for one in operators)
+    """Whether ``plan`` may call one of DataFusion's volatile functions."""
+    for operator in walk_operators(plan, across=True):
+        if re.search(b"random|uuid", operator.message.encode()):
+            return True
+    return False

@@ -1,9 +1,12 @@
-"""What a serialized operator does, and what it requires of its input."""
+"""Reads the properties of serialized operators: keys, limits, and what they require of inputs.
+
+The other modules of the planner call these functions instead of interpreting DataFusion's fields.
+"""
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
 from laminar.query.plan.fields import (
     AggregateExec,
@@ -39,7 +42,8 @@ from laminar.query.plan.operators import (
     Operator,
     Plan,
     Read,
-    walk,
+    reads,
+    walk_operators,
 )
 from laminar.query.plan.protobuf import Message
 
@@ -50,24 +54,66 @@ _KEEPS_ROWS: Final = {
     Kind.SORT_PRESERVING_MERGE,
     Kind.WINDOW,
 }
-_REVERSIBLE: Final = ("avg", "count", "max", "min", "sum")
+_OPTIONAL_FETCH_FIELD: Final = {
+    Kind.FILTER: FilterExec.FETCH,
+    Kind.COALESCE_PARTITIONS: CoalescePartitionsExec.FETCH,
+    Kind.LOCAL_LIMIT: LocalLimitExec.FETCH,
+}
+_BOUNDED_WINDOW_MODES: Final = (
+    WindowAggExec.LINEAR,
+    WindowAggExec.PARTIALLY_SORTED,
+    WindowAggExec.SORTED,
+)
+_REVERSIBLE_FUNCTIONS: Final = ("avg", "count", "max", "min", "sum")
 """Window functions whose value does not depend on the order of the rows in the frame."""
-_NEGATIVE: Final = 2**63
-"""A signed ``fetch`` is -1 without a limit, and integers are read as unsigned."""
+
+
+# -- partitioning --------------------------------------------------------------------------------
+
+
+def hash_keys(repartition: Operator) -> tuple[Expression, ...]:
+    """Return the keys of a repartition; empty if it does not hash."""
+    partitioning = repartition.message.message(RepartitionExec.PARTITIONING)
+    return tuple(partitioning.message(Partitioning.HASH).repeated(HashRepartition.HASH_EXPR))
+
+
+def needs_partitioning(operator: Operator) -> bool:
+    """Whether ``operator`` relies on rows with equal keys being in one partition."""
+    if operator.kind is Kind.AGGREGATE:
+        mode = operator.message.integer(AggregateExec.MODE)
+        return mode in (AggregateMode.FINAL_PARTITIONED, AggregateMode.SINGLE_PARTITIONED)
+    if operator.kind is Kind.WINDOW:
+        functions = _window_functions(operator)
+        return any(function.has(WindowExpr.PARTITION_BY) for function in functions)
+    return is_partitioned_join(operator)
+
+
+# -- order ---------------------------------------------------------------------------------------
+
+
+class SortExpression(NamedTuple):
+    """A decoded sort key."""
+
+    expression: Expression
+    is_descending: bool
+    nulls_first: bool
+
+
+def decode_sort_key(key: Message) -> SortExpression:
+    """Read the expression and the direction of a serialized sort key."""
+    return SortExpression(
+        key.repeated(SortExpr.EXPR)[0],
+        is_descending=not key.integer(SortExpr.ASC),
+        nulls_first=bool(key.integer(SortExpr.NULLS_FIRST)),
+    )
 
 
 def declares_order(operator: Operator) -> bool:
-    """Whether DataFusion knows the output to be sorted, whatever the input."""
+    """Whether DataFusion knows the output of ``operator`` to be sorted, whatever the input."""
     if operator.kind in FILE_SCANS:
         config = operator.message.message(FileScanExec.BASE_CONF)
         return config.has(FileScanExecConf.OUTPUT_ORDERING)
     return operator.kind in (Kind.SORT, Kind.GENERATE_SERIES)
-
-
-def hash_keys(repartition: Operator) -> tuple[Expression, ...]:
-    """The keys of a repartition; none if it does not hash."""
-    partitioning = repartition.message.message(RepartitionExec.PARTITIONING)
-    return tuple(partitioning.message(Partitioning.HASH).repeated(HashRepartition.HASH_EXPR))
 
 
 def preserves_order(repartition: Operator) -> bool:
@@ -75,8 +121,135 @@ def preserves_order(repartition: Operator) -> bool:
     return bool(repartition.message.integer(RepartitionExec.PRESERVE_ORDER))
 
 
+def needs_order(operator: Operator) -> bool:
+    """Whether ``operator`` may rely on an input order that :func:`required_order` cannot state."""
+    message = operator.message
+    if operator.kind is Kind.AGGREGATE:
+        mode = message.integer(AggregateExec.MODE)
+        if mode in (AggregateMode.FINAL, AggregateMode.FINAL_PARTITIONED):
+            return False  # partial states can be merged in any order
+        functions = aggregate_functions(operator)
+        return any(function.has(AggregateExpr.ORDERING_REQ) for function in functions)
+    if operator.kind is Kind.WINDOW:
+        return message.has(WindowAggExec.LINEAR) or message.has(WindowAggExec.PARTIALLY_SORTED)
+    if operator.kind in (Kind.FILTER, Kind.HASH_JOIN):
+        return stops_early(operator)
+    return operator.kind in (Kind.GLOBAL_LIMIT, Kind.LOCAL_LIMIT)
+
+
+def required_order(operator: Operator) -> list[Message]:
+    """Return the sort keys that a merge or a window requires of its input."""
+    if operator.kind is Kind.SORT_PRESERVING_MERGE:
+        return _sort_keys(operator.message, SortPreservingMergeExec.EXPR)
+    function = _window_functions(operator)[0]
+    partition_by = function.repeated(WindowExpr.PARTITION_BY)
+    # Any order of the partition keys will do, and that of an existing sort costs nothing.
+    existing_keys = {}
+    for key in _sort_keys_below(operator):
+        expression = decode_sort_key(key).expression
+        if expression in partition_by:
+            existing_keys[expression] = key
+    keys = list(existing_keys.values())
+    for expression in partition_by:
+        if expression not in existing_keys:
+            keys.append(Message.of((SortExpr.EXPR, expression), (SortExpr.ASC, True)))
+    return keys + function.messages(WindowExpr.ORDER_BY)
+
+
+def _sort_keys_below(window: Operator) -> list[Message]:
+    """Return the keys of the sort that feeds a chain of windows; empty if no sort does."""
+    child = window.inputs[0]
+    while isinstance(child, Operator) and child.kind is Kind.WINDOW:
+        child = child.inputs[0]
+    if isinstance(child, Operator) and child.kind is Kind.SORT:
+        return _sort_keys(child.message, SortExec.EXPR)
+    return []
+
+
+def _sort_keys(message: Message, field: int) -> list[Message]:
+    return [key.message(Expr.SORT) for key in message.messages(field)]
+
+
+# -- limits --------------------------------------------------------------------------------------
+
+
+def stops_early(operator: Operator) -> bool:
+    """Whether ``operator`` is a sort, merge, filter or hash join with a built-in limit."""
+    match operator.kind:
+        case Kind.SORT:
+            return _is_limit(operator.message.integer(SortExec.FETCH))
+        case Kind.SORT_PRESERVING_MERGE:
+            return _is_limit(operator.message.integer(SortPreservingMergeExec.FETCH))
+        case Kind.FILTER:
+            return operator.message.has(FilterExec.FETCH)
+        case Kind.HASH_JOIN:
+            return operator.message.has(HashJoinExec.FETCH)
+    return False
+
+
+def row_limit(operator: Operator) -> int | None:
+    """Return after how many rows a filter, limit or coalesce stops, counting any offset."""
+    message = operator.message
+    if operator.kind is Kind.GLOBAL_LIMIT:
+        fetch = message.integer(GlobalLimitExec.FETCH)
+        if not _is_limit(fetch):
+            return None
+        return message.integer(GlobalLimitExec.SKIP) + fetch
+    field = _OPTIONAL_FETCH_FIELD.get(operator.kind)
+    if field is None or not message.has(field):
+        return None
+    return message.integer(field)
+
+
+def has_top_k(plan: Plan) -> bool:
+    """Whether a stage has a sort with a limit. All partitions of that sort share a threshold."""
+    operators = walk_operators(plan)
+    return any(operator.kind is Kind.SORT and stops_early(operator) for operator in operators)
+
+
+def _is_limit(fetch: int) -> bool:
+    # A signed ``fetch`` is -1 without a limit, and integers are decoded as unsigned.
+    return fetch < 2**63
+
+
+# -- projections and filters ---------------------------------------------------------------------
+
+
+def named_outputs(operator: Operator) -> list[tuple[str, Expression]]:
+    """Return the name and the expression of each column of a projection.
+
+    For a plain partial aggregation these are the group keys, which are its first columns. For any
+    other operator the result is empty.
+    """
+    message = operator.message
+    if operator.kind is Kind.PROJECTION:
+        names = message.repeated(ProjectionExec.EXPR_NAME)
+        values = message.repeated(ProjectionExec.EXPR)
+    elif _is_plain_partial_aggregation(operator):
+        names = message.repeated(AggregateExec.GROUP_EXPR_NAME)
+        values = message.repeated(AggregateExec.GROUP_EXPR)
+    else:
+        return []
+    return [(name.decode(), value) for name, value in zip(names, values, strict=True)]
+
+
+def embedded_projection(operator: Operator) -> list[int]:
+    """Return the positions of the input columns that a filter or hash join emits; empty for all."""
+    if operator.kind is Kind.FILTER:
+        return operator.message.packed(FilterExec.PROJECTION)
+    return operator.message.packed(HashJoinExec.PROJECTION)
+
+
+def filter_condition(operator: Operator) -> Expression:
+    """Return the predicate of a filter."""
+    return operator.message.repeated(FilterExec.EXPR)[0]
+
+
+# -- joins ---------------------------------------------------------------------------------------
+
+
 def join_type(join: Operator) -> JoinType:
-    """A cross join is an inner join."""
+    """Return the type of any join. A cross join counts as an inner join."""
     if join.kind is Kind.HASH_JOIN:
         return JoinType(join.message.integer(HashJoinExec.JOIN_TYPE))
     if join.kind is Kind.NESTED_LOOP_JOIN:
@@ -85,111 +258,34 @@ def join_type(join: Operator) -> JoinType:
 
 
 def join_keys(join: Operator, side: int) -> tuple[Expression, ...]:
-    """The keys of an input of a hash join."""
+    """Return the keys of a hash join's ``BUILD_SIDE`` or ``PROBE_SIDE``."""
     field = (JoinOn.LEFT, JoinOn.RIGHT)[side]
     return tuple(pair.repeated(field)[0] for pair in join.message.messages(HashJoinExec.ON))
 
 
-def group_keys(operator: Operator) -> list[Expression]:
-    """The first output columns of a partial aggregation without grouping sets; otherwise none."""
-    message = operator.message
-    is_plain = (
-        operator.kind is Kind.AGGREGATE
-        and message.integer(AggregateExec.MODE) == AggregateMode.PARTIAL
-        and not message.has(AggregateExec.NULL_EXPR)
-        and not message.has(AggregateExec.LIMIT)
-        and not message.integer(AggregateExec.HAS_GROUPING_SET)
-    )
-    return message.repeated(AggregateExec.GROUP_EXPR) if is_plain else []
-
-
-def named_outputs(operator: Operator) -> list[tuple[str, Expression]]:
-    """The columns of a projection, or the :func:`group_keys` of an aggregation."""
-    message = operator.message
-    if operator.kind is Kind.PROJECTION:
-        names = map(bytes.decode, message.repeated(ProjectionExec.EXPR_NAME))
-        return list(zip(names, message.repeated(ProjectionExec.EXPR), strict=True))
-    pairs = zip(message.repeated(AggregateExec.GROUP_EXPR_NAME), group_keys(operator), strict=False)
-    return [(name.decode(), key) for name, key in pairs]
-
-
-def kept_columns(operator: Operator) -> list[int]:
-    """The columns of its input or inputs that a filter or hash join emits; none if it emits all."""
-    is_filter = operator.kind is Kind.FILTER
-    return operator.message.packed(FilterExec.PROJECTION if is_filter else HashJoinExec.PROJECTION)
-
-
-def stops_early(operator: Operator) -> bool:
-    """Whether a sort, merge, filter or hash join emits only its first rows."""
-    match operator.kind:
-        case Kind.SORT:
-            return operator.message.integer(SortExec.FETCH) < _NEGATIVE
-        case Kind.SORT_PRESERVING_MERGE:
-            return operator.message.integer(SortPreservingMergeExec.FETCH) < _NEGATIVE
-        case Kind.FILTER:
-            return operator.message.has(FilterExec.FETCH)
-        case Kind.HASH_JOIN:
-            return operator.message.has(HashJoinExec.FETCH)
-    return False
-
-
-def condition(filter_: Operator) -> Expression:
-    """What the rows of a filter pass."""
-    return filter_.message.repeated(FilterExec.EXPR)[0]
-
-
-def rows_taken(operator: Operator) -> int | None:
-    """After how many rows a filter, limit or coalescing of partitions stops, if it does."""
-    message = operator.message
-    if operator.kind is Kind.GLOBAL_LIMIT:
-        fetch = message.integer(GlobalLimitExec.FETCH)
-        return message.integer(GlobalLimitExec.SKIP) + fetch if fetch < _NEGATIVE else None
-    field = {
-        Kind.FILTER: FilterExec.FETCH,
-        Kind.COALESCE_PARTITIONS: CoalescePartitionsExec.FETCH,
-        Kind.LOCAL_LIMIT: LocalLimitExec.FETCH,
-    }.get(operator.kind)
-    return message.integer(field) if field and message.has(field) else None
-
-
-def has_top_k(plan: Plan) -> bool:
-    """Whether a sort in this stage has a limit. All its partitions then share a threshold."""
-    sorts = (one for one in walk(plan) if isinstance(one, Operator) and one.kind is Kind.SORT)
-    return any(map(stops_early, sorts))
-
-
-def sort_key(key: Message) -> tuple[Expression, bool, bool]:
-    """Its value, whether it is descending, and whether nulls come first."""
-    return (
-        _sorted_value(key),
-        not key.integer(SortExpr.ASC),
-        bool(key.integer(SortExpr.NULLS_FIRST)),
-    )
-
-
 def is_partitioned_join(operator: Operator) -> bool:
-    """Whether it joins equal partitions of its inputs, instead of sharing one build side."""
-    mode = operator.message.integer(HashJoinExec.PARTITION_MODE)
-    return operator.kind is Kind.HASH_JOIN and mode == PartitionMode.PARTITIONED
+    """Whether ``operator`` joins co-partitioned inputs, instead of sharing one build side."""
+    if operator.kind is not Kind.HASH_JOIN:
+        return False
+    return operator.message.integer(HashJoinExec.PARTITION_MODE) == PartitionMode.PARTITIONED
 
 
 def is_null_aware(join: Operator) -> bool:
-    """Whether it implements ``NOT IN``, where one null on the probe side changes every row."""
+    """Whether ``join`` implements ``NOT IN``, where a null on the probe side affects every row."""
     return join.kind is Kind.HASH_JOIN and bool(join.message.integer(HashJoinExec.NULL_AWARE))
 
 
-def needs_partitioning(operator: Operator) -> bool:
-    """Whether it relies on equal keys being in one partition."""
-    if operator.kind is Kind.AGGREGATE:
-        mode = operator.message.integer(AggregateExec.MODE)
-        return mode in (AggregateMode.FINAL_PARTITIONED, AggregateMode.SINGLE_PARTITIONED)
-    if operator.kind is Kind.WINDOW:
-        return any(it.has(WindowExpr.PARTITION_BY) for it in _window_functions(operator))
-    return is_partitioned_join(operator)
+# -- aggregations --------------------------------------------------------------------------------
+
+
+def aggregate_functions(aggregation: Operator) -> list[Message]:
+    """Return the ``PhysicalAggregateExprNode`` of each function that an aggregation computes."""
+    expressions = aggregation.message.messages(AggregateExec.AGGR_EXPR)
+    return [expression.message(Expr.AGGREGATE_EXPR) for expression in expressions]
 
 
 def merges_totals(operator: Operator) -> bool:
-    """Whether it is a final aggregation without keys."""
+    """Whether ``operator`` is a final aggregation without group keys."""
     return (
         operator.kind is Kind.AGGREGATE
         and operator.message.integer(AggregateExec.MODE) == AggregateMode.FINAL
@@ -197,62 +293,48 @@ def merges_totals(operator: Operator) -> bool:
     )
 
 
-def aggregate_functions(aggregation: Operator) -> list[Message]:
-    """Each is a ``PhysicalAggregateExprNode``."""
-    expressions = aggregation.message.messages(AggregateExec.AGGR_EXPR)
-    return [it.message(Expr.AGGREGATE_EXPR) for it in expressions]
+def emits_slices(plan: Plan) -> bool:
+    """Whether ``plan`` emits slices of one large batch that holds all groups of an aggregation."""
+    if not isinstance(plan, Operator):
+        return False
+    if plan.kind in (Kind.PROJECTION, Kind.FILTER):
+        return emits_slices(plan.inputs[0])
+    return plan.kind is Kind.AGGREGATE
 
 
-def needs_order(operator: Operator) -> bool:
-    """Whether it may rely on an order of its input that :func:`required_order` cannot state."""
+def _is_plain_partial_aggregation(operator: Operator) -> bool:
+    """Whether ``operator`` is a partial aggregation with neither grouping sets nor a limit."""
     message = operator.message
-    if operator.kind is Kind.AGGREGATE:
-        is_ordered = any(it.has(AggregateExpr.ORDERING_REQ) for it in aggregate_functions(operator))
-        merges_any_order = (AggregateMode.FINAL, AggregateMode.FINAL_PARTITIONED)
-        return is_ordered and message.integer(AggregateExec.MODE) not in merges_any_order
-    if operator.kind is Kind.WINDOW:
-        return message.has(WindowAggExec.LINEAR) or message.has(WindowAggExec.PARTIALLY_SORTED)
-    if operator.kind in (Kind.FILTER, Kind.HASH_JOIN):
-        return stops_early(operator)
-    return operator.kind in (Kind.GLOBAL_LIMIT, Kind.LOCAL_LIMIT)
+    return (
+        operator.kind is Kind.AGGREGATE
+        and message.integer(AggregateExec.MODE) == AggregateMode.PARTIAL
+        and not message.has(AggregateExec.NULL_EXPR)
+        and not message.has(AggregateExec.LIMIT)
+        and not message.integer(AggregateExec.HAS_GROUPING_SET)
+    )
+
+
+# -- windows -------------------------------------------------------------------------------------
 
 
 def buffered_reads(plan: Plan) -> list[Read]:
-    """The reads whose partitions a window holds whole, outside DataFusion's memory pool."""
-    bounded = (WindowAggExec.LINEAR, WindowAggExec.PARTIALLY_SORTED, WindowAggExec.SORTED)
-    reads = []
-    for node in walk(plan):
-        if isinstance(node, Operator) and node.kind is Kind.WINDOW:
-            below = list(walk(node))
-            kinds = {one.kind for one in below if isinstance(one, Operator)}
-            if not any(map(node.message.has, bounded)) and kinds <= _KEEPS_ROWS:
-                reads += [one for one in below if isinstance(one, Read)]
-    return reads
-
-
-def required_order(operator: Operator) -> list[Message]:
-    """The sort keys that a merge or a window requires of its input."""
-    if operator.kind is Kind.SORT_PRESERVING_MERGE:
-        return _sort_keys(operator.message, SortPreservingMergeExec.EXPR)
-    below, function = operator.inputs[0], _window_functions(operator)[0]
-    while isinstance(below, Operator) and below.kind is Kind.WINDOW:
-        below = below.inputs[0]
-    existing = []
-    if isinstance(below, Operator) and below.kind is Kind.SORT:
-        existing = _sort_keys(below.message, SortExec.EXPR)
-    # Any order of the partition keys will do, and the existing one costs nothing.
-    values = function.repeated(WindowExpr.PARTITION_BY)
-    keys = {_sorted_value(key): key for key in existing if _sorted_value(key) in values}
-    others = [
-        Message.of((SortExpr.EXPR, it), (SortExpr.ASC, True)) for it in values if it not in keys
-    ]
-    return [*keys.values(), *others, *function.messages(WindowExpr.ORDER_BY)]
+    """Return the reads whose partitions a window holds whole, outside DataFusion's memory pool."""
+    buffered = []
+    for operator in walk_operators(plan):
+        if operator.kind is not Kind.WINDOW:
+            continue
+        is_bounded = any(map(operator.message.has, _BOUNDED_WINDOW_MODES))
+        gets_all_rows = all(node.kind in _KEEPS_ROWS for node in walk_operators(operator))
+        if gets_all_rows and not is_bounded:
+            buffered += reads(operator)
+    return buffered
 
 
 def check_window(window: Operator) -> None:
     """Raise :class:`NotDistributableError` if serialization has changed a function's meaning.
 
-    It does not keep these three properties; only the column's name records them.
+    Serialization loses ``FILTER``, ``IGNORE NULLS``, and that a function is evaluated in reverse.
+    Only the name of the output column still records them.
     """
     for function in _window_functions(window):
         name = function.text(WindowExpr.NAME)
@@ -260,29 +342,21 @@ def check_window(window: Operator) -> None:
             raise NotDistributableError("a window function with FILTER")
         if " IGNORE NULLS" in name:
             raise NotDistributableError("a window function with IGNORE NULLS")
-        _, is_ordered, order = name.rpartition(" ORDER BY [")
-        written = re.findall(r" (ASC|DESC) NULLS ", order)
-        keys = function.messages(WindowExpr.ORDER_BY)
-        planned = ["ASC" if key.integer(SortExpr.ASC) else "DESC" for key in keys]
         aggregate = function.text(WindowExpr.USER_DEFINED_AGGR_FUNCTION)
-        if is_ordered and written != planned and aggregate not in _REVERSIBLE:
+        if _is_reversed(function) and aggregate not in _REVERSIBLE_FUNCTIONS:
             raise NotDistributableError("a window function that is evaluated in reverse order")
 
 
-def emits_slices(plan: Plan) -> bool:
-    """Whether its batches are slices of one that holds all groups of an aggregation."""
-    if isinstance(plan, Operator) and plan.kind in (Kind.PROJECTION, Kind.FILTER):
-        return emits_slices(plan.inputs[0])
-    return isinstance(plan, Operator) and plan.kind is Kind.AGGREGATE
+def _is_reversed(function: Message) -> bool:
+    """Whether the sort directions of a window function differ from those in its column name."""
+    _, separator, order_text = function.text(WindowExpr.NAME).rpartition(" ORDER BY [")
+    if not separator:
+        return False
+    written_directions = re.findall(r" (ASC|DESC) NULLS ", order_text)
+    keys = function.messages(WindowExpr.ORDER_BY)
+    planned_directions = ["ASC" if key.integer(SortExpr.ASC) else "DESC" for key in keys]
+    return written_directions != planned_directions
 
 
 def _window_functions(window: Operator) -> list[Message]:
     return window.message.messages(WindowAggExec.WINDOW_EXPR)
-
-
-def _sort_keys(message: Message, field: int) -> list[Message]:
-    return [key.message(Expr.SORT) for key in message.messages(field)]
-
-
-def _sorted_value(key: Message) -> Expression:
-    return key.repeated(SortExpr.EXPR)[0]

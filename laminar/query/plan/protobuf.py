@@ -1,4 +1,12 @@
-"""Protocol Buffers messages by field number; fields that are not changed are kept verbatim."""
+"""A minimal Protocol Buffers codec that addresses fields by number and needs no schema.
+
+A nested message stays encoded until it is read, so fields that Laminar does not know or change
+are kept verbatim::
+
+    message = Message.of((1, "price"), (2, 7))
+    message.text(1)                    # "price"
+    message.replace(2, 8).integer(2)   # 8
+"""
 
 from __future__ import annotations
 
@@ -6,22 +14,25 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
+# The supported wire types. A field starts with the tag ``number << 3 | wire type``.
 _VARINT: Final = 0
 _LENGTH_DELIMITED: Final = 2
 
+_VARINT_BYTES_MAX: Final = 10
 _CACHED_BYTES_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A sequence of fields, each an integer or bytes. Floating-point fields are not supported."""
+    """An immutable message. Floating-point fields are not supported."""
 
     fields: tuple[tuple[int, int | bytes], ...] = ()
+    """The number and the value of each field. A repeated field occurs several times."""
 
     @classmethod
     def of(cls, *fields: tuple[int, int | bytes | str | Message]) -> Message:
-        """Build a message; a repeated field is given several times."""
-        return cls(tuple((number, _primitive(value)) for number, value in fields))
+        """Build a message from pairs of a field number and a value."""
+        return cls(tuple((number, _to_wire_value(value)) for number, value in fields))
 
     @classmethod
     def decode(cls, data: bytes) -> Message:
@@ -30,87 +41,119 @@ class Message:
         offset = 0
         while offset < len(data):
             tag, offset = _read_varint(data, offset)
-            value, offset = _read_varint(data, offset)
-            if tag & 7 == _VARINT:
-                fields.append((tag >> 3, value))
-            elif tag & 7 == _LENGTH_DELIMITED and offset + value <= len(data):
-                fields.append((tag >> 3, data[offset : offset + value]))
-                offset += value
-            else:
-                raise ValueError(f"field {tag >> 3} is truncated, or has wire type {tag & 7}")
+            number = tag >> 3
+            wire_type = tag & 7
+            value_or_length, offset = _read_varint(data, offset)
+            if wire_type == _VARINT:
+                fields.append((number, value_or_length))
+                continue
+            end = offset + value_or_length
+            if wire_type != _LENGTH_DELIMITED or end > len(data):
+                raise ValueError(f"field {number} is truncated, or has wire type {wire_type}")
+            fields.append((number, data[offset:end]))
+            offset = end
         return cls(tuple(fields))
 
     def encode(self) -> bytes:
-        """The wire format."""
+        """Serialize the message. Negative integers are written in two's complement."""
         parts = []
         for number, value in self.fields:
             if isinstance(value, int):
-                parts += [_varint(number << 3 | _VARINT), _varint(value % 2**64)]
+                tag = number << 3 | _VARINT
+                parts += [_encode_varint(tag), _encode_varint(value % 2**64)]
             else:
-                parts += [_varint(number << 3 | _LENGTH_DELIMITED), _varint(len(value)), value]
+                tag = number << 3 | _LENGTH_DELIMITED
+                parts += [_encode_varint(tag), _encode_varint(len(value)), value]
         return b"".join(parts)
 
     def has(self, number: int) -> bool:
-        """Whether the field is present."""
+        """Whether the field with this number is present."""
         return any(field == number for field, _ in self.fields)
 
     def integer(self, number: int) -> int:
-        """An integer, enum or boolean field as unsigned; 0 if it is absent."""
-        return next((v for n, v in self.fields if n == number and isinstance(v, int)), 0)
+        """Read an integer, enum or boolean field as unsigned; 0 if the field is absent."""
+        for field, value in self.fields:
+            if field == number and isinstance(value, int):
+                return value
+        return 0
 
     def repeated(self, number: int) -> list[bytes]:
-        """The encoded values of a field of messages, text or bytes."""
-        return [v for n, v in self.fields if n == number and isinstance(v, bytes)]
+        """Read all values of a field of messages, text or bytes, without decoding them."""
+        values = []
+        for field, value in self.fields:
+            if field == number and isinstance(value, bytes):
+                values.append(value)
+        return values
 
     def packed(self, number: int) -> list[int]:
-        """The values of a repeated field of integers, in either of its encodings."""
-        data, offset = b"".join(self.repeated(number)), 0
-        values = [v for n, v in self.fields if n == number and isinstance(v, int)]
-        while offset < len(data):
-            value, offset = _read_varint(data, offset)
+        """Read a repeated field of integers, whether or not it has the packed encoding."""
+        values = []
+        for field, value in self.fields:
+            if field == number and isinstance(value, int):
+                values.append(value)
+        packed_values = b"".join(self.repeated(number))
+        offset = 0
+        while offset < len(packed_values):
+            value, offset = _read_varint(packed_values, offset)
             values.append(value)
         return values
 
     def messages(self, number: int) -> list[Message]:
-        """The values of a repeated field of messages."""
-        return list(map(_decoded, self.repeated(number)))
+        """Read a repeated field of messages."""
+        return list(map(_decode_nested, self.repeated(number)))
 
     def message(self, number: int) -> Message:
-        """A message field; empty if it is absent."""
-        return _decoded(b"".join(self.repeated(number)))
+        """Read a nested message; empty if the field is absent."""
+        return _decode_nested(b"".join(self.repeated(number)))
 
     def text(self, number: int) -> str:
-        """A text field; empty if it is absent."""
+        """Read a text field; empty if the field is absent."""
         return b"".join(self.repeated(number)).decode()
 
     def replace(self, number: int, *values: int | bytes | str | Message) -> Message:
-        """This message with other values of a field, or without it."""
-        kept = tuple(field for field in self.fields if field[0] != number)
-        return Message((*kept, *((number, _primitive(value)) for value in values)))
+        """Return a copy in which a field has ``values``."""
+        fields = [field for field in self.fields if field[0] != number]
+        for value in values:
+            fields.append((number, _to_wire_value(value)))
+        return Message(tuple(fields))
+
+    def without(self, number: int) -> Message:
+        """Return a copy without a field, which therefore has its default value."""
+        return self.replace(number)
 
 
 _decode_cached = lru_cache(maxsize=512)(Message.decode)
 
 
-def _decoded(data: bytes) -> Message:
-    """Planning asks for the same nested messages many times."""
-    return _decode_cached(data) if len(data) <= _CACHED_BYTES_MAX else Message.decode(data)
+def _decode_nested(data: bytes) -> Message:
+    # Planning asks for the same nested messages many times.
+    if len(data) <= _CACHED_BYTES_MAX:
+        return _decode_cached(data)
+    return Message.decode(data)
 
 
-def _primitive(value: int | bytes | str | Message) -> int | bytes:
-    return value.encode() if isinstance(value, str | Message) else value
+def _to_wire_value(value: int | bytes | str | Message) -> int | bytes:
+    if isinstance(value, str | Message):
+        return value.encode()
+    return value
 
 
 @lru_cache(maxsize=1024)
-def _varint(value: int) -> bytes:
-    groups = [value >> shift & 0x7F for shift in range(0, max(1, value.bit_length()), 7)]
-    return bytes([*(group | 0x80 for group in groups[:-1]), groups[-1]])
+def _encode_varint(value: int) -> bytes:
+    """Encode seven bits per byte, lowest first. The high bit says that another byte follows."""
+    encoded = bytearray()
+    while value >= 0x80:
+        encoded.append((value & 0x7F) | 0x80)
+        value >>= 7
+    encoded.append(value)
+    return bytes(encoded)
 
 
 def _read_varint(data: bytes, start: int) -> tuple[int, int]:
+    """Return the varint at ``start``, and the offset after it."""
     value = 0
-    for count, byte in enumerate(data[start : start + 10]):
-        value |= (byte & 0x7F) << 7 * count
+    for index, byte in enumerate(data[start : start + _VARINT_BYTES_MAX]):
+        value |= (byte & 0x7F) << (7 * index)
         if byte < 0x80:
-            return value, start + count + 1
+            return value, start + index + 1
     raise ValueError("a varint is truncated")

@@ -1,11 +1,20 @@
-"""Binds a stage to its inputs: a partition of its plan for each task, and the files for it."""
+"""Creates the tasks of a stage, by binding the leaves of its plan to input files.
+
+DataFusion reads every input of a task from a file. Binding gives each leaf a file name per
+partition, and a *feed* that creates that file on a worker. A task executes one partition of the
+bound plan, after preparing the feeds of that partition::
+
+    HashJoin
+      Read(stage 1, files=[0.arrow, 1.arrow])     task 0 fetches 0.arrow and 2.arrow
+      Read(stage 2, files=[2.arrow, 3.arrow])     task 1 fetches 1.arrow and 3.arrow
+"""
 
 from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import count, groupby
+from itertools import chain, count
 from typing import Final, NamedTuple
 
 from laminar.batch.protocol import Output
@@ -13,7 +22,6 @@ from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.scheduling.task_sizes import consecutive, evenly, task_count
 from laminar.errors import QueryError
-from laminar.io.read.dataset import split_of
 from laminar.io.read.plan import estimated_bytes
 from laminar.query.inputs.tables import Table, shared_number, table_of
 from laminar.query.job import QueryPlan
@@ -23,102 +31,116 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
 from laminar.query.plan.stages import Stage
-from laminar.query.tasks.groups import Group, Grouping, Measured, partitioned_reads
-from laminar.query.tasks.slicing import Slice, sliced
-from laminar.query.worker.downloads import Download
-from laminar.query.worker.feeds import Convert, Feed, Fetch, Link, Piece, VerifyKeys
+from laminar.query.tasks.groups import Group, Grouping, OutputSizes, partitioned_reads
+from laminar.query.tasks.slicing import Slice, slice_plan
+from laminar.query.tasks.table_scans import BoundScan, TableScan
+from laminar.query.worker.feeds import Feed, Fetch, VerifyKeys
 from laminar.query.worker.tasks import BoundPlan, Task
 
 SERIAL_ROWS_MAX: Final = 1 << 20
-"""Up to this limit, one task reads the first rows of an input."""
+"""Up to this ``LIMIT``, a single task reads the first rows of an input."""
 
 PLAN_TASKS: Final = 64
+"""The approximate number of tasks that share one bound plan."""
+
 PLAN_TASK_BROADCAST_BYTES: Final = 64 << 10
-"""A plan serves about so many tasks. Each plan builds its own broadcast tables, so it serves at
-least one task for so many bytes of them."""
+"""Each plan builds its own broadcast hash tables, so it serves at least one task for every this
+many bytes of those tables."""
+
+_PLACEHOLDER_GROUP: Final = Group(range(0))
+"""Stands in where a variant of the plan has no group, because an operator needs at least one
+partition. No task executes the placeholder."""
 
 
-class _Slot(NamedTuple):
-    """One partition of an operator."""
+class _Partition(NamedTuple):
+    """The inputs of one partition of a bound operator."""
 
     feeds: tuple[Feed, ...] = ()
     size_bytes: float = 0
+    """The estimated size of the inputs. The size of ``group`` takes precedence."""
     group: Group | None = None
+    """The shuffle partitions that are read, if there are co-partitioned inputs."""
 
 
 @dataclass(slots=True)
 class Binding:
-    """Makes the tasks of ``stage``. ``width`` counts the columns of a part of its plan."""
+    """Creates the tasks of ``stage``, once the stages that it reads are complete."""
 
     query: QueryPlan
     stage: Stage
     outputs: Mapping[int, Sequence[Output]]
+    """The output of each task of the complete stages, by stage number."""
     memory: Memory
     cores: int
     bytes_min: int
-    """A task is not made smaller than this to occupy more cores."""
+    """A task is not made smaller than this just to occupy more cores."""
     width: Callable[[Plan], int]
+    """Counts the output columns of a part of the stage's plan."""
     numbers: Mapping[int, int]
-    """The numbers under which stages ran, if those are others."""
+    """For each stage that ran under another number than the planner gave it: that number."""
+
     _groups: dict[int, list[Group]] = field(default_factory=dict)
-    """By the ``id`` of each largest operator whose inputs are co-partitioned."""
-    _chosen: Callable[[Group], bool] = bool
-    _shared: list[Feed] = field(default_factory=list)
-    _names: Iterator[int] = field(default_factory=count)
+    """The groups of each largest subtree with co-partitioned inputs, by the ``id`` of its root."""
+    _swapped_joins: frozenset[int] = frozenset()
+    """The joins that are swapped in the variant of the plan that is being bound."""
+    _broadcasts: list[Fetch] = field(default_factory=list)
+    """The feeds that all tasks of that variant need."""
+    _file_numbers: Iterator[int] = field(default_factory=count)
 
     def tasks(self, plan: Plan) -> tuple[list[BoundPlan], list[Task]]:
-        """A plan is for a run of tasks. Hot partitions have plans with swapped joins."""
-        self._check_windows(plan)
-        self._find_groups(plan)
-        swaps = (group.swapped for groups in self._groups.values() for group in groups)
+        """Return the bound plans, and the tasks, which refer to the plans by position.
+
+        A skewed partition may swap the sides of joins, so ``plan`` is bound in one *variant* for
+        each set of swapped joins. Each variant is then sliced into plans for consecutive tasks.
+
+        Raises :class:`~laminar.errors.QueryError` if a window's partition cannot fit in memory.
+        """
+        self._check_window_memory(plan)
+        self._form_groups(plan)
         plans: list[BoundPlan] = []
         tasks: list[Task] = []
-        for swapped in dict.fromkeys([frozenset[int](), *swaps]):
-            self._shared, self._chosen = [], lambda group, wanted=swapped: group.swapped == wanted  # type: ignore[misc]
-            bound, slots = self._bind(plan, None)
-            shared, broadcast_bytes = tuple(self._shared), self._broadcast_bytes()
-            plan_tasks = max(PLAN_TASKS, broadcast_bytes // PLAN_TASK_BROADCAST_BYTES)
-            runs = evenly(len(slots), max(1, len(slots) // plan_tasks))
-            slices = sliced(bound, runs) if len(runs) > 1 else [Slice(bound, 0)]
-            for run, part in zip(runs, slices, strict=True):
-                for partition, slot in enumerate(slots[run.start : run.stop], part.first):
-                    if slot.group is not _NO_GROUP if slot.group else not swapped:
-                        size = slot.group.size_bytes if slot.group else int(slot.size_bytes)
-                        tasks.append(Task(len(plans), partition, slot.feeds, size))
-                plans.append(BoundPlan(part.plan, shared, broadcast_bytes))
-        return plans, tasks or [Task(0, None, (), 0)]
+        for swapped_joins in self._variants():
+            self._swapped_joins = swapped_joins
+            self._broadcasts = []
+            bound, partitions = self._bind(plan, groups=None)
+            broadcasts = tuple(self._broadcasts)
+            broadcast_bytes = self._broadcast_bytes()
 
-    def _find_groups(self, plan: Plan) -> None:
-        if isinstance(plan, Operator) and ops.contains(plan, Kind.UNION):
-            for one in plan.inputs:
-                self._find_groups(one)
-            return
-        reads = partitioned_reads(plan)
-        in_place = [it for it in ops.walk(plan) if isinstance(it, Operator) and it.partitioned_by]
-        if not (reads or in_place):
-            return
-        partitions = self.query.partitions
-        if reads and reads[0].distribution == "range":
-            handles = (output.handle for output in self.outputs[reads[0].stage] if output.handle)
-            partitions = next(handles).partitions
-        step = partitions // self.query.stored_partitions if in_place else 1
-        units = [range(start, start + step) for start in range(0, partitions, step)]
-        stored = [0.0] * len(units)
-        for scan in in_place:
-            table = self._table(scan)
-            for partition, splits in table.partitions().items():
-                stored[partition] += estimated_bytes(splits, table.plan.layout) * _share(
-                    table, scan
-                )
-        measured = {read.stage: Measured(self.outputs[read.stage]) for read in reads}
-        grouping = Grouping(plan, measured, units, stored, self.memory, self.stage.output is None)
-        self._groups[id(plan)] = grouping.groups(self.cores, self.bytes_min)
+            tasks_per_plan = max(PLAN_TASKS, broadcast_bytes // PLAN_TASK_BROADCAST_BYTES)
+            plan_count = max(1, len(partitions) // tasks_per_plan)
+            runs = evenly(len(partitions), plan_count)
+            slices = slice_plan(bound, runs) if plan_count > 1 else [Slice(bound, 0)]
+            for run, plan_slice in zip(runs, slices, strict=True):
+                run_partitions = partitions[run.start : run.stop]
+                tasks += self._make_tasks(len(plans), plan_slice.first_partition, run_partitions)
+                plans.append(BoundPlan(plan_slice.plan, broadcasts, broadcast_bytes))
+        if not tasks:
+            tasks.append(Task(0, None, (), 0))  # a stage without rows still has one task
+        return plans, tasks
 
-    def _check_windows(self, plan: Plan) -> None:
-        """A window copies its partition once, so it can take half of the limit."""
+    def _variants(self) -> list[frozenset[int]]:
+        """Return the distinct sets of swapped joins, starting with the empty set."""
+        variants = [frozenset[int]()]
+        for group in chain.from_iterable(self._groups.values()):
+            variants.append(group.swapped_joins)
+        return list(dict.fromkeys(variants))
+
+    def _make_tasks(
+        self, plan_number: int, first_partition: int, partitions: Sequence[_Partition]
+    ) -> Iterator[Task]:
+        for number, partition in enumerate(partitions, first_partition):
+            if partition.group is None:
+                # Every variant has this partition, and only the first variant runs it.
+                if not self._swapped_joins:
+                    yield Task(plan_number, number, partition.feeds, int(partition.size_bytes))
+            elif partition.group is not _PLACEHOLDER_GROUP:
+                yield Task(plan_number, number, partition.feeds, partition.group.size_bytes)
+
+    def _check_window_memory(self, plan: Plan) -> None:
         for read in properties.buffered_reads(plan):
-            sizes = Measured(self.outputs[read.stage]).size_bytes
+            sizes = OutputSizes(self.outputs[read.stage]).partition_bytes
             size = max(sizes, default=0) if read.distribution == "hash" else sum(sizes)
+            # A window copies its partition once, so the partition can take half of the limit.
             if size > self.memory.engine_bytes:
                 raise QueryError(
                     f"stage {self.stage.number}: out of memory in a window function whose frame "
@@ -127,193 +149,223 @@ class Binding:
                 )
 
     def _broadcast_bytes(self) -> int:
-        sources = (feed.source.stage for feed in self._shared if isinstance(feed, Fetch))
-        outputs = [output for stage in sources for output in self.outputs[stage]]
-        return int(sum(hash_table_bytes(output.rows, output.size_bytes) for output in outputs))
+        """Estimate the memory for the hash tables of the current variant's broadcasts."""
+        total = 0.0
+        for fetch in self._broadcasts:
+            for output in self.outputs[fetch.source.stage]:
+                total += hash_table_bytes(output.rows, output.size_bytes)
+        return int(total)
+
+    # -- groups of shuffle partitions ------------------------------------------------------------
+
+    def _form_groups(self, plan: Plan) -> None:
+        """Fill ``_groups``. The branches of a union are partitioned independently."""
+        if isinstance(plan, Operator) and ops.contains(plan, Kind.UNION):
+            for child in plan.inputs:
+                self._form_groups(child)
+            return
+        reads = partitioned_reads(plan)
+        stored_scans = [node for node in ops.walk_operators(plan) if node.partitioned_by]
+        if not reads and not stored_scans:
+            return
+
+        partition_count = self.query.partitions
+        if reads and reads[0].distribution == "range":
+            handles = (output.handle for output in self.outputs[reads[0].stage] if output.handle)
+            partition_count = next(handles).partitions
+        # A stored partition covers several shuffle partitions, which one task must then read.
+        unit_length = partition_count // self.query.stored_partitions if stored_scans else 1
+        starts = range(0, partition_count, unit_length)
+        units = [range(start, start + unit_length) for start in starts]
+
+        grouping = Grouping(
+            plan,
+            output_sizes={read.stage: OutputSizes(self.outputs[read.stage]) for read in reads},
+            units=units,
+            stored_bytes=self._stored_bytes(stored_scans, len(units)),
+            memory=self.memory,
+            is_result=self.stage.output is None,
+        )
+        self._groups[id(plan)] = grouping.groups(self.cores, self.bytes_min)
+
+    def _stored_bytes(self, stored_scans: Sequence[Operator], unit_count: int) -> list[float]:
+        """Estimate how much the scans read of each stored partition."""
+        sizes = [0.0] * unit_count
+        for scan in stored_scans:
+            table = table_of(scan, self.query.tables)
+            if table is None:
+                raise TypeError("only the scan of an input can be partitioned")
+            fraction = _column_fraction(table, scan)
+            for partition, splits in table.partitions().items():
+                sizes[partition] += estimated_bytes(splits, table.plan.layout) * fraction
+        return sizes
+
+    def _groups_of_variant(self, plan: Plan) -> list[Group]:
+        all_groups = self._groups[id(plan)]
+        groups = [group for group in all_groups if group.swapped_joins == self._swapped_joins]
+        return groups or [_PLACEHOLDER_GROUP]
+
+    # -- binding ---------------------------------------------------------------------------------
 
     def _bind(
-        self, plan: Plan, groups: Sequence[Group] | None, *, by_row: bool = False
-    ) -> tuple[Plan, list[_Slot]]:
-        """``plan`` with the names of its input files, and what each of its partitions needs."""
+        self, plan: Plan, groups: Sequence[Group] | None, *, batch_per_row: bool = False
+    ) -> tuple[Plan, list[_Partition]]:
+        """Return ``plan`` with the names of its input files, and the inputs of its partitions.
+
+        Each co-partitioned leaf gets one partition for each of ``groups``.
+        """
         if isinstance(plan, Exchange):
             raise TypeError("a stage cannot contain an exchange")
         if id(plan) in self._groups:
-            groups = list(filter(self._chosen, self._groups[id(plan)])) or [_NO_GROUP]
+            groups = self._groups_of_variant(plan)
         if isinstance(plan, Read):
-            return self._read(plan, groups, by_row=by_row)
-        if (number := shared_number(plan)) is not None:
-            read, slots = self._read(self.stage.shared[number], None)
-            return scans.with_files(plan, read.files), slots
+            return self._bind_read(plan, groups, batch_per_row=batch_per_row)
+        shared_query = shared_number(plan)
+        if shared_query is not None:
+            read, partitions = self._bind_read(self.stage.shared[shared_query], groups=None)
+            return scans.with_files(plan, read.files), partitions
         if not plan.inputs:
-            return self._leaf(plan, groups)
-        # Each task emits its state as one row, and some aggregates merge only a batch's first.
-        by_row = properties.merges_totals(plan) or (
-            by_row and plan.kind is Kind.COALESCE_PARTITIONS
-        )
-        sides = [self._bind(one, groups, by_row=by_row) for one in plan.inputs]
-        bound, each = plan.over(*(one for one, _ in sides)), [slots for _, slots in sides]
-        if plan.kind is Kind.UNION:
-            return bound, [slot for slots in each for slot in slots]
-        if properties.is_partitioned_join(plan):
-            if groups and id(plan) in groups[0].swapped:
-                bound = building.swapped(bound, *map(self.width, plan.inputs))
-            return bound, [_together(pair) for pair in zip(*each, strict=True)]
-        if plan.kind in ops.JOINS:  # the build side is a broadcast, or both sides are single
-            return bound, [_together([each[0][0], slot]) for slot in each[1]]
-        return bound, [_together(each[0])] if plan.kind is Kind.SORT_PRESERVING_MERGE else each[0]
+            return self._bind_leaf(plan, groups)
 
-    def _read(
-        self, read: Read, groups: Sequence[Group] | None, *, by_row: bool = False
-    ) -> tuple[Read, list[_Slot]]:
-        sizes = [output.size_bytes for output in self.outputs[read.stage]]
-        every_task, schema = range(len(sizes)), pickle.dumps(read.schema)
+        # Below an aggregation without keys, each task has emitted its state as one row, and some
+        # aggregate functions merge only the first row of a batch. A coalesce may lie in between.
+        if plan.kind is not Kind.COALESCE_PARTITIONS:
+            batch_per_row = properties.merges_totals(plan)
+        bound_inputs = []
+        partitions_by_input = []
+        for child in plan.inputs:
+            bound_child, partitions = self._bind(child, groups, batch_per_row=batch_per_row)
+            bound_inputs.append(bound_child)
+            partitions_by_input.append(partitions)
+        bound = plan.over(*bound_inputs)
+        if groups and id(plan) in groups[0].swapped_joins:
+            build, probe = plan.inputs
+            bound = building.swap_join_sides(bound, self.width(build), self.width(probe))
+        return bound, _output_partitions(plan, partitions_by_input)
 
-        def fetch(
-            tasks: range,
-            partitions: range | None = None,
-            merged: int = 1,
-            piece: Piece | None = None,
-        ) -> Fetch:
-            batch_bytes = 0 if by_row else self.memory.input_batch_bytes(merged)
-            source = Input(self.numbers.get(read.stage, read.stage), tasks)
-            return Fetch(self._name(), source, partitions, schema, batch_bytes, piece)
+    def _bind_read(
+        self, read: Read, groups: Sequence[Group] | None, *, batch_per_row: bool = False
+    ) -> tuple[Read, list[_Partition]]:
+        """Divide an earlier stage's output by ``groups``, or else by the tasks that wrote it."""
+        stage = self.numbers.get(read.stage, read.stage)
+        output_bytes = [output.size_bytes for output in self.outputs[read.stage]]
+        writer_runs = self._divide_writers(read, output_bytes)
+        merged_inputs = len(writer_runs) if read.distribution == "merge" else 1
+        batch_bytes = 0 if batch_per_row else self.memory.input_batch_bytes(merged_inputs)
+        schema = pickle.dumps(read.schema)
 
+        fetches = []
+        partitions = []
         if groups is not None and read.distribution in ("hash", "range"):
-            feeds = [
-                fetch(every_task, group.partitions, piece=group.pieces.get(read.stage))
-                for group in groups
-            ]
-            slots = [_Slot((feed,), 0, group) for feed, group in zip(feeds, groups, strict=True)]
+            all_writers = Input(stage, range(len(output_bytes)))
+            for group in groups:
+                name = self._new_file_name("arrow")
+                piece = group.pieces.get(read.stage)
+                fetch = Fetch(name, all_writers, group.partitions, schema, batch_bytes, piece)
+                fetches.append(fetch)
+                partitions.append(_Partition((fetch,), group=group))
         else:
-            parts = [every_task]
-            if read.distribution == "merge":
-                parts = consecutive(sizes, len(sizes))
-            elif read.distribution == "spread":
-                parts = consecutive(sizes, self._count(sum(sizes), self.memory.task_bytes))
-            merged = len(parts) if read.distribution == "merge" else 1
-            feeds = [fetch(part, None, merged) for part in parts]
-            slots = [_Slot((it,), sum(sizes[n] for n in it.source.tasks)) for it in feeds]
+            for writers in writer_runs:
+                name = self._new_file_name("arrow")
+                fetch = Fetch(name, Input(stage, writers), None, schema, batch_bytes)
+                fetches.append(fetch)
+                size_bytes = sum(output_bytes[writers.start : writers.stop])
+                partitions.append(_Partition((fetch,), size_bytes))
         if read.distribution == "broadcast":
-            self._shared += feeds
-            slots = [_Slot()]
-        return replace(read, files=tuple(feed.name for feed in feeds)), slots
+            self._broadcasts += fetches  # fetched once for the plan, not for each task
+            partitions = [_Partition()]
+        return replace(read, files=tuple(fetch.name for fetch in fetches)), partitions
 
-    def _leaf(self, leaf: Operator, groups: Sequence[Group] | None) -> tuple[Operator, list[_Slot]]:
+    def _divide_writers(self, read: Read, output_bytes: Sequence[int]) -> list[range]:
+        """Return the runs of an earlier stage's tasks whose outputs are read together."""
+        if read.distribution == "merge":
+            return consecutive(output_bytes, len(output_bytes))
+        if read.distribution == "spread":
+            readers = self._task_count(sum(output_bytes), self.memory.task_bytes)
+            return consecutive(output_bytes, readers)
+        return [range(len(output_bytes))]
+
+    def _bind_leaf(
+        self, leaf: Operator, groups: Sequence[Group] | None
+    ) -> tuple[Operator, list[_Partition]]:
         table = table_of(leaf, self.query.tables) if leaf.kind in ops.FILE_SCANS else None
         if table is None:
-            return leaf, [_Slot()] * scans.leaf_partitions(leaf)
-        size = table.size_bytes * _share(table, leaf)
-        # DataFusion has planned the operators above for one partition, or for any number.
-        tasks = (
-            self._count(size, task_sizes.SCAN_TASK_BYTES) if scans.leaf_partitions(leaf) > 1 else 1
-        )
-        by_group = groups if leaf.partitioned_by else None
+            return leaf, [_Partition()] * scans.leaf_partitions(leaf)
+        if leaf.partitioned_by and groups is not None:
+            return self._bind_stored_partitions(leaf, table, groups)
+
+        size_bytes = table.size_bytes * _column_fraction(table, leaf)
+        # DataFusion has planned the operators above either for one partition, or for any number.
+        readers = 1
+        if scans.leaf_partitions(leaf) > 1:
+            readers = self._task_count(size_bytes, task_sizes.SCAN_TASK_BYTES)
+        scan, feeds_by_task = self._bind_scan(leaf, table, readers, fixed_parts=None)
+        return scan, [_Partition(feeds, size_bytes / len(feeds_by_task)) for feeds in feeds_by_task]
+
+    def _bind_stored_partitions(
+        self, leaf: Operator, table: Table, groups: Sequence[Group]
+    ) -> tuple[Operator, list[_Partition]]:
+        """Give each group the files of its partitions, and a check that their keys belong there."""
+        stored_count = self.query.stored_partitions
+        unit_length = self.query.partitions // stored_count
+        stored_splits = table.partitions()
+        parts = []
+        for group in groups:
+            splits = []
+            for unit_start in group.partitions[::unit_length]:
+                splits += stored_splits[unit_start // unit_length]
+            parts.append(table.for_task(splits))
+
+        scan, feeds_by_task = self._bind_scan(leaf, table, len(parts), parts)
+        partitions = []
+        for group, part, feeds in zip(groups, parts, feeds_by_task, strict=True):
+            key_check = VerifyKeys(part, leaf.partitioned_by, stored_count)
+            partitions.append(_Partition((key_check, *feeds), group=group))
+        return scan, partitions
+
+    def _bind_scan(
+        self, leaf: Operator, table: Table, readers: int, fixed_parts: Sequence[Table] | None
+    ) -> BoundScan:
+        table_scan = TableScan(leaf, table, readers, fixed_parts, self._new_file_name)
         if table.is_in_place:
-            scan, slots = self._scanned(leaf, table, tasks, by_group)
-        elif table.is_plain:
-            scan, slots = self._downloaded(leaf, table, tasks, by_group)
-        else:
-            scan, slots = self._converted(leaf, table, tasks, by_group)
-        if by_group is None:
-            return scan, [slot._replace(size_bytes=size / len(slots)) for slot in slots]
-        stored = self.query.stored_partitions
-        checks = (
-            VerifyKeys(it, leaf.partitioned_by, stored) for it in self._parts(table, by_group)
-        )
-        return scan, [
-            _Slot((check, *slot.feeds), 0, group)
-            for check, slot, group in zip(checks, slots, by_group, strict=True)
-        ]
+            return table_scan.bind_links()
+        if table.is_plain:
+            return table_scan.bind_downloads(self.memory.limit_bytes // self.memory.threads)
+        return table_scan.bind_conversions(SERIAL_ROWS_MAX)
 
-    def _scanned(
-        self, leaf: Operator, table: Table, tasks: int, groups: Sequence[Group] | None
-    ) -> tuple[Operator, list[_Slot]]:
-        files = scans.files_of(leaf)
-        if groups is not None:
-            by_source = {table.file(file.path).source: file for file in files}
-            parts = []
-            for part in self._parts(table, groups):
-                sources = dict.fromkeys(split.source for split in part.plan.splits)
-                parts.append([by_source[source] for source in sources if source in by_source])
-        else:
-            parts = scans.divided_files(files, tasks, table.row_groups)
-        columns = tuple(scans.scanned_columns(leaf))
-        return scans.with_file_groups(leaf, parts), [
-            _Slot(
-                tuple(Link(it.path, table.file(it.path).source, columns, it.offsets) for it in part)
-            )
-            for part in parts
-        ]
-
-    def _downloaded(
-        self, leaf: Operator, table: Table, tasks: int, groups: Sequence[Group] | None
-    ) -> tuple[Operator, list[_Slot]]:
-        files = {table.file(it.path).source: it for it in scans.files_of(leaf)}
-        if groups is not None:
-            parts = [replace(table, plan=it.plan).pieces for it in self._parts(table, groups)]
-        else:
-            runs = consecutive([piece.size_bytes for _, piece in table.pieces], tasks)
-            parts = [table.pieces[run.start : run.stop] for run in runs]
-        columns, feeds = tuple(scans.scanned_columns(leaf)), []
-        for part in parts:
-            splits = (
-                split_of(table.facts[name], [piece for _, piece in pieces])
-                for name, pieces in groupby(part, lambda it: it[0].source)
-            )
-            named = tuple((self._name("parquet"), split) for split in splits)
-            feeds.append(Download(named, columns, self.memory.limit_bytes // self.memory.threads))
-        copies = [
-            [scans.renamed(files[it.source], name) for name, it in feed.files] for feed in feeds
-        ]
-        return scans.with_file_groups(leaf, copies), [_Slot((feed,)) for feed in feeds]
-
-    def _converted(
-        self, leaf: Operator, table: Table, tasks: int, groups: Sequence[Group] | None
-    ) -> tuple[Operator, list[_Slot]]:
-        splits, columns = table.plan.splits, tuple(scans.scanned_columns(leaf))
-        # Only one task may stop early: a part of a CSV file is confirmed by the one before it.
-        rows = scans.limit_of(leaf)
-        rows = rows if rows is not None and rows <= SERIAL_ROWS_MAX and groups is None else None
-        if groups is not None:
-            parts = self._parts(table, groups)
-        else:
-            runs = consecutive([split.size_bytes for split in splits], tasks if rows is None else 1)
-            parts = [table.only(splits[run.start : run.stop]) for run in runs]
-        feeds = [Convert(self._name(), part, columns, rows) for part in parts]
-        return scans.with_files(leaf, [it.name for it in feeds]), [_Slot((it,)) for it in feeds]
-
-    def _parts(self, table: Table, groups: Sequence[Group]) -> list[Table]:
-        """The splits of a partitioned table that belong to each group."""
-        stored = table.partitions()
-        step = self.query.partitions // self.query.stored_partitions
-        return [
-            table.only(
-                [split for first in it.partitions[::step] for split in stored[first // step]]
-            )
-            for it in groups
-        ]
-
-    def _table(self, scan: Operator) -> Table:
-        if (table := table_of(scan, self.query.tables)) is None:
-            raise TypeError("only the scan of an input can be partitioned")
-        return table
-
-    def _count(self, size_bytes: float, bytes_max: int) -> int:
+    def _task_count(self, size_bytes: float, bytes_max: int) -> int:
         return task_count(size_bytes, bytes_max, self.cores, self.bytes_min)
 
-    def _name(self, extension: str = "arrow") -> str:
-        return f"{next(self._names)}.{extension}"
+    def _new_file_name(self, extension: str) -> str:
+        return f"{next(self._file_numbers)}.{extension}"
 
 
-_NO_GROUP = Group(range(0))
-"""The only partition of inputs that have no group in a plan: an operator cannot have none."""
+def _output_partitions(operator: Operator, by_input: list[list[_Partition]]) -> list[_Partition]:
+    """Derive the partitions of ``operator`` from the partitions of each of its inputs."""
+    if operator.kind is Kind.UNION:
+        return list(chain.from_iterable(by_input))
+    if operator.kind in ops.JOINS:
+        build, probe = by_input
+        if properties.is_partitioned_join(operator):
+            return [_combine(pair) for pair in zip(build, probe, strict=True)]
+        # The build side is a broadcast, or both sides have one partition.
+        return [_combine([build[0], partition]) for partition in probe]
+    if operator.kind is Kind.SORT_PRESERVING_MERGE:
+        return [_combine(by_input[0])]
+    return by_input[0]
 
 
-def _together(slots: Sequence[_Slot]) -> _Slot:
-    group = next((slot.group for slot in slots if slot.group), None)
-    feeds = tuple(feed for slot in slots for feed in slot.feeds)
-    return _Slot(feeds, sum(slot.size_bytes for slot in slots), group)
+def _combine(partitions: Sequence[_Partition]) -> _Partition:
+    """Return the partition that reads all of ``partitions``."""
+    feeds: list[Feed] = []
+    group = None
+    for partition in partitions:
+        feeds += partition.feeds
+        if group is None:
+            group = partition.group
+    size_bytes = sum(partition.size_bytes for partition in partitions)
+    return _Partition(tuple(feeds), size_bytes, group)
 
 
-def _share(table: Table, scan: Operator) -> float:
+def _column_fraction(table: Table, scan: Operator) -> float:
     return len(scans.scanned_columns(scan)) / len(table.schema)

@@ -1,7 +1,13 @@
-"""Which partitions each task reads: small ones are merged, and large ones are split.
+"""Assigns shuffle partitions to tasks: coalesces small partitions, and splits skewed ones.
 
-Invariant: the groups cover every partition of every output, whatever was measured. A task that runs
-again may give other rows, and the groups must still be right.
+The input of one task is a :class:`Group`. For a join in which partition 3 has a hot key::
+
+    partition   0   1   2  |       3        |       3        |  4   5
+    rows           all     |  piece 0 of 2  |  piece 1 of 2  |   all
+                 task 0    |     task 1     |     task 2     |  task 3
+
+Invariant: the groups cover every partition of every output, even one that was measured as empty. A
+task that runs again may give other rows, and the groups must still be correct.
 """
 
 from __future__ import annotations
@@ -34,162 +40,220 @@ BY_BUILD_ROW: Final = (
 """Joins whose output for a build row does not depend on other build rows."""
 
 SKEW_FACTOR: Final = 2
-"""The probe side of a partition is split if it has this multiple of the most for one task."""
+"""The probe side of a partition is split into pieces of at least this many times a task's input."""
 
 CACHED_TASK_BYTES: Final = 16 << 20
-"""With more input, a task's hash tables miss the processor's caches more often."""
+"""The preferred input of a task. With more, its hash tables miss the CPU's caches more often."""
 
 REQUEST_BYTES: Final = 2 << 20
-"""A request to another worker costs about a sixth of processing this much."""
+"""A request to another worker costs about a sixth as much as processing this many bytes."""
 
 PIECE_BYTES_MIN: Final = 32 << 10
-"""A partition that is split has two pieces, and more only while they have this size."""
+"""A partition is split into more than two pieces only if each of them has at least this size."""
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """The rows that one task reads of co-partitioned inputs."""
+    """The rows that one task reads from co-partitioned inputs."""
 
     partitions: range
     size_bytes: int = 0
     pieces: Mapping[int, Piece] = field(default_factory=dict)
-    """By stage: the piece of the rows that it reads, unless it reads all."""
-    swapped: frozenset[int] = frozenset()
-    """The joins, by ``id``, whose sides change places for it."""
+    """The piece that the task reads of each split input, by stage. Other inputs are read whole."""
+    swapped_joins: frozenset[int] = frozenset()
+    """The ``id`` of each join whose build and probe sides are swapped for this task."""
 
 
-class Measured:
-    """The sizes of the outputs of one stage."""
+class OutputSizes:
+    """The measured sizes of one stage's output, summed over its tasks."""
 
     def __init__(self, outputs: Sequence[Output]) -> None:
         handles = [output.handle for output in outputs if output.handle]
-        self.size_bytes: list[int] = partition_totals(handles, handles[0].partitions)[1].tolist()
-        """By partition."""
-        holders = len({handle.node for handle in handles})
-        self.read_bytes_min = len(outputs) * FETCH_BYTES + (holders - 1) * REQUEST_BYTES
-        """What a task should read, so that its fetches cost little beside its rows."""
-        rows, size = sum(it.rows for it in outputs), sum(it.size_bytes for it in outputs)
-        self.rows_per_byte = rows / max(1, size)
+        partition_bytes = partition_totals(handles, handles[0].partitions)[1]
+        self.partition_bytes: list[int] = partition_bytes.tolist()
+
+        other_workers = len({handle.node for handle in handles}) - 1
+        self.read_bytes_min = len(outputs) * FETCH_BYTES + other_workers * REQUEST_BYTES
+        """The least that a task should read, so that the overhead of its fetches is small."""
+
+        total_rows = sum(output.rows for output in outputs)
+        total_bytes = sum(output.size_bytes for output in outputs)
+        self.rows_per_byte = total_rows / max(1, total_bytes)
 
 
 @dataclass(frozen=True)
 class Grouping:
-    """Divides the partitions for ``plan``, in which no union separates the partitioned inputs."""
+    """Forms the groups for a ``plan`` without unions, whose inputs are therefore co-partitioned."""
 
     plan: Plan
-    measured: Mapping[int, Measured]
+    output_sizes: Mapping[int, OutputSizes]
+    """The sizes of the shuffled inputs, by stage."""
     units: Sequence[range]
-    """The partitions, in the smallest runs that all inputs can be read in."""
-    in_place_bytes: Sequence[float]
-    """By unit: the size of the inputs that are read from files."""
+    """All partitions, in the shortest runs in which every input can be read."""
+    stored_bytes: Sequence[float]
+    """For each unit, the size of the inputs that are read from already partitioned files."""
     memory: Memory
     is_result: bool
-    """Whether each task writes a file of the result."""
+    """Whether each task writes a file of the query's result."""
 
     def groups(self, cores: int, bytes_min: int) -> list[Group]:
-        """In the order of the partitions."""
+        """Return the group of each task, in the order of the partitions."""
         reads = partitioned_reads(self.plan)
-        sizes = [
-            in_place + sum(self._size(read, unit) for read in reads)
-            for unit, in_place in zip(self.units, self.in_place_bytes, strict=True)
-        ]
-        share = sum(sizes) / task_count(sum(sizes), self._task_bytes(reads), cores, bytes_min)
+        unit_bytes = []
+        for unit, stored_bytes in zip(self.units, self.stored_bytes, strict=True):
+            shuffled_bytes = sum(self._read_bytes(read, unit) for read in reads)
+            unit_bytes.append(stored_bytes + shuffled_bytes)
+        total_bytes = sum(unit_bytes)
+        tasks = task_count(total_bytes, self._task_bytes_max(reads), cores, bytes_min)
+        target_bytes = total_bytes / tasks
+        unit_bytes_max = max(self.memory.task_bytes, target_bytes)
+
+        def is_oversized(index: int) -> bool:
+            return unit_bytes[index] > unit_bytes_max
+
         groups: list[Group] = []
-        limit = max(self.memory.task_bytes, share)
-        for is_large, run in groupby(range(len(sizes)), lambda n: sizes[n] > limit):
-            numbers = list(run)
-            if is_large:
-                groups += (it for n in numbers for it in self._of_large(self.units[n], sizes[n]))
-                continue
-            own = sizes[numbers[0] : numbers[-1] + 1]
-            for part in consecutive(own, max(1, round(sum(own) / (share or 1)))):
-                first, last = self.units[numbers[part[0]]], self.units[numbers[part[-1]]]
-                groups.append(Group(range(first.start, last.stop), int(sum(own[n] for n in part))))
+        for are_oversized, run in groupby(range(len(self.units)), is_oversized):
+            indexes = list(run)
+            if are_oversized:
+                for index in indexes:
+                    groups += self._split_oversized(self.units[index], unit_bytes[index])
+            else:
+                span = slice(indexes[0], indexes[-1] + 1)
+                groups += _coalesce(self.units[span], unit_bytes[span], target_bytes)
         return groups
 
-    def _task_bytes(self, reads: Sequence[Read]) -> int:
-        """Tasks are small, unless their pieces or the files of the result would then be."""
+    def _task_bytes_max(self, reads: Sequence[Read]) -> int:
+        """Prefer small tasks, unless their fetches or the files of the result would be small."""
         if any(read.distribution == "range" for read in reads):
             return self.memory.sort_task_bytes
         if not reads or self.is_result:
             return self.memory.task_bytes
-        least = sum(self.measured[read.stage].read_bytes_min for read in reads)
-        return min(self.memory.task_bytes, max(CACHED_TASK_BYTES, least))
+        read_bytes_min = sum(self.output_sizes[read.stage].read_bytes_min for read in reads)
+        return min(self.memory.task_bytes, max(CACHED_TASK_BYTES, read_bytes_min))
 
-    def _size(self, read: Read, partitions: range) -> int:
-        return sum(self.measured[read.stage].size_bytes[partitions.start : partitions.stop])
+    def _read_bytes(self, read: Read, partitions: range) -> int:
+        partition_bytes = self.output_sizes[read.stage].partition_bytes
+        return sum(partition_bytes[partitions.start : partitions.stop])
 
-    def _table_bytes(self, side: Plan, partitions: range, *, at_most: bool = False) -> float:
-        """The memory that ``side`` needs as a build side.
-
-        An aggregation leaves no key hot, and a table is read in place only if its partitions fit.
-        """
-        if isinstance(side, Read) and side.distribution == "hash":
-            size = self._size(side, partitions)
-            return hash_table_bytes(size * self.measured[side.stage].rows_per_byte, size)
-        if not isinstance(side, Operator) or (side.kind is Kind.AGGREGATE and not at_most):
-            return 0
-        return sum(self._table_bytes(one, partitions, at_most=at_most) for one in side.inputs)
+    # -- skewed joins ----------------------------------------------------------------------------
 
     @cached_property
-    def _joins(self) -> tuple[list[Operator], bool]:
-        """The partitioned joins, and whether a partition may be divided among tasks."""
-        operators = [node for node in ops.walk(self.plan) if isinstance(node, Operator)]
-        joins = list(filter(properties.is_partitioned_join, operators))
-        can_split = len(joins) == sum(map(properties.needs_partitioning, operators)) == 1 and (
-            len({side.stage for side in joins[0].inputs if isinstance(side, Read)}) == 2
-        )
-        return joins, can_split
+    def _joins(self) -> list[Operator]:
+        return list(filter(properties.is_partitioned_join, ops.walk_operators(self.plan)))
 
-    def _of_large(self, partitions: range, size_bytes: float) -> Iterator[Group]:
-        """Only the build side must fit in memory: a hot key streams through on the other side."""
-        joins, can_split = self._joins
-        swapped = frozenset(
-            id(it) for it in joins if self._is_better_swapped(it, partitions, can_split=can_split)
-        )
-        pieces: dict[int, list[Piece]] = {}
-        if can_split:
-            pieces = self._pieces(joins[0], partitions, is_swapped=bool(swapped))
-        count = math.prod(map(len, pieces.values()))
-        for chosen in product(*pieces.values()):
-            by_stage = dict(zip(pieces, chosen, strict=True))
-            yield Group(partitions, int(size_bytes / count), by_stage, swapped)
+    @cached_property
+    def _can_split(self) -> bool:
+        """Whether several tasks may share a partition.
 
-    def _is_better_swapped(self, join: Operator, partitions: range, *, can_split: bool) -> bool:
-        build = self._table_bytes(join.inputs[0], partitions)
-        probe = self._table_bytes(join.inputs[1], partitions, at_most=True)
-        limit = self.memory.build_bytes
-        # An operator above may rely on the order of the probe side.
-        if build <= limit or ops.contains(join.inputs[1], Kind.SORT, Kind.WINDOW):
+        One join must be all that relies on the partitioning, and must read two stages directly.
+        """
+        dependents = list(filter(properties.needs_partitioning, ops.walk_operators(self.plan)))
+        if len(self._joins) != 1 or len(dependents) != 1:
             return False
-        kind = properties.join_type(join)
-        if can_split and probe > limit and (kind in BY_BUILD_ROW) != (kind in BY_PROBE_ROW):
-            return kind in BY_PROBE_ROW  # neither fits, so build the one that can be split
-        return probe < build
+        build, probe = self._joins[0].inputs
+        return isinstance(build, Read) and isinstance(probe, Read) and build.stage != probe.stage
 
-    def _pieces(
+    def _split_oversized(self, partitions: range, size_bytes: float) -> Iterator[Group]:
+        """Yield a group for each combination of a build piece and a probe piece, or just one."""
+        swapped = frozenset(id(join) for join in self._joins if self._should_swap(join, partitions))
+        pieces_by_stage: dict[int, list[Piece]] = {}
+        if self._can_split:
+            pieces_by_stage = self._split_join(self._joins[0], partitions, is_swapped=bool(swapped))
+        group_count = math.prod(map(len, pieces_by_stage.values()))
+        for combination in product(*pieces_by_stage.values()):
+            pieces = dict(zip(pieces_by_stage, combination, strict=True))
+            yield Group(partitions, int(size_bytes / group_count), pieces, swapped)
+
+    def _should_swap(self, join: Operator, partitions: range) -> bool:
+        """Whether the build side does not fit in memory, and the probe side is better to build.
+
+        A hot key needs no memory on the probe side, whose rows are streamed.
+        """
+        build, probe = join.inputs
+        build_bytes = self._hash_table_bytes(build, partitions)
+        if build_bytes <= self.memory.build_bytes:
+            return False
+        if ops.contains(probe, Kind.SORT, Kind.WINDOW):
+            return False  # an operator above may rely on the order of the probe side
+        probe_bytes = self._hash_table_bytes(probe, partitions, upper_bound=True)
+        if self._can_split and probe_bytes > self.memory.build_bytes:
+            # Neither side fits. If just one of them can be split, build that one.
+            can_split_build, can_split_probe = _splittable_sides(join)
+            if can_split_build != can_split_probe:
+                return can_split_probe
+        return probe_bytes < build_bytes
+
+    def _split_join(
         self, join: Operator, partitions: range, *, is_swapped: bool
     ) -> dict[int, list[Piece]]:
-        """Split each side whose rows the join treats one by one; a piece meets all of the other."""
-        kind, (build, probe) = properties.join_type(join), partitioned_reads(join)
-        can_split = [kind in BY_BUILD_ROW, kind in BY_PROBE_ROW]
+        """Return the pieces of each side of ``join`` that should be split, by stage.
+
+        In a left join, for example, each task gets some left rows and all right rows.
+        """
+        build, probe = partitioned_reads(join)
+        can_split_build, can_split_probe = _splittable_sides(join)
         if is_swapped:
-            build, probe, can_split = probe, build, can_split[::-1]
-        # Each piece of the probe side builds the table again, which must be the smaller cost.
-        probe_bytes = max(SKEW_FACTOR * self.memory.task_bytes, self._size(build, partitions), 1)
-        counts = (
-            math.ceil(self._table_bytes(build, partitions) / max(1, self.memory.build_bytes)),
-            self._size(probe, partitions) // probe_bytes,
-        )
+            build, probe = probe, build
+            can_split_build, can_split_probe = can_split_probe, can_split_build
+
+        wanted_counts = []
+        if can_split_build:
+            table_bytes = self._hash_table_bytes(build, partitions)
+            wanted_counts.append((build, math.ceil(table_bytes / max(1, self.memory.build_bytes))))
+        if can_split_probe:
+            # Each probe piece builds the hash table again, which must be the smaller cost.
+            build_bytes = self._read_bytes(build, partitions)
+            piece_bytes = max(SKEW_FACTOR * self.memory.task_bytes, build_bytes, 1)
+            wanted_counts.append((probe, self._read_bytes(probe, partitions) // piece_bytes))
+
         pieces = {}
-        for read, wanted, is_allowed in zip((build, probe), counts, can_split, strict=True):
-            count = min(wanted, max(2, self._size(read, partitions) // PIECE_BYTES_MIN))
-            if is_allowed and count > 1:
+        for read, wanted_count in wanted_counts:
+            count_max = max(2, self._read_bytes(read, partitions) // PIECE_BYTES_MIN)
+            count = min(wanted_count, count_max)
+            if count > 1:
                 pieces[read.stage] = [Piece(number, count) for number in range(count)]
         return pieces
 
+    def _hash_table_bytes(
+        self, side: Plan, partitions: range, *, upper_bound: bool = False
+    ) -> float:
+        """Estimate the memory that ``side`` would need as a build side.
+
+        An aggregation leaves no key hot, so its input counts only for an ``upper_bound``. Stored
+        partitions never count, because they are used only if they fit.
+        """
+        if isinstance(side, Read) and side.distribution == "hash":
+            size_bytes = self._read_bytes(side, partitions)
+            rows = size_bytes * self.output_sizes[side.stage].rows_per_byte
+            return hash_table_bytes(rows, size_bytes)
+        if not isinstance(side, Operator):
+            return 0
+        if side.kind is Kind.AGGREGATE and not upper_bound:
+            return 0
+        total = 0.0
+        for child in side.inputs:
+            total += self._hash_table_bytes(child, partitions, upper_bound=upper_bound)
+        return total
+
 
 def partitioned_reads(plan: Plan) -> list[Read]:
-    """Those of which each task reads some partitions."""
-    reads = (one for one in ops.walk(plan) if isinstance(one, Read))
-    return [read for read in reads if read.distribution in ("hash", "range")]
+    """Return the reads of ``plan`` whose rows are partitioned by hash or by range."""
+    return [read for read in ops.reads(plan) if read.distribution in ("hash", "range")]
+
+
+def _coalesce(
+    units: Sequence[range], unit_bytes: Sequence[float], target_bytes: float
+) -> Iterator[Group]:
+    """Combine neighbouring units into groups of about ``target_bytes``."""
+    group_count = max(1, round(sum(unit_bytes) / (target_bytes or 1)))
+    for run in consecutive(unit_bytes, group_count):
+        first_unit = units[run[0]]
+        last_unit = units[run[-1]]
+        size_bytes = sum(unit_bytes[run.start : run.stop])
+        yield Group(range(first_unit.start, last_unit.stop), int(size_bytes))
+
+
+def _splittable_sides(join: Operator) -> tuple[bool, bool]:
+    """Whether the build rows, and whether the probe rows, may be divided among tasks."""
+    join_type = properties.join_type(join)
+    return join_type in BY_BUILD_ROW, join_type in BY_PROBE_ROW

@@ -1,0 +1,161 @@
+"""Rewrites a condition on rows into a pruning predicate: a condition on column statistics.
+
+``pruning`` evaluates the predicate on a table with one row for each *part* of an input, such as a
+file or a row group::
+
+    x = 5          ->   low(x) <= 5 AND high(x) >= 5
+    x < 5          ->   low(x) < 5 OR high(x) < 5
+    x IS NULL      ->   nulls(x)
+    f(day) = 1     ->   (f(low(day)) = 1) IS TRUE      if each part has one value of day
+
+Invariant: a predicate is false only for a part in which no row passes the condition. DataFusion
+evaluates both the predicate and the condition, so they agree on every cast.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.io.exact import is_number
+from laminar.query.plan import expressions
+from laminar.query.plan.expressions import UNKNOWN, UTC_NAMES, Column, Parsed, binary, boolean
+from laminar.query.plan.fields import Node
+from laminar.query.plan.operators import Expression
+
+LIST_VALUES_MAX: Final = 256
+"""Longer ``IN`` lists prune nothing, because DataFusion evaluates a chain of ``OR`` recursively."""
+
+STATISTICS: Final = ("low", "high", "nulls")
+"""The columns that the table of statistics has for each column of the input, in order."""
+
+_NEGATED: Final = {
+    "Eq": "NotEq",
+    "NotEq": "Eq",
+    "Lt": "GtEq",
+    "GtEq": "Lt",
+    "LtEq": "Gt",
+    "Gt": "LtEq",
+}
+_MIRRORED: Final = {"Lt": "Gt", "LtEq": "GtEq", "Gt": "Lt", "GtEq": "LtEq"}
+"""The comparison that gives the same result with swapped operands, where that is another one."""
+
+
+class PredicateBuilder:
+    """Builds predicates for a table that has the :data:`STATISTICS` of each column in ``types``.
+
+    Each of the ``constant_columns`` has just one value in each part, which is its ``low``.
+    """
+
+    def __init__(self, types: Mapping[str, pa.DataType], constant_columns: Collection[str]) -> None:
+        self._types = types
+        self._constant_columns = constant_columns
+        self._first_positions = {name: len(STATISTICS) * index for index, name in enumerate(types)}
+
+    def is_exact(self, condition: Expression) -> bool:
+        """Whether ``condition`` has the same value for all rows of a part."""
+        use = expressions.columns_in(condition)
+        return use.determines_value and use.names.issubset(self._constant_columns)
+
+    def predicate(self, condition: Expression, outcome: bool = True) -> Expression:
+        """Build a test that is false only if ``condition`` has ``outcome`` for no row of a part.
+
+        Returns ``UNKNOWN`` if statistics cannot tell.
+        """
+        if self.is_exact(condition):
+            value = self._on_statistic("low", condition)
+            return binary("IsNotDistinctFrom", value, boolean(outcome))
+        parsed = Parsed.of(condition)
+        operands = parsed.operands
+        if parsed.node is Node.NOT:
+            return self.predicate(operands[0], not outcome)
+        if parsed.operator in ("And", "Or"):
+            predicates = [self.predicate(operand, outcome) for operand in operands]
+            # An AND is true, and an OR is false, only if all of its operands are.
+            if (parsed.operator, outcome) in (("And", True), ("Or", False)):
+                return _all_of(predicates)
+            return _any_of(predicates)
+        if parsed.node is Node.BINARY and len(operands) == 2:
+            return self._for_comparison(operands[0], parsed.operator, operands[1], outcome)
+        if parsed.node is Node.IN_LIST and len(operands) <= LIST_VALUES_MAX:
+            must_be_listed = parsed.is_negated != outcome
+            return self._for_list(operands[0], operands[1:], must_be_listed)
+        if parsed.node is Node.COLUMN:
+            return self._compare_bounds(condition, "Eq", boolean(outcome))
+        must_be_null = (parsed.node, outcome) in ((Node.IS_NULL, True), (Node.IS_NOT_NULL, False))
+        if must_be_null and expressions.as_column(operands[0]) is not None:
+            return self._on_statistic("nulls", operands[0])
+        return UNKNOWN
+
+    def _for_comparison(
+        self, left: Expression, operator: str, right: Expression, outcome: bool
+    ) -> Expression:
+        if operator == "IsNotDistinctFrom" and outcome:
+            if right == boolean(True):
+                return self.predicate(left)
+            operator = "Eq"  # with a null constant the predicate is null, which prunes nothing
+        if operator not in _NEGATED:
+            return UNKNOWN
+        if not expressions.columns_in(left).names:  # 5 < x becomes x > 5
+            left, right = right, left
+            operator = _MIRRORED.get(operator, operator)
+        if not outcome:
+            operator = _NEGATED[operator]
+        return self._compare_bounds(left, operator, right)
+
+    def _for_list(
+        self, value: Expression, items: Sequence[Expression], must_be_listed: bool
+    ) -> Expression:
+        if must_be_listed:
+            return _any_of([self._compare_bounds(value, "Eq", item) for item in items])
+        return _all_of([self._compare_bounds(value, "NotEq", item) for item in items])
+
+    def _compare_bounds(self, value: Expression, operator: str, constant: Expression) -> Expression:
+        """Build the predicate for ``value <operator> constant``."""
+        if not self._is_monotonic(value) or not expressions.is_constant(constant):
+            return UNKNOWN
+        low = self._on_statistic("low", value)
+        high = self._on_statistic("high", value)
+        if operator == "Eq":
+            return binary("And", binary("LtEq", low, constant), binary("GtEq", high, constant))
+        return binary("Or", binary(operator, low, constant), binary(operator, high, constant))
+
+    def _is_monotonic(self, value: Expression) -> bool:
+        """Whether ``value`` is a column, or a cast of a column that keeps its values in order."""
+        parsed = Parsed.of(value)
+        if parsed.node is not Node.CAST:
+            return parsed.node is Node.COLUMN
+        column = expressions.as_column(parsed.operands[0])
+        if column is None:
+            return False
+        column_type = self._types[column.name]
+        if is_number(column_type):
+            return parsed.casts_to_number
+        is_utc_timestamp = pa.types.is_timestamp(column_type) and column_type.tz in UTC_NAMES
+        return (is_utc_timestamp or column_type == pa.date32()) and parsed.casts_to_utc
+
+    def _on_statistic(self, statistic: str, expression: Expression) -> Expression:
+        """Replace each column in ``expression`` with one of its :data:`STATISTICS`."""
+
+        def statistic_column(column: Column) -> Expression:
+            position = self._first_positions[column.name] + STATISTICS.index(statistic)
+            return expressions.column(str(position), position)
+
+        return expressions.substitute_columns(expression, statistic_column)
+
+
+def _all_of(predicates: Sequence[Expression]) -> Expression:
+    """Combine with ``AND``. Leaving out an unknown predicate only prunes less."""
+    known = [predicate for predicate in predicates if predicate != UNKNOWN]
+    if not known:
+        return UNKNOWN
+    return binary("And", *known)
+
+
+def _any_of(predicates: Sequence[Expression]) -> Expression:
+    """Combine with ``OR``. An unknown predicate may be true, and so makes the result unknown."""
+    if not predicates or UNKNOWN in predicates:
+        return UNKNOWN
+    return binary("Or", *predicates)
