@@ -7,7 +7,6 @@ import pytest
 
 from laminar.query.plan import operators, stages
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.operators import Operator
 from laminar.query.plan.protobuf import Message
 from tests.query.small_tables import write_tables
 from tests.query.workers import assert_same, datafusion_alone, duckdb_alone, run
@@ -95,8 +94,9 @@ def test_an_operator_outside_the_allow_list_is_not_decoded():
 
 
 @pytest.fixture(scope="module")
-def sized(tmp_path_factory):
-    folder, rng = tmp_path_factory.mktemp("sized"), np.random.default_rng(3)
+def fact_tables(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("facts")
+    rng = np.random.default_rng(3)
     for name, rows in (("facts", 60_000), ("dimension", 1000)):
         (folder / name).mkdir()
         for part in range(3):
@@ -120,23 +120,23 @@ def shuffled_rows(text, inputs):
         "select k, sum(f.v) from facts f join dimension d using (k) where d.v < 5 group by k",
     ],
 )
-def test_a_small_build_side_avoids_the_shuffle_of_the_probe_side(text, sized, monkeypatch):
+def test_a_small_build_side_avoids_the_shuffle_of_the_probe_side(text, fact_tables, monkeypatch):
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
-    assert shuffled_rows(text, sized) < 12_000
+    assert shuffled_rows(text, fact_tables) < 12_000
     monkeypatch.setattr("laminar.query.memory.Memory.broadcast_bytes", 1000)
-    assert shuffled_rows(text, sized) == 180_000
+    assert shuffled_rows(text, fact_tables) == 180_000
 
 
 @pytest.mark.parametrize("kind", ["inner", "left", "right", "full"])
-def test_the_side_that_turns_out_smaller_becomes_the_build_side(kind, sized):
+def test_the_side_that_turns_out_smaller_becomes_the_build_side(kind, fact_tables):
     facts = "(select * from facts where abs(v) + k = 7)"  # overestimated
     on = "d.k = f.k and d.v > f.v"
     text = f"select d.v, f.k, f.v from dimension d {kind} join {facts} f on {on}"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("laminar.query.memory.Memory.broadcast_bytes", 0)
-        outcome = run(text, sized)
-    assert_same(outcome.table, duckdb_alone(text, sized), ordered=False)
-    nodes = operators.walk(outcome.stages[-1].plan)
-    [join] = [it for it in nodes if isinstance(it, Operator) and it.kind is Kind.HASH_JOIN]
+        outcome = run(text, fact_tables)
+    assert_same(outcome.table, duckdb_alone(text, fact_tables), ordered=False)
+    nodes = operators.walk_operators(outcome.stages[-1].plan)
+    [join] = [node for node in nodes if node.kind is Kind.HASH_JOIN]
     build, probe = (outcome.sizes[read.stage - 1].rows for read in join.inputs)
     assert build < probe == 3000

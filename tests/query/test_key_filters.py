@@ -34,7 +34,7 @@ PROBE_SIDES = [
 ]
 
 
-def check(text, inputs, **options):
+def run_and_compare(text, inputs, **options):
     outcome = run(text, inputs, workers=2, **options)
     assert_same(outcome.table, duckdb_alone(text, inputs), ordered=False)
     return outcome
@@ -42,7 +42,10 @@ def check(text, inputs, **options):
 
 def three_tables(rng, types, folder):
     sizes = {"a": rng.choice([0, 5, 5, 9, 9, 9]), "b": 60, "c": rng.choice([12, 12, 90])}
-    return {it: write(keyed_table(rng, types, rows), folder / it) for it, rows in sizes.items()}
+    inputs = {}
+    for name, rows in sizes.items():
+        inputs[name] = write(keyed_table(rng, types, rows), folder / name)
+    return inputs
 
 
 @pytest.mark.parametrize("seed", seeds(5, 200))
@@ -52,7 +55,9 @@ def test_a_filtered_join_equals_duckdb(seed, tmp_path, monkeypatch):
     with_filters(monkeypatch, bloom=seed % 2)
     kind = rng.choice(["inner", "left", "semi", "anti"])
     text = JOINS[kind].format(a="a", b="b", on=condition(rng))
-    assert ("Bloom filter" if seed % 2 else "key filter") in check(text, inputs).mechanisms
+    assert ("Bloom filter" if seed % 2 else "key filter") in run_and_compare(
+        text, inputs
+    ).mechanisms
 
 
 @pytest.mark.parametrize("seed", seeds(4, 900))
@@ -61,41 +66,44 @@ def test_a_filter_passes_only_the_operators_that_allow_it(seed, tmp_path, monkey
     inputs = three_tables(rng, family(seed), tmp_path)
     with_filters(monkeypatch, bloom=seed % 3 == 0, broadcasts=seed % 3 == 1)
     probe = rng.choice(PROBE_SIDES).format(on=condition(rng, "b", "c"))
-    check(rng.choice(list(JOINS.values())).format(a="a", b=probe, on=condition(rng)), inputs)
+    run_and_compare(
+        rng.choice(list(JOINS.values())).format(a="a", b=probe, on=condition(rng)), inputs
+    )
 
 
 def test_a_filter_stops_at_a_window_with_a_long_key(tmp_path, monkeypatch):
-    """Its encoding is not text, unlike the field with that number in an aggregation."""
+    """The encoded key is not UTF-8, and has the field number of an aggregation's column names."""
     with_filters(monkeypatch, bloom=False)
     inputs = {"t": write(pa.table({"k": range(30), "j" * 140: [0, 1] * 15}), tmp_path / "t")}
     ranks = f"select k, rank() over (partition by {'j' * 140} order by k) from t"
-    check(f"select * from (select k from t where k < 5) join ({ranks}) using (k)", inputs)
+    run_and_compare(f"select * from (select k from t where k < 5) join ({ranks}) using (k)", inputs)
 
 
 @pytest.fixture(scope="module")
-def sized(tmp_path_factory):
-    folder, rng = tmp_path_factory.mktemp("sized"), np.random.default_rng(3)
+def fact_tables(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("facts")
+    rng = np.random.default_rng(3)
     facts = pa.table({"k": rng.integers(0, 9000, 60_000), "v": rng.integers(0, 100, 60_000)})
     keys = pa.table({"k": range(9000), "v": rng.integers(0, 100, 9000)})
     return {"facts": write(facts, folder / "facts"), "keys": write(keys, folder / "keys")}
 
 
 @pytest.mark.parametrize(("room", "name"), [(1 << 20, "key filter"), (20_000, "Bloom filter")])
-def test_few_rows_without_a_match_are_shuffled(room, name, sized, monkeypatch):
+def test_few_rows_without_a_match_are_shuffled(room, name, fact_tables, monkeypatch):
     monkeypatch.setattr(Memory, "broadcast_bytes", room)
     text = "select sum(f.v) from (select k from keys where v < 5) d left join facts f using (k)"
-    outcome = check(text, sized)
+    outcome = run_and_compare(text, fact_tables)
     assert name in outcome.mechanisms
     assert max(size.rows for size in outcome.sizes) < 60_000 * 0.07
 
 
-def test_the_keys_of_a_broadcast_filter_the_build_side_of_an_earlier_join(sized, monkeypatch):
+def test_the_keys_of_a_broadcast_filter_the_build_side_of_an_earlier_join(fact_tables, monkeypatch):
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
     text = """
     select count(*), sum(f.v) from (select * from keys where k < 900 and v = 7) few
     join (select d.v w, f.v from keys d join facts f using (k)) f on few.v = f.w
     """
-    outcome = check(text, sized)
+    outcome = run_and_compare(text, fact_tables)
     assert "key filter" in outcome.mechanisms
     assert max(size.rows for size in outcome.sizes) < 9000 * 0.02
 
@@ -104,10 +112,11 @@ def test_the_keys_of_a_broadcast_filter_the_build_side_of_an_earlier_join(sized,
 def test_a_bloom_filter_keeps_its_keys_and_few_others(keys):
     numbers = np.random.default_rng(keys).permutation(20_000)
     rows = pa.record_batch({"n": numbers, "s": numbers.astype(str)})
-    made = bloom.filter_of(
-        [rows[: keys // 2], rows[keys // 2 : keys]], (1, 0), bloom.word_count(keys)
-    )
-    words = bloom.words_of([made[:1], made[1:]])
-    passed = {n for it in bloom.passing([rows], (1, 0), words) for n in it["n"].to_pylist()}
+    build_batches = [rows[: keys // 2], rows[keys // 2 : keys]]
+    bloom_filter = bloom.filter_of(build_batches, (1, 0), bloom.word_count(keys))
+    words = bloom.words_of([bloom_filter[:1], bloom_filter[1:]])
+    passed = set()
+    for batch in bloom.passing([rows], (1, 0), words):
+        passed.update(batch["n"].to_pylist())
     assert passed >= set(numbers[:keys])
     assert len(passed) <= keys + 0.02 * len(rows)

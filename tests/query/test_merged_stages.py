@@ -39,12 +39,12 @@ def inputs(tmp_path_factory):
 
 
 @pytest.fixture
-def large(monkeypatch):
+def many_merged_tasks(monkeypatch):
     with_merged_outputs(monkeypatch)
     monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", 1)
 
 
-def recording(workers):
+def recording_host(workers):
     commands = []
     return ThreadHost(workers, lambda _, command: commands.append(command)), commands
 
@@ -55,19 +55,19 @@ def merged_stages(commands):
 
 
 def test_a_small_query_merges_nothing(inputs):
-    host, commands = recording(2)
+    host, commands = recording_host(2)
     run(JOIN, inputs, 2, host=host, partitions=2000)
     assert merged_stages(commands) == set()
 
 
-@pytest.mark.usefixtures("large")
+@pytest.mark.usefixtures("many_merged_tasks")
 @pytest.mark.parametrize("threads", [1, 3])
 @pytest.mark.parametrize(
     ("text", "mechanism"), [(JOIN, "split"), ("select id from t order by k desc, id", "ranges")]
 )
 def test_merged_partitions_are_split_and_sorted(text, mechanism, threads, inputs, monkeypatch):
     without_memory(monkeypatch)
-    host, commands = recording(2)
+    host, commands = recording_host(2)
     outcome = run(text, inputs, 2, host=host, threads=threads)
     assert_same(outcome.table, duckdb_alone(text, inputs), ordered=mechanism == "ranges")
     assert mechanism in outcome.mechanisms
@@ -77,24 +77,26 @@ def test_merged_partitions_are_split_and_sorted(text, mechanism, threads, inputs
     )
 
 
-@pytest.mark.usefixtures("large")
+@pytest.mark.usefixtures("many_merged_tasks")
 def test_a_task_gets_only_the_sizes_of_its_partitions(inputs, monkeypatch):
     monkeypatch.setattr(Memory, "task_bytes", 0)
     monkeypatch.setattr("laminar.query.plan.stages.TINY_BYTES", -1)
-    host, commands = recording(2)
+    host, commands = recording_host(2)
     run("select id, count(*) from t group by id", inputs, 2, host=host, partitions=30)
     sent = [command for command in commands if isinstance(command, protocol.Inputs)]
     assert {output.rows for command in sent for output in command.outputs} == {0}
     tasks = {command.task: command for command in commands if isinstance(command, protocol.RunTask)}
-    shares = [
-        share for task, order in tasks.items() if task.stage == 2 for share in order.shares.values()
-    ]
-    assert sum(tile.rows.size for share in shares for tile in share) == 30 * 2
+    tiles = []
+    for task, command in tasks.items():
+        if task.stage == 2:
+            for share in command.shares.values():
+                tiles += share
+    assert sum(tile.rows.size for tile in tiles) == 30 * 2
     dropped = [command.output for command in commands if isinstance(command, protocol.DropOutput)]
     assert len(dropped) >= sum(task.stage == -1 for task in tasks) >= 12
 
 
-@pytest.mark.usefixtures("large")
+@pytest.mark.usefixtures("many_merged_tasks")
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.slow
 def test_any_run_of_the_tasks_of_a_union_has_a_plan_of_its_own(seed, inputs, monkeypatch):
@@ -107,7 +109,7 @@ def test_any_run_of_the_tasks_of_a_union_has_a_plan_of_its_own(seed, inputs, mon
     assert_same(run(text, inputs, 2).table, duckdb_alone(text, inputs), ordered=False)
 
 
-@pytest.mark.usefixtures("large")
+@pytest.mark.usefixtures("many_merged_tasks")
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
 def test_a_rerun_that_differs_never_mixes_with_a_merge_of_the_first(seed, inputs, monkeypatch):
@@ -119,12 +121,14 @@ def test_a_rerun_that_differs_never_mixes_with_a_merge_of_the_first(seed, inputs
     assert len(set(table["h"].to_pylist())) == len(table)
 
 
-@pytest.mark.usefixtures("large")
+@pytest.mark.usefixtures("many_merged_tasks")
 def test_a_merge_that_runs_again_leaves_finished_tasks_finished(inputs, monkeypatch):
-    """Its rows come in the same order, so the tasks after it have the same digests."""
+    """A repeated merge gives its rows in the same order, so later tasks have the same digests."""
     without_memory(monkeypatch)
     text = "select n % 50, count(*) from (select id, sum(k) n from t group by id) group by 1"
-    started, handles, digests = [], set(), set()
+    started = []
+    handles = set()
+    digests = set()
 
     def kill_in_the_last_stage(worker, command):
         if isinstance(command, protocol.Inputs) and command.source.stage == 2:
@@ -143,7 +147,7 @@ def test_a_merge_that_runs_again_leaves_finished_tasks_finished(inputs, monkeypa
 
 @pytest.mark.slow
 def test_a_join_of_many_tasks_survives_a_worker_that_is_killed_in_a_merge(tmp_path):
-    """With the thresholds of production, on real workers."""
+    """The join runs on real workers, with the default thresholds for merging."""
     inputs = many_tasks.write_inputs(tmp_path, tasks=576, task_rows=64)
     with many_tasks.killing_a_merge(stage=2, position=1) as merges:
         summary, rows = many_tasks.run_join(inputs, tmp_path / "out", partitions=520, workers=3)

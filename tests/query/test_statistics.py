@@ -9,7 +9,8 @@ import operator
 import random
 from collections import defaultdict
 from decimal import Decimal
-from itertools import islice
+from itertools import islice, product
+from typing import NamedTuple
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -65,8 +66,8 @@ WITHOUT_COLUMNS = {
     *("random", "rand", "uuid", "input_file_name", "file_row_index"),
     *("arrow_field", "arrow_metadata", "arrow_typeof", "union_extract", "union_tag"),
 }
-"""Their results do not follow from the values of a column that Parquet can store."""
-TESTS = {"=": operator.eq, "<>": operator.ne, "<=": operator.le, ">=": operator.ge}
+"""Functions whose results do not follow from the values of a column that Parquet can store."""
+COMPARISONS = {"=": operator.eq, "<>": operator.ne, "<=": operator.le, ">=": operator.ge}
 PER_QUERY = 40
 ZONE = "Asia/Tokyo"
 
@@ -79,7 +80,8 @@ def stored(tmp_path_factory):
         catalog.create_namespace("lake")
         iceberg = catalog.create_table("lake.t", ROWS.schema)
         for start in (0, 3, 6):
-            pq.write_table(part := ROWS.slice(start, 3), folder / "parquet" / f"{start}.parquet")
+            part = ROWS.slice(start, 3)
+            pq.write_table(part, folder / "parquet" / f"{start}.parquet")
             write_deltalake(folder / "delta", part, mode="append")
             iceberg.append(part)
     with pa.ipc.new_file(folder / "rows.arrow", ROWS.schema) as writer:
@@ -93,9 +95,10 @@ def engine(stored, tmp_path_factory):
     return engine_with(tmp_path_factory.mktemp("engine"), {"t": stored["parquet"]}, ZONE)[0]
 
 
-def valid(engine, forms, columns=COLUMNS):
+def valid_expressions(engine, forms, columns=COLUMNS):
     """The expressions that DataFusion computes for all rows; a nested result becomes text."""
-    for text in (form.format(column) for form in forms for column in columns):
+    for form, column in product(forms, columns):
+        text = form.format(column)
         try:
             with engine_errors(text):
                 result = engine.query(f"select {text} from t").to_arrow_table()
@@ -110,13 +113,12 @@ def valid(engine, forms, columns=COLUMNS):
 
 
 def casts(engine):
-    forms = [
-        f"{cast}({{}} as {to})" for cast in ("cast", "try_cast") for to in SQL_TYPES.split(",")
-    ]
-    forms += [
-        f"{cast}({{}}, '{to}')" for cast in ("arrow_cast", "arrow_try_cast") for to in ARROW_TYPES
-    ]
-    return list(valid(engine, [*forms, *OPERATORS, "{} at time zone '-05:00'"]))
+    forms = []
+    for cast, target in product(("cast", "try_cast"), SQL_TYPES.split(",")):
+        forms.append(f"{cast}({{}} as {target})")
+    for cast, target in product(("arrow_cast", "arrow_try_cast"), ARROW_TYPES):
+        forms.append(f"{cast}({{}}, '{target}')")
+    return list(valid_expressions(engine, [*forms, *OPERATORS, "{} at time zone '-05:00'"]))
 
 
 def arguments_for(function):
@@ -127,26 +129,50 @@ def arguments_for(function):
 
 
 def calls(engine, rng, count):
-    """Up to ``count`` calls of each function."""
-    found = [f"{name}(tz)" for name, text in macros.SCALARS.items() if text.startswith("date_part")]
-    missing = []
+    """Return up to ``count`` valid calls of each scalar function."""
+    all_calls = []
+    for name, text in macros.SCALARS.items():
+        if text.startswith("date_part"):
+            all_calls.append(f"{name}(tz)")
+    never_called = []
     for name in sorted(set(engine.context.udfs()) - WITHOUT_COLUMNS):
         forms = (f'"{name}"({arguments})' for arguments in arguments_for(name))
-        own = list(islice(valid(engine, forms, rng.sample(COLUMNS, len(COLUMNS))), count))
-        found += own
-        missing += [name] * (not own)
-    assert missing == []
-    return found
+        columns = rng.sample(COLUMNS, len(COLUMNS))
+        function_calls = list(islice(valid_expressions(engine, forms, columns), count))
+        all_calls += function_calls
+        if not function_calls:
+            never_called.append(name)
+    assert never_called == []
+    return all_calls
 
 
-def ordered(scalar):
+def comparison_key(scalar):
     """NaN equals itself, and is the greatest value."""
     value = scalar.value if pa.types.is_temporal(scalar.type) else scalar.as_py()
     return (1, 0) if value != value else (0, value)
 
 
+class Filter(NamedTuple):
+    text: str
+    """An expression and a comparison operator, which ``constant`` completes."""
+    constant: pa.Scalar
+    expected_ids: set[int]
+
+
+def filters_on(expression, values, rng, count):
+    """Yield up to ``count`` comparisons of ``expression`` with its value in a file's middle row."""
+    keys = {row: comparison_key(value) for row, value in enumerate(values) if value.is_valid}
+    middle_rows = [row for row in keys if row % 3 == 1]
+    choices = list(product(COMPARISONS, middle_rows))
+    shuffled = rng.sample(choices, len(choices))
+    for sign, middle_row in choices[:1] + shuffled[: count - 1]:
+        compare = COMPARISONS[sign]
+        expected_ids = {row for row, key in keys.items() if compare(key, keys[middle_row])}
+        yield Filter(f"{expression} {sign}", values[middle_row], expected_ids)
+
+
 def differences(expressions, stored, rng, count):
-    """Try ``count`` filters on each expression."""
+    """Try ``count`` filters on each expression, and yield those that select the wrong rows."""
     filters = []
     for start in range(0, len(expressions), PER_QUERY):
         texts = expressions[start : start + PER_QUERY]
@@ -154,25 +180,21 @@ def differences(expressions, stored, rng, count):
         query = f"select {items} from t order by id"
         computed = run(query, {"t": stored["rows.arrow"]}, workers=1, time_zone=ZONE).table
         for text, values in zip(texts, computed.columns, strict=True):
-            known = {at: ordered(value) for at, value in enumerate(values) if value.is_valid}
-            choices = [(sign, at) for sign in TESTS for at in known if at % 3 == 1]
-            for sign, at in choices[:1] + rng.sample(choices, len(choices))[: count - 1]:
-                rows = {row for row, value in known.items() if TESTS[sign](value, known[at])}
-                filters.append((f"{text} {sign}", values[at], rows))
+            filters += filters_on(text, values, rng, count)
     for start in range(0, len(filters), PER_QUERY):
         texts, params, expected = zip(*filters[start : start + PER_QUERY], strict=True)
         query = " union all ".join(
-            f"select {at} as test, id from t where {text} ${at + 1}"
-            for at, text in enumerate(texts)
+            f"select {index} as test, id from t where {text} ${index + 1}"
+            for index, text in enumerate(texts)
         )
         for name in ("parquet", "delta", "iceberg"):
             result = run(query, {"t": stored[name]}, workers=1, params=params, time_zone=ZONE)
-            found = defaultdict(set)
-            for at, row in rows_of(result.table):
-                found[at].add(row)
-            for at, rows in enumerate(expected):
-                if found[at] != rows:
-                    yield f"{name}: {texts[at]} {params[at]}"
+            selected_ids = defaultdict(set)
+            for index, row_id in rows_of(result.table):
+                selected_ids[index].add(row_id)
+            for index, expected_ids in enumerate(expected):
+                if selected_ids[index] != expected_ids:
+                    yield f"{name}: {texts[index]} {params[index]}"
 
 
 DEPTHS = [pytest.param(1, marks=pytest.mark.slow), pytest.param(6, marks=pytest.mark.nightly)]
@@ -195,5 +217,5 @@ def test_the_comparison_fails_without_the_correction(stored, monkeypatch):
     monkeypatch.setattr(
         "laminar.query.corrections.rules.scalars.casts._keeps_order", lambda *_: True
     )
-    found = differences(["cast(ts as time)"], stored, random.Random(3), 1)
-    assert len(list(found)) == 3
+    wrong_filters = differences(["cast(ts as time)"], stored, random.Random(3), 1)
+    assert len(list(wrong_filters)) == 3

@@ -16,7 +16,7 @@ GROUPS = "select k, count(*), sum(v) from t group by k"
 ROWS = pa.table({"k": [*range(200), None] * 2, "v": range(402)})
 
 
-def check(text, inputs, partitions=12, **options):
+def run_and_compare(text, inputs, partitions=12, **options):
     outcome = run(text, inputs, workers=2, partitions=partitions, **options)
     assert_same(outcome.table, duckdb_alone(text, inputs), ordered=False)
     return outcome
@@ -31,7 +31,7 @@ def check(text, inputs, partitions=12, **options):
     ],
 )
 def test_no_row_is_shuffled(text, tmp_path):
-    outcome = check(text, {"t": write_partitioned(ROWS, tmp_path, ["k"], 4)})
+    outcome = run_and_compare(text, {"t": write_partitioned(ROWS, tmp_path, ["k"], 4)})
     assert len(outcome.stages) == 1
     assert outcome.notes == ()
 
@@ -61,14 +61,14 @@ def test_a_join_of_inputs_with_any_partitions_equals_duckdb(seed, tmp_path, monk
         without_memory(monkeypatch)
     else:
         with_filters(monkeypatch, bloom=seed % 3 == 1)
-    outcome = check(rng.choice(list(JOINS.values())).format(a="a", b="b", on=on), inputs)
+    outcome = run_and_compare(rng.choice(list(JOINS.values())).format(a="a", b="b", on=on), inputs)
     kind = a["k"].type
     if kind == b["k"].type and not pa.types.is_floating(kind) and " = " in on and by == keys:
         assert "in place" in outcome.mechanisms or len(outcome.stages) == 1
 
 
 @pytest.mark.parametrize(
-    "others",
+    "change_files",
     [
         lambda folder: write_partitioned(ROWS, folder, ["k"], 3, "0b"),
         lambda folder: write_partitioned(ROWS, folder, ["v"], 4, "0b"),
@@ -78,9 +78,9 @@ def test_a_join_of_inputs_with_any_partitions_equals_duckdb(seed, tmp_path, monk
     ],
     ids=["count", "key", "hash", "name", "last partition"],
 )
-def test_an_input_with_other_files_is_shuffled(others, tmp_path):
-    others(write_partitioned(ROWS, tmp_path, ["k"], 4))
-    assert "in place" not in check(GROUPS, {"t": tmp_path}).mechanisms
+def test_an_input_with_other_files_is_shuffled(change_files, tmp_path):
+    change_files(write_partitioned(ROWS, tmp_path, ["k"], 4))
+    assert "in place" not in run_and_compare(GROUPS, {"t": tmp_path}).mechanisms
 
 
 @pytest.mark.parametrize("text", [GROUPS, "select count(*) from t a join t b using (k)"])
@@ -90,7 +90,7 @@ def test_a_misplaced_row_that_the_sample_misses_makes_the_query_shuffle(text, tm
         write_partitioned(ROWS[:20], tmp_path, ["k"], 2, f"{number}a")
     first, second = sorted(tmp_path.iterdir())[1], max(tmp_path.iterdir())
     pq.write_table(pa.concat_tables([pq.read_table(first), pq.read_table(second)[:1]]), first)
-    outcome = check(text, {"t": tmp_path})
+    outcome = run_and_compare(text, {"t": tmp_path})
     assert "in place" not in outcome.mechanisms
     assert [note for note in outcome.notes if "keys of other partitions" in note]
 
@@ -104,4 +104,7 @@ def test_a_stored_partition_that_is_too_large_to_build_is_shuffled(tmp_path, mon
         "a": write_partitioned(hot, tmp_path / "a", ["k"], 4),
         "b": write(pa.table({"k": range(5000)}), tmp_path / "b"),
     }
-    assert "in place" not in check("select sum(v) from a join b using (k)", inputs).mechanisms
+    assert (
+        "in place"
+        not in run_and_compare("select sum(v) from a join b using (k)", inputs).mechanisms
+    )

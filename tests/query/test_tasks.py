@@ -19,7 +19,7 @@ from tests.query.workers import assert_same, duckdb_alone, run, without_memory
 GROUPS = "select k, sum(v) from t group by k"
 
 
-def check(text, inputs, workers=2, **options):
+def run_and_compare(text, inputs, workers=2, **options):
     outcome = run(text, inputs, workers, **options)
     assert_same(outcome.table, duckdb_alone(text, inputs), ordered=False)
     return outcome
@@ -34,11 +34,11 @@ def inputs(tmp_path_factory):
 @pytest.mark.parametrize("workers", [1, 3])
 def test_tasks_are_sized_by_bytes_and_not_by_workers(workers, inputs, monkeypatch):
     monkeypatch.setattr(task_sizes, "least_bytes", lambda _: 1 << 20)
-    outcome = check(GROUPS, inputs, workers, partitions=64)
+    outcome = run_and_compare(GROUPS, inputs, workers, partitions=64)
     assert [size.tasks for size in outcome.sizes] == [1, 1]
     monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", 2400 * 16 // 5.5)
     monkeypatch.setattr(Memory, "task_bytes", outcome.sizes[0].size_bytes // 3.5)
-    outcome = check(GROUPS, inputs, workers, partitions=64)
+    outcome = run_and_compare(GROUPS, inputs, workers, partitions=64)
     assert [size.tasks for size in outcome.sizes] == [6, 4]
     assert "merge" in outcome.mechanisms
 
@@ -53,7 +53,8 @@ def test_tasks_are_sized_by_bytes_and_not_by_workers(workers, inputs, monkeypatc
 def test_independent_stages_overlap(text, inputs, monkeypatch):
     """The only task of the first stage cannot start until that of the second has."""
     monkeypatch.setattr(task_sizes, "least_bytes", lambda _: 1 << 20)
-    other_started, overlapped = Event(), []
+    other_started = Event()
+    overlapped = []
 
     def on_command(_, command):
         if isinstance(command, protocol.RunTask) and command.task.stage == 1:
@@ -61,7 +62,7 @@ def test_independent_stages_overlap(text, inputs, monkeypatch):
         elif isinstance(command, protocol.RunTask):
             other_started.set()
 
-    check(text, inputs, host=ThreadHost(2, on_command))
+    run_and_compare(text, inputs, host=ThreadHost(2, on_command))
     assert set(overlapped) == {True}
 
 
@@ -70,8 +71,9 @@ def test_independent_stages_overlap(text, inputs, monkeypatch):
 
 @pytest.fixture(scope="module")
 def skewed(tmp_path_factory):
-    """Each has a hot key that is rare in the other, so neither is the right build side."""
-    folder, rng = tmp_path_factory.mktemp("skewed"), np.random.default_rng(4)
+    """Two tables, each with a hot key that is rare in the other: neither is a good build side."""
+    folder = tmp_path_factory.mktemp("skewed")
+    rng = np.random.default_rng(4)
 
     def table(hot, start):
         keys = rng.permutation([hot] * 20_000 + [*range(start, start + 300), *[-1] * 9])
@@ -82,11 +84,11 @@ def skewed(tmp_path_factory):
 
 @pytest.mark.parametrize("kind", JOINS)
 def test_no_task_builds_a_hot_key_of_either_side(kind, skewed, monkeypatch):
-    """The key alone would exhaust the pool."""
+    """A hash table of the hot key's rows alone would exhaust DataFusion's memory pool."""
     monkeypatch.setattr(Memory, "engine_bytes", 300_000)
     monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", 1)
     rows = JOINS[kind].format(a="a", b="b", on="a.k = b.k and a.v <> b.v")
-    outcome = check(f"select count(*), count(v), sum(v) from ({rows})", skewed)
+    outcome = run_and_compare(f"select count(*), count(v), sum(v) from ({rows})", skewed)
     assert outcome.mechanisms & {"swap", "split"}
 
 
@@ -99,18 +101,18 @@ def test_a_hot_build_side_is_swapped_with_one_that_is_not_shuffled(
     inputs["stored"] = write_partitioned(rows, tmp_path / "stored", ["k"], 16)
     monkeypatch.setattr(Memory, "engine_bytes", 500_000)
     text = f"select sum(a.v), sum(b.v) from a left join {other} b using (k)"
-    assert "swap" in check(text, inputs, partitions=16).mechanisms
+    assert "swap" in run_and_compare(text, inputs, partitions=16).mechanisms
 
 
 @pytest.mark.parametrize("seed", seeds(3, 400))
 def test_a_join_whose_partitions_are_swapped_and_split_equals_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
-    tables = {it: keyed_table(rng, family(seed), 40, hot=rng.choice([0, 0.6])) for it in "ab"}
+    tables = {name: keyed_table(rng, family(seed), 40, hot=rng.choice([0, 0.6])) for name in "ab"}
     inputs = {name: write(table, tmp_path / name) for name, table in tables.items()}
     without_memory(monkeypatch)
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
     text = rng.choice(list(JOINS.values())).format(a="a", b="b", on=condition(rng))
-    used = check(rng.choice([text, f"{text} union all {text}"]), inputs).mechanisms
+    used = run_and_compare(rng.choice([text, f"{text} union all {text}"]), inputs).mechanisms
     assert used & {"swap", "split"} or "full" in text or "distinct" in text
 
 
@@ -143,7 +145,7 @@ def test_few_groups_are_finished_by_the_task_that_returns_them(text, inputs, mon
     ],
 )
 def test_a_repeated_exchange_runs_once(text, inputs):
-    outcome = check(f"with s as (select v k, sum(k) n from t group by v) {text}", inputs)
+    outcome = run_and_compare(f"with s as (select v k, sum(k) n from t group by v) {text}", inputs)
     assert "reuse" in outcome.mechanisms
     assert sum(size.description.startswith("t ") for size in outcome.sizes) == 1
 
@@ -157,8 +159,8 @@ def test_equal_subqueries_have_their_own_random_values(value, inputs):
 
 def test_equal_exchanges_with_other_subqueries_are_not_shared(inputs):
     rows = "select v, count(*) n from t where k < (select {}(v) + 9 from t) group by v"
-    first, second = (f"(select sum(n) from ({rows.format(it)}))" for it in ("min", "max"))
-    check(f"select {first} a, {second} b", inputs)
+    first, second = (f"(select sum(n) from ({rows.format(name)}))" for name in ("min", "max"))
+    run_and_compare(f"select {first} a, {second} b", inputs)
 
 
 @pytest.mark.parametrize(
