@@ -75,10 +75,7 @@ with_each_library = pytest.mark.parametrize(
         (404, "NoSuchBucket", None),
     ],
 )
-def test_a_response_of_s3_is_classified(server, provoke_error, status, code, failure, request):
-    if provoke_error is error_of_deltalake and status == 403:
-        cause = "by_words misses the status, which deltalake prints on a line of its own"
-        request.applymarker(pytest.mark.xfail(reason=cause, strict=True))
+def test_a_response_of_s3_is_classified(server, provoke_error, status, code, failure):
     refuse_requests(server, status, code)
     error = provoke_error()
     assert by_words(error) is failure, str(error)

@@ -41,6 +41,7 @@ _WORDS: Final = {
     ),
     Failure.REFUSED: re.compile(
         r"AWS Error (ACCESS_DENIED|INVALID_ACCESS_KEY_ID)|HTTP status 400|status code: 40[03]"
+        r"|\b403 Forbidden"  # deltalake prints the status on a line of its own
         rf"|{'|'.join(_EXPIRY_CODES)}"
     ),
 }
