@@ -207,9 +207,11 @@ def _named(partitions: range) -> str:
     return f"one of the partitions {partitions.start} to {partitions[-1]}"
 
 
-def _reading(number: int, spec: JobSpec, plan: ComputePlan, one: InputPlan, cores: int) -> Stage:
-    splits = one.plan.splits
-    sizes = [estimated_bytes([split], one.plan.layout) for split in splits]
+def _reading(
+    number: int, spec: JobSpec, plan: ComputePlan, input_plan: InputPlan, cores: int
+) -> Stage:
+    splits = input_plan.plan.splits
+    sizes = [estimated_bytes([split], input_plan.plan.layout) for split in splits]
     count = task_sizes.task_count(
         sum(sizes), task_sizes.SCAN_TASK_BYTES, cores, task_sizes.least_bytes(cores)
     )
@@ -221,17 +223,21 @@ def _reading(number: int, spec: JobSpec, plan: ComputePlan, one: InputPlan, core
     calls = call_runs([mean_bytes] * plan.partitions, spec.workers, spec.memory_limit_bytes)
     return Stage(
         number,
-        f"{one.name} → hash by {', '.join(spec.input_specs[one.name].by)}",
+        f"{input_plan.name} → hash by {', '.join(spec.input_specs[input_plan.name].by)}",
         StageSpec(
             [TaskSpec(int(sum(sizes[n] for n in run))) for run in runs],
             # The memory for downloads is that of the threads that read.
             prefetches=readers >= spec.threads and any(is_remote(split.source) for split in splits),
         ),
         ReadWork(
-            spec.input_specs[one.name], _without_splits(one), plan.hash, readers, len(calls[0])
+            spec.input_specs[input_plan.name],
+            _without_splits(input_plan),
+            plan.hash,
+            readers,
+            len(calls[0]),
         ),
         parts,
-        lambda task: f"reading {_described(parts[task]) or one.name}",
+        lambda task: f"reading {_described(parts[task]) or input_plan.name}",
         partitions=plan.partitions,
         readers=plan.partitions,
         follows=(PLANNING,),
@@ -245,30 +251,30 @@ def _described(splits: Sequence[Split]) -> str:
     )
 
 
-def _without_splits(one: InputPlan) -> InputPlan:
-    return replace(one, plan=replace(one.plan, splits=()))
+def _without_splits(input_plan: InputPlan) -> InputPlan:
+    return replace(input_plan, plan=replace(input_plan.plan, splits=()))
 
 
 def _shares(
-    one: InputPlan, stage: int, outputs: Sequence[Output] | None, count: int
+    input_plan: InputPlan, stage: int, outputs: Sequence[Output] | None, count: int
 ) -> list[Share]:
     """Each partition's share of an input."""
     if outputs is None:
         splits: dict[int | None, list[Split]] = defaultdict(list)
-        for split in one.plan.splits:
+        for split in input_plan.plan.splits:
             splits[partition_of(split.source)].append(split)
-        sizes = [int(estimated_bytes(splits[n], one.plan.layout)) for n in range(count)]
+        sizes = [int(estimated_bytes(splits[n], input_plan.plan.layout)) for n in range(count)]
         return [Share(None, tuple(splits[n]), 0, sizes[n]) for n in range(count)]
     rows, size = partition_totals((output.handle for output in outputs if output.handle), count)
     source = Input(stage, range(len(outputs)))
     return [Share(source, (), *totals) for totals in zip(rows.tolist(), size.tolist(), strict=True)]
 
 
-def _check_count(one: InputPlan, outputs: Sequence[Output]) -> None:
+def _check_count(input_plan: InputPlan, outputs: Sequence[Output]) -> None:
     """A read checks that it gets all rows of the outputs."""
-    if one.plan.rows not in (None, read := sum(output.rows for output in outputs)):
+    if input_plan.plan.rows not in (None, read := sum(output.rows for output in outputs)):
         raise JobError(
-            f"row count mismatch in input {one.name!r}: {one.plan.rows:,} in the files, "
+            f"row count mismatch in input {input_plan.name!r}: {input_plan.plan.rows:,} in the files, "
             f"{read:,} read; nothing was published"
         )
 
