@@ -1,6 +1,21 @@
 """``laminar.sql``: DataFusion plans and executes a query, and Laminar runs it as stages of tasks.
 
-``planning`` has DataFusion plan the query, after its ``corrections``. ``plan`` cuts that plan into
-stages, ``tasks`` divides each by the sizes of its inputs, and ``program`` gives them to the runtime
-in :mod:`laminar.batch`. ``worker`` runs a task.
+Before any worker starts, the driver plans the query:
+
+- ``planning`` turns a ``job.SqlJob`` into a ``job.QueryPlan``, using the rest of this list.
+- ``inputs`` chooses the files to read, and registers them as tables.
+- ``compiling`` has DataFusion plan the user's text, or its rewrite by ``corrections``.
+- ``positions`` and ``remedies`` add a location and advice to the error for an invalid query.
+- ``plan`` cuts DataFusion's physical plan into stages.
+- ``stored_partitions`` omits the shuffle of an input that is already partitioned by the key.
+
+Then the query runs on :mod:`laminar.batch`:
+
+- ``program`` submits each stage once the sizes of its inputs are known.
+- ``tasks`` divides a stage by those sizes, and ``stage_builder`` describes it to the scheduler.
+- ``worker`` runs a task.
+
+Both sides use ``engine`` (DataFusion's session and errors), ``memory`` (the budget of a worker) and
+``script`` (SQL text and parameters). ``statements``, ``views`` and ``table_names`` handle the other
+statements of a :class:`laminar.Context`, such as ``CREATE VIEW``.
 """

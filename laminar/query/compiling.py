@@ -1,4 +1,9 @@
-"""Has DataFusion plan the user's text or, where that would be wrong or fails, its correction."""
+"""Compiles SQL text into DataFusion's physical plans.
+
+There are two candidates: the user's text, and its rewrite by :mod:`laminar.query.corrections`. The
+rewrite is used if the user's text would meet a known fault of DataFusion, or cannot be planned.
+Column names and error positions still come from the user's text wherever possible.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +21,12 @@ from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
 from laminar.query.engine import Engine, engine_errors, reason_of
 from laminar.query.inputs.tables import Table, register_shared
-from laminar.query.positions import check_supported, with_position
+from laminar.query.positions import refuse_explain, with_position
 from laminar.query.remedies import with_remedy
 from laminar.query.script import Script
 from laminar.query.statements import described_query, listing
 
-_CORRECTABLE: Final = (
+_CORRECTABLE_ERRORS: Final = (
     "does not support logical expression",
     "Correlated",
     "null_aware anti join",
@@ -30,18 +35,21 @@ _CORRECTABLE: Final = (
     "FETCH clause",
     "require unique expression names",
 )
+"""Parts of DataFusion's errors for constructs that the rewrite supports."""
 
 
 @dataclass(frozen=True, slots=True)
 class Compiled:
-    """A data frame, physical plan and schema for each shared query, and then for the result."""
+    """A planned script. Each sequence has an entry per shared query, then one for the result."""
 
     script: Script
     frames: Sequence[Any]
+    """DataFusion's data frames, which hold the logical plans."""
     plans: Sequence[Any]
+    """DataFusion's physical plans."""
     schemas: Sequence[pa.Schema]
     faults: frozenset[Fault] | None = None
-    """None if ``script`` is the user's text."""
+    """The faults that ``script`` corrects, or None if it is the user's text."""
     notes: tuple[str, ...] = ()
 
 
@@ -59,116 +67,161 @@ def compile_query(
     tables: Mapping[str, Table],
     user_functions: frozenset[str],
 ) -> Compiled:
-    """``statements`` are views, then the query. Raises :class:`~laminar.errors.QueryError`."""
+    """Plan the last of ``statements``; the earlier ones create views.
+
+    Raises :class:`~laminar.errors.QueryError` if the query is invalid, or needs a correction that
+    cannot be made.
+    """
     *views, query = statements
-    check_supported(query)
+    refuse_explain(query)
     if (described := described_query(query)) is not None:
         compiled = compile_query(engine, [*views, described], tables, user_functions)
-        return _description(engine, compiled)
-    rewritten, obstacle, failure = None, "", None
+        return _compile_describe(engine, compiled)
+
+    rewritten = None
+    rewrite_error = ""
     try:
         rewritten = rewrite(statements, engine, tables, user_functions)
         faults = rewritten.faults
     except UncheckedError as error:
-        obstacle, faults = str(error), error.faults
+        rewrite_error = str(error)
+        faults = error.faults
+
     original = Script(query, views=tuple(views))
-    names: list[str] = []
+    original_names: list[str] = []
+    original_error = None
     try:
-        names = _bound(engine, original).schema().names
+        original_names = _bind_script(engine, original).schema().names
         if not faults:
-            return _with_note(_compiled(engine, original), obstacle)
+            return _compile_original(engine, original, rewrite_error)
     except _PlanningError as error:
-        failure = error
-    try:
-        if rewritten is not None:
-            return _named(_compiled(engine, rewritten.script), rewritten, names)
-    except _PlanningError as error:
-        obstacle = str(error)
-    try:
-        if failure is None:
-            _compiled(engine, original)  # its error has a position
-    except _PlanningError as error:
-        failure = error
-    if failure is not None:
-        raise _invalid(engine, failure, obstacle, faults) from failure
-    wrong = "; ".join(fault.value for fault in Fault if fault in faults)
-    raise QueryError(f"invalid query: {obstacle} (DataFusion alone could be wrong about {wrong})")
+        original_error = error
 
+    if rewritten is not None:
+        try:
+            return _compile_rewritten(engine, rewritten, original_names)
+        except _PlanningError as error:
+            rewrite_error = str(error)
 
-def _description(engine: Engine, described: Compiled) -> Compiled:
-    """The result of ``DESCRIBE``. DataFusion's own would have the types before the corrections."""
-    catalog = Catalog(engine, {}, frozenset(), "")
-    fields = zip(
-        physical_schema(described.schemas[-1], ()), described.frames[-1].schema(), strict=True
+    # Neither text can run. An error in the user's own is more useful, because it has a position.
+    if original_error is None:
+        try:
+            _compile_script(engine, original)
+        except _PlanningError as error:
+            original_error = error
+    if original_error is not None:
+        raise _query_error(engine, original_error, rewrite_error, faults) from original_error
+    risks = "; ".join(fault.value for fault in Fault if fault in faults)
+    raise QueryError(
+        f"invalid query: {rewrite_error} (DataFusion alone could be wrong about {risks})"
     )
-    rows = [
-        (field.name, catalog.name_of(field.type), "YES" if planned.nullable else "NO")
-        for field, planned in fields
-    ]
-    return _compiled(engine, Script(listing(["column_name", "data_type", "is_nullable"], rows)))
 
 
-def _bound(engine: Engine, script: Script) -> Any:
+def _compile_describe(engine: Engine, described: Compiled) -> Compiled:
+    """Plan the result of ``DESCRIBE``. DataFusion's own would show the uncorrected types."""
+    catalog = Catalog(engine, {}, frozenset(), "")
+    result_schema = physical_schema(described.schemas[-1], ())
+    logical_schema = described.frames[-1].schema()
+    rows = []
+    for field, logical_field in zip(result_schema, logical_schema, strict=True):
+        is_nullable = "YES" if logical_field.nullable else "NO"
+        rows.append((field.name, catalog.name_of(field.type), is_nullable))
+    text = listing(["column_name", "data_type", "is_nullable"], rows)
+    return _compile_script(engine, Script(text))
+
+
+def _bind_script(engine: Engine, script: Script) -> Any:
+    """Create the script's views, and return the data frame of its query."""
     statement = ""
     try:
         with engine_errors(""):
             for statement in script.views:
                 engine.create_view(statement)
-            return engine.query(statement := script.text)
+            statement = script.text
+            return engine.query(statement)
     except QueryError as error:
         raise _PlanningError(statement, error.__cause__ or error) from error
 
 
-def _compiled(engine: Engine, script: Script) -> Compiled:
-    """The views of the script exist already."""
+def _compile_script(engine: Engine, script: Script) -> Compiled:
+    """Plan each query of a script whose views already exist."""
     frames, plans, schemas = [], [], []
-    for number, text in enumerate([*script.shared, script.text]):
+    for number, text in enumerate(script.queries):
         try:
             with engine_errors(""):
-                frames.append(engine.query(text))
-                plans.append(frames[-1].execution_plan())
-                schemas.append(engine.result_schema(frames[-1]))
+                frame = engine.query(text)
+                frames.append(frame)
+                plans.append(frame.execution_plan())
+                schemas.append(engine.result_schema(frame))
         except QueryError as error:
             raise _PlanningError(text, error.__cause__ or error) from error
         if number < len(script.shared):
+            # Later queries are planned against a placeholder with two empty partitions.
             register_shared(engine, number, schemas[-1], [[], []])
     return Compiled(script, frames, plans, schemas)
 
 
-def _with_note(compiled: Compiled, obstacle: str) -> Compiled:
-    if not len(compiled.schemas[-1]):  # DataFusion accepts `FROM t` without SELECT
+def _compile_original(engine: Engine, script: Script, rewrite_error: str) -> Compiled:
+    """Plan the user's text, with a note if the corrections could not check it."""
+    compiled = _compile_script(engine, script)
+    if len(compiled.schemas[-1]) == 0:  # DataFusion accepts `FROM t` without SELECT
         raise QueryError("invalid query: it selects no column; start it with SELECT *")
-    note = f"the query runs without the corrections of DataFusion's known faults: {obstacle}"
-    return replace(compiled, notes=(note,) * bool(obstacle))
+    if not rewrite_error:
+        return compiled
+    note = f"the query runs without the corrections of DataFusion's known faults: {rewrite_error}"
+    return replace(compiled, notes=(note,))
 
 
-def _named(compiled: Compiled, rewritten: Rewritten, original: Sequence[str]) -> Compiled:
-    """The columns have the names that DataFusion gives those of the user's text."""
-    names, others = rewritten.names, list(original)
-    if len(others) != len(names) or Fault.USING in rewritten.faults:
-        for name in filter(None, names):
-            if name in others:
-                others.remove(name)
-        spare = iter(others if len(others) == names.count(None) else ())
-        others = [name or next(spare, f"column{n}") for n, name in enumerate(names, 1)]
-    schema = pa.schema(map(pa.Field.with_name, compiled.schemas[-1], others))
-    return replace(compiled, schemas=[*compiled.schemas[:-1], schema], faults=rewritten.faults)
+def _compile_rewritten(
+    engine: Engine, rewritten: Rewritten, original_names: Sequence[str]
+) -> Compiled:
+    """Plan the rewrite, and name its columns as DataFusion names those of the user's text."""
+    compiled = _compile_script(engine, rewritten.script)
+    names = original_names
+    if len(original_names) != len(rewritten.names) or Fault.USING in rewritten.faults:
+        names = _merge_names(rewritten.names, original_names)
+    *shared_schemas, result_schema = compiled.schemas
+    result_schema = pa.schema(map(pa.Field.with_name, result_schema, names))
+    return replace(compiled, schemas=[*shared_schemas, result_schema], faults=rewritten.faults)
 
 
-def _invalid(
-    engine: Engine, failure: _PlanningError, obstacle: str, faults: frozenset[Fault]
+def _merge_names(rewritten_names: Sequence[str | None], original_names: Sequence[str]) -> list[str]:
+    """Name the result's columns when those of the two texts cannot be matched by position.
+
+    The rewrite has None for an expression without an alias. Such columns take the original names
+    that are left over, if there is exactly one for each, and otherwise names like ``column3``.
+    """
+    leftover = list(original_names)
+    for name in rewritten_names:
+        if name and name in leftover:
+            leftover.remove(name)
+    if len(leftover) != rewritten_names.count(None):
+        leftover = []
+    spare_names = iter(leftover)
+    names = []
+    for position, name in enumerate(rewritten_names, 1):
+        names.append(name or next(spare_names, f"column{position}"))
+    return names
+
+
+def _query_error(
+    engine: Engine, original_error: _PlanningError, rewrite_error: str, faults: frozenset[Fault]
 ) -> QueryError:
-    def reason_for(changed: str) -> str:
+    """Build the error for an invalid query, with a position and a remedy."""
+
+    def planning_error_of(text: str) -> str:
         try:
-            engine.query(changed).execution_plan()
+            engine.query(text).execution_plan()
         except Exception as error:  # noqa: BLE001 - DataFusion has no exception classes
             return reason_of(error)
         return ""
 
-    reason = str(failure)
-    if Fault.FUNCTION in faults or any(text in reason for text in _CORRECTABLE):
-        reason = obstacle or reason  # the correction has that construct
+    reason = str(original_error)
+    is_correctable = Fault.FUNCTION in faults or any(text in reason for text in _CORRECTABLE_ERRORS)
+    if is_correctable and rewrite_error:
+        # Laminar supports what DataFusion has refused, so the cause is what stopped the rewrite.
+        reason = rewrite_error
     context = engine.context
     functions = {*context.udfs(), *context.udafs(), *context.udwfs(), *DEFINITIONS}
-    placed = with_position(failure.statement, reason, reason_for)
-    return QueryError(f"invalid query: {with_remedy(placed, functions)}")
+    reason = with_position(original_error.statement, reason, planning_error_of)
+    return QueryError(f"invalid query: {with_remedy(reason, functions)}")

@@ -1,4 +1,8 @@
-"""DataFusion as Laminar configures it, on the driver and on the workers."""
+"""DataFusion's session as Laminar configures it, and the translation of its errors.
+
+The driver uses an :class:`Engine` to plan a query. A worker uses one to load the serialized plan of
+a stage, and to execute a partition of that plan for each task.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ SETTINGS: Final = {
     "optimizer.enable_leaf_expression_pushdown": "false",
     "optimizer.enable_topk_aggregation": "false",
     "optimizer.enable_window_limits": "false",
-    # It fails valid queries, for which only the logical plan knows that a column is not null.
+    # The check fails valid queries if only the logical plan knows that a column is not null.
     "execution.skip_physical_aggregate_schema_check": "true",
     # Corrections add levels to a query, whose own text is limited to 50.
     "sql_parser.recursion_limit": "2000",
@@ -55,7 +59,7 @@ SETTINGS: Final = {
 }
 
 RAISED: Final = "laminar: "
-"""Starts the message of an error that a corrected query raises."""
+"""The prefix of the message of an error that a corrected query raises on purpose."""
 
 EXTREME_VALUE: Final = (
     "a value in a sliding window is too large or too small for exact sums, so rounding errors of "
@@ -68,9 +72,9 @@ SPARK_FUNCTIONS: Final = (
     *("base64", "unbase64", "hex", "unhex", "crc32", "sha1", "sha2"),
     *("parse_url", "url_decode", "url_encode"),
 )
-"""From DataFusion's Spark library. Enabling all of it would change ``concat`` and others."""
+"""Functions from DataFusion's Spark library. Enabling all would change ``concat`` and others."""
 
-_CONSUMERS: Final = {
+_MEMORY_CONSUMERS: Final = {
     "HashJoin": "a hash join, whose build side cannot spill",
     "NestedLoopJoin": "a join without equality keys",
     "CrossJoin": "a cross join, whose build side cannot spill",
@@ -79,12 +83,12 @@ _CONSUMERS: Final = {
     "TopK": "ORDER BY with LIMIT",
     "Aggregat": "an aggregation",
 }
-"""Operators by the names of their memory reservations."""
+"""Descriptions of operators, by a part of the name of their memory reservation."""
 
-FIELDS_KEPT_MAX: Final = 4096
+CACHED_FIELDS_MAX: Final = 4096
 
-_encoded_fields: dict[bytes, Message] = {}
-"""By the Arrow IPC form of a field without its name."""
+_field_cache: dict[bytes, Message] = {}
+"""Fields in the format of serialized plans, by :func:`_field_key`."""
 
 
 def check_version() -> None:
@@ -104,7 +108,7 @@ def check_version() -> None:
 
 
 class Engine:
-    """A session whose object store and spill files are in ``folder``."""
+    """A DataFusion session whose object store and spill files are in ``folder``."""
 
     def __init__(
         self, folder: Path, memory: Memory, cores: int, batch_rows: int, session: Session
@@ -113,7 +117,7 @@ class Engine:
         from datafusion.object_store import LocalFileSystem
 
         self.partitions = max(2, cores)
-        """With one, DataFusion would plan no exchange, and a join would have to fit in memory."""
+        """With one partition, DataFusion plans no exchange, and a join must fit in memory."""
         settings = SETTINGS | {
             "execution.target_partitions": str(self.partitions),
             "execution.batch_size": str(batch_rows),
@@ -123,10 +127,12 @@ class Engine:
             settings["execution.time_zone"] = session.time_zone
         config = SessionConfig({f"datafusion.{name}": value for name, value in settings.items()})
         runtime = RuntimeEnvBuilder().with_fair_spill_pool(memory.engine_bytes)
-        self.folder, self.memory = folder, memory
+        self.folder = folder
+        self.memory = memory
         self.batch_rows = batch_rows
         self._idle_sorts: list[Any] = []
-        self.session, self.parameters = session, session.parameters
+        self.session = session
+        self.parameters = session.parameters
         self.context: Any = SessionContext(config, runtime.with_temp_file_path(folder))
         scheme, host = ops.STORE.split("://")
         self.context.register_object_store(f"{scheme}://", LocalFileSystem(str(folder)), host)
@@ -134,44 +140,44 @@ class Engine:
             self.context.register_udf(function)
 
     def set_batch_rows(self, rows: int) -> None:
-        """For the partitions that start from now on."""
+        """Change the batch size for the partitions that start from now on."""
         if rows != self.batch_rows:
             self.context.sql(f"set datafusion.execution.batch_size = {rows:d}")
             self.batch_rows = rows
 
     def prepare_spilling(self) -> None:
-        """Lift DataFusion's limit of 100 GB, and keep tasks from starving each other.
+        """Lift DataFusion's limit of 100 GB of spills, and keep tasks from starving each other.
 
-        That also moves the spill files to ``TMPDIR``.
+        As a side effect, these settings move the spill files to ``TMPDIR``.
         """
         self.context.sql("set datafusion.runtime.max_temp_directory_size = '1000000G'")
         self.context.sql(f"set datafusion.runtime.max_spill_merge_fan_in = '{MERGED_RUNS_MAX}'")
-        # Operators that can spill divide the whole pool, but a join or a merge cannot make them
-        # spill, and an aggregation takes up to three times what it reserves. Sorts that are opened
-        # but never read keep two thirds of the pool free.
+        # The pool is divided evenly among the open operators that can spill. But a join or a merge
+        # cannot make them spill, and an aggregation takes up to three times what it reserves. Sorts
+        # that are opened and never read leave their shares unused: two thirds of the pool.
         for _ in range(3 * self.memory.threads - 1):
             sort = self.context.sql("select * from range(2) order by value % 2").execution_plan()
             self._idle_sorts.append(self.context.execute(sort, 0))
 
     def query(self, text: str) -> Any:
-        """The data frame of a query; statements with side effects are refused."""
-        return self._statement(text, dict(self.parameters), is_definition=False)
+        """Return the data frame of a query. Statements with side effects are refused."""
+        return self._sql(text, dict(self.parameters), allow_ddl=False)
 
     def create_view(self, statement: str) -> None:
-        """Run what the parser has identified as ``CREATE VIEW``."""
-        self._statement(statement, {}, is_definition=True)
+        """Run a statement that the parser has identified as ``CREATE VIEW``."""
+        self._sql(statement, {}, allow_ddl=True)
 
-    def _statement(self, text: str, parameters: dict[str, Any], *, is_definition: bool) -> Any:
+    def _sql(self, text: str, parameters: dict[str, Any], *, allow_ddl: bool) -> Any:
         from datafusion import SQLOptions
 
-        options = SQLOptions().with_allow_ddl(is_definition).with_allow_dml(False)
+        options = SQLOptions().with_allow_ddl(allow_ddl).with_allow_dml(False)
         return self.context.sql(text, options.with_allow_statements(False), parameters)
 
     def result_schema(self, frame: Any) -> pa.Schema:
         """The schema of a data frame after coercion, with all columns nullable."""
         plan = frame.optimized_logical_plan()
         schema = self.context.create_dataframe_from_logical_plan(plan).schema()
-        return pa.schema([field.with_nullable(True) for field in schema])
+        return _all_nullable(schema)
 
     def load(self, encoded: bytes) -> Any:
         """Deserialize a physical plan."""
@@ -186,32 +192,53 @@ class Engine:
     def schema_of(self, plan: Plan) -> pa.Schema:
         """The schema of a stage, with all columns nullable: DataFusion's batches vary in that."""
 
-        def no_rows(leaf: Exchange | Read) -> ops.Operator:
+        def empty_input(leaf: Exchange | Read) -> ops.Operator:
             return building.empty(self.encoded_schema(leaf.schema))
 
-        [batch] = self.execute(self.load(ops.encode(building.schema_probe(plan), no_rows)), 0)
-        return pa.schema([field.with_nullable(True) for field in batch.schema])
+        probe = ops.encode(building.schema_probe(plan), empty_input)
+        [batch] = self.execute(self.load(probe), 0)
+        return _all_nullable(batch.schema)
 
     def encoded_schema(self, schema: pa.Schema) -> Message:
-        """``schema`` in the format of plans."""
-        keys = [pa.schema([field.with_name("")]).serialize().to_pybytes() for field in schema]
-        known = {key: _encoded_fields.get(key) for key in keys}
-        if missing := {key: it for key, it in zip(keys, schema, strict=True) if not known[key]}:
-            known |= zip(missing, self._encoded(list(missing.values())), strict=True)
-            if len(_encoded_fields) < FIELDS_KEPT_MAX:
-                _encoded_fields.update((key, it) for key, it in known.items() if it)
-        return scans.schema_of(zip(schema.names, filter(None, map(known.get, keys)), strict=True))
+        """Convert an Arrow schema to the protobuf format of serialized plans."""
+        keys = [_field_key(field) for field in schema]
+        encoded = {}
+        uncached = {}
+        for key, field in zip(keys, schema, strict=True):
+            if key in _field_cache:
+                encoded[key] = _field_cache[key]
+            else:
+                uncached[key] = field
+        if uncached:
+            messages = self._encode_fields(list(uncached.values()))
+            encoded.update(zip(uncached, messages, strict=True))
+            if len(_field_cache) < CACHED_FIELDS_MAX:
+                _field_cache.update(encoded)
+        fields = [encoded[key] for key in keys]
+        return scans.schema_of(zip(schema.names, fields, strict=True))
 
-    def _encoded(self, fields: Sequence[pa.Field[Any]]) -> list[Message]:
-        """Only a plan can be serialized, and making one takes a millisecond."""
-        unique = pa.schema([field.with_name(str(number)) for number, field in enumerate(fields)])
-        name = f"__schema_{threading.get_ident()}"
-        self.context.register_record_batches(name, [[empty_batch(unique)]])
+    def _encode_fields(self, fields: Sequence[pa.Field[Any]]) -> list[Message]:
+        """Serialize the scan of an empty table with these fields, and extract them from it.
+
+        DataFusion serializes only whole plans. Making one takes a millisecond, hence the cache.
+        """
+        schema = pa.schema([field.with_name(str(number)) for number, field in enumerate(fields)])
+        table_name = f"__schema_{threading.get_ident()}"
+        self.context.register_record_batches(table_name, [[empty_batch(schema)]])
         try:
-            scan = self.context.table(name).execution_plan().to_bytes(self.context)
+            scan = self.context.table(table_name).execution_plan().to_bytes(self.context)
         finally:
-            self.context.deregister_table(name)
+            self.context.deregister_table(table_name)
         return scans.fields_of(ops.decode(scan))
+
+
+def _field_key(field: pa.Field[Any]) -> bytes:
+    """The Arrow IPC form of a field without its name."""
+    return pa.schema([field.with_name("")]).serialize().to_pybytes()
+
+
+def _all_nullable(schema: pa.Schema) -> pa.Schema:
+    return pa.schema([field.with_nullable(True) for field in schema])
 
 
 @cache
@@ -229,7 +256,18 @@ def with_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 
 
 _PYTHON_ERROR: Final = re.compile(r"PyErr \{|Execution error: [A-Z]\w+(: |$)")
-"""DataFusion passes on the exception of a scalar function in full, and of others only its text."""
+"""Matches an exception from a user's function. DataFusion passes on that of a scalar function in
+full, but only the text of that of an aggregate or window function."""
+
+_ERROR_PREFIXES: Final = (
+    "DataFusion error",
+    "Error during planning",
+    "Schema error",
+    "SQL error",
+    "External error",
+    "Execution error",
+    "Arrow error",
+)
 
 
 @contextmanager
@@ -243,52 +281,75 @@ def engine_errors(where: str) -> Iterator[None]:
         reason = reason_of(error)
         if reason == EXTREME_VALUE:
             raise ExtremeValueError(reason) from error
-        failure = QueryError(f"{where}: {_with_remedy(reason)}")
-        raise (raised_by_user(failure) if _PYTHON_ERROR.search(str(error)) else failure) from error
+        failure = QueryError(f"{where}: {_explain_exhaustion(reason)}")
+        if _PYTHON_ERROR.search(str(error)):
+            raise raised_by_user(failure) from error
+        raise failure from error
 
 
 def reason_of(error: BaseException) -> str:
-    """DataFusion's message without the names of the components that it passed through."""
-    text = str(error).rpartition("\ncaused by\n")[2]
-    text = text.partition("\nThis issue was likely caused by a bug")[0]
-    if signature := re.search(
-        r"No function matches the given name and argument types .*", str(error)
-    ):
-        return signature[0]
-    if message := re.search(f"Cannot cast value '{RAISED}(.*)' to value of Boolean", text):
-        return message[1]
+    """Reduce DataFusion's message to its root cause, and add advice for common mistakes."""
+    message = str(error)
+    if mismatch := re.search(r"No function matches the given name and argument types .*", message):
+        return mismatch[0]
+    cause = message.rpartition("\ncaused by\n")[2]
+    cause = cause.partition("\nThis issue was likely caused by a bug")[0]
+    # A corrected query raises an error by casting the message to a boolean.
+    if deliberate := re.search(f"Cannot cast value '{RAISED}(.*)' to value of Boolean", cause):
+        return deliberate[1]
+    if raised := re.search(r'PyErr \{ type: .*?, value: (.*), traceback: Some\("(.*)"\) }', cause):
+        exception, traceback = raised.groups()
+        traceback = traceback.replace("\\n", "\n").replace('\\"', '"')
+        return f"a function raised {exception}\n{traceback}".rstrip()
+    if unmet := re.search(r'Plan: \[".*"\] (does not satisfy \w+ requirements)', cause):
+        cause = f"Internal error: a plan that {unmet[1]}"
+    return _strip_internals(_add_advice(cause))
+
+
+def _add_advice(text: str) -> str:
     if re.search(r"value of \S+ is out of range|Can't cast value -?\d+ to type U?Int", text):
         text += "; to avoid an overflow, cast an operand to BIGINT, DECIMAL(38, 0) or DOUBLE"
     if "Cannot cast timezone to different" in text or "Timestamp out of range" in text:
         text += "; if a change of the clocks omits or repeats this local time, compute in UTC"
     if text.endswith("Format error"):
         text += "; write a strftime pattern with fields that the value has, such as %Y-%m-%d"
-    if raised := re.search(r'PyErr \{ type: .*?, value: (.*), traceback: Some\("(.*)"\) }', text):
-        frames = raised[2].replace("\\n", "\n").replace('\\"', '"')
-        return f"a function raised {raised[1]}\n{frames}".rstrip()
-    if unmet := re.search(r'Plan: \[".*"\] (does not satisfy \w+ requirements)', text):
-        text = f"Internal error: a plan that {unmet[1]}"
     if "%9f" in text:
         text += "; write %3f or %6f for fewer digits of a second"
     if "Internal error: " in text and "Internal error: UDF" not in text:
         text = f"{text.rstrip('.')}; store the result of a subquery, and make it an input"
+    return text
+
+
+def _strip_internals(text: str) -> str:
+    """Remove hints about DataFusion's settings, and the names of its components."""
     text = re.sub(r",? or (?:disable|set) the datafusion\.\S+ configuration", "", text)
-    prefixes = "DataFusion error|Error during planning|Schema error|SQL error|External error"
-    text = re.sub(rf"^(?:(?:{prefixes}|Execution error|Arrow error): )+", "", text)
+    prefixes = "|".join(_ERROR_PREFIXES)
+    text = re.sub(rf"^(?:(?:{prefixes}): )+", "", text)
     return re.sub(r'^(?:Parser|Tokenizer)Error\("(.*)"\)$', r"\1", text, flags=re.DOTALL)
 
 
-def _with_remedy(text: str) -> str:
-    if "No space left on device" in text:
+def _explain_exhaustion(reason: str) -> str:
+    """Restate a lack of disk space or memory in terms of Laminar's options; keep other reasons."""
+    if "No space left on device" in reason:
         return "the temporary folder is full: set --spill-dir to a larger disk, or add workers"
-    if "Resources exhausted" not in text and "Not enough memory" not in text:
-        return text
-    found = re.search(r"(?:for|from) (\w+)", text)
-    name = found[1] if found else "an operator"
-    what = next((what for key, what in _CONSUMERS.items() if key in name), name)
-    if "join" not in what and "aggregation" not in what:
-        return f"out of memory in {what}: raise --memory-limit, or select fewer columns"
+    if "Resources exhausted" not in reason and "Not enough memory" not in reason:
+        return reason
+    operator = _exhausted_operator(reason)
+    if "join" not in operator and "aggregation" not in operator:
+        return f"out of memory in {operator}: raise --memory-limit, or select fewer columns"
     return (
-        f"out of memory in {what}: raise --memory-limit, or --partitions unless one key has most "
-        "of the rows; filter out such a key, or null keys, before the operator"
+        f"out of memory in {operator}: raise --memory-limit, or --partitions unless one key has "
+        "most of the rows; filter out such a key, or null keys, before the operator"
     )
+
+
+def _exhausted_operator(reason: str) -> str:
+    """Describe the operator whose memory reservation has failed."""
+    match = re.search(r"(?:for|from) (\w+)", reason)
+    if match is None:
+        return "an operator"
+    reservation = match[1]
+    for name, description in _MEMORY_CONSUMERS.items():
+        if name in reservation:
+            return description
+    return reservation

@@ -1,9 +1,9 @@
-"""A query with its options, and the plan that the driver makes of it."""
+"""``SqlJob``, a query with its options, and ``QueryPlan``, which ``planning`` makes of it."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -18,6 +18,7 @@ from laminar.io.output_options import OutputOptions
 from laminar.query.corrections.faults import Fault
 from laminar.query.engine import check_version
 from laminar.query.inputs.tables import Table, shared_number, table_of
+from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
@@ -27,135 +28,177 @@ from laminar.query.script import Script, Session
 
 @dataclass(frozen=True, slots=True)
 class SqlJob:
-    """What the user asks for."""
+    """A query as the user has submitted it."""
 
     text: str
     spec: JobSpec
     """The inputs, the output and the size of the workers."""
     writes_files: bool
-    """Otherwise the result waits for the caller in the folder ``spec.out``."""
+    """Whether the result is published as files. If not, it waits for the caller in ``spec.out``."""
     functions: tuple[Any, ...] = ()
+    """The user's DataFusion UDFs."""
     session: Session = field(default_factory=Session)
     views: tuple[str, ...] = ()
-    """Statements of earlier calls, which precede ``text``."""
+    """The ``CREATE VIEW`` statements of earlier calls, which precede ``text``."""
     calls: CallOptions = CallOptions()  # noqa: RUF009 - immutable
 
     @classmethod
     def of(cls, text: str, spec: JobSpec, *, writes_files: bool, **options: Any) -> SqlJob:
-        """The job for the table that ``spec`` writes to. Raises ``ConfigError``."""
+        """Validate a request, and adapt it to its target table. Raises ``ConfigError``."""
         check_version()
         if not isinstance(text, str):
             raise ConfigError(f"the query must be text, got {type(text).__name__}")
         text = text.removeprefix("\N{BYTE ORDER MARK}")  # from a file that was saved on Windows
-        check_table_names([one.name for one in spec.named_inputs])
+        check_table_names([named_input.name for named_input in spec.named_inputs])
         if not writes_files and spec.writing != OutputOptions():
             raise ConfigError(
                 "options for output files and tables require out; to sort, use ORDER BY"
             )
         target = open_table(spec.target)
-        return cls(
-            text, spec.for_table(target.writing if target else None), writes_files, **options
-        )
+        spec = spec.for_table(target.writing if target else None)
+        return cls(text, spec, writes_files, **options)
 
     @property
     def partitions(self) -> int | None:
-        """Those of each hash exchange, if the user has chosen them."""
-        return (
-            None
-            if self.spec.compute and self.spec.compute.choose_partitions
-            else self.spec.partitions
-        )
+        """The user's number of partitions per hash exchange, or None to let the planner choose."""
+        if self.spec.compute and self.spec.compute.choose_partitions:
+            return None
+        return self.spec.partitions
+
+    @property
+    def function_names(self) -> list[str]:
+        """The SQL names of the user's functions."""
+        return [function.name for function in self.functions]
+
+    @property
+    def memory(self) -> Memory:
+        """The memory budget of each worker."""
+        return Memory(self.spec.memory_limit_bytes, self.spec.threads)
 
 
 @dataclass(frozen=True, slots=True)
 class QueryPlan:
-    """Everything that is decided before the workers start."""
+    """Everything that the driver decides about a query before the workers start."""
 
     tables: Mapping[int, Table]
-    """By their numbers."""
+    """The input tables, by ``Table.number``."""
     root: Plan | None
-    """None if the query runs in one task."""
+    """The tree of operators and exchanges, or None if the query runs in one task."""
     schema: pa.Schema
     batch_rows: int
     partitions: int
-    """The partitions of every hash exchange."""
+    """The number of partitions of every hash exchange."""
     notes: tuple[str, ...]
     script: Script
-    """What runs if ``root`` is None."""
+    """The SQL that the single task plans and runs if ``root`` is None."""
     session: Session
     shared: tuple[Exchange, ...] = ()
     """The plans of the script's shared queries."""
     logical: tuple[bytes, ...] = ()
-    """For a script with functions that runs in one task: the logical plans of its queries."""
+    """The logical plans of the script's queries, if they must carry UDFs to a single task."""
     faults: frozenset[Fault] | None = None
-    """What the script corrects; None if it is the user's text."""
+    """The faults that the script corrects, or None if it is the user's text."""
     stored_partitions: int = 1
-    """Those of the tables that are read in place; ``partitions`` is a multiple."""
+    """The partition count of the tables that need no shuffle; ``partitions`` is a multiple."""
 
     def inputs_of(self, stage: Stage) -> set[int]:
-        """The stages that ``stage`` reads."""
-        nodes = list(ops.walk(stage.plan)) if stage.plan else []
-        nodes += (stage.shared[it] for it in map(shared_number, nodes.copy()) if it is not None)
-        sampled = () if stage.sample is None else (stage.sample,)
-        return {*stage.filters, *sampled, *(node.stage for node in nodes if isinstance(node, Read))}
+        """The numbers of the stages whose rows, Bloom filters or samples ``stage`` needs."""
+        inputs = set(stage.filters)
+        if stage.sample is not None:
+            inputs.add(stage.sample)
+        for node in _stage_nodes(stage):
+            if isinstance(node, Read):
+                inputs.add(node.stage)
+        return inputs
 
     def table_rows(self, scan: Operator) -> float:
-        """About the rows of the table that a scan reads."""
-        table = self._table(scan)
-        return table.size_bytes / max(1.0, table.plan.layout.row_bytes) if table else 0
+        """The estimated row count of the table that a scan reads."""
+        table = self._scanned_table(scan)
+        if table is None:
+            return 0
+        return table.size_bytes / max(1.0, table.plan.layout.row_bytes)
 
     def scanned_bytes(self, plan: Plan) -> float:
         """The estimated size in memory of the columns that are scanned at or below ``plan``."""
-        return sum(it.size_bytes * len(names) / len(it.schema) for it, names in self.scanned(plan))
+        return sum(
+            table.size_bytes * len(columns) / len(table.schema)
+            for table, columns in self.table_scans(plan)
+        )
 
     def scanned_bytes_max(self, plan: Plan | None) -> float:
-        """Like :meth:`scanned_bytes`, if the scanned columns hold all text of their tables."""
-        return sum(table.size_bytes * table.share_max(names) for table, names in self.scanned(plan))
+        """The size in memory of the scanned columns, if they hold all the text of their tables."""
+        return sum(
+            table.size_bytes * table.share_max(columns) for table, columns in self.table_scans(plan)
+        )
 
-    def scanned(self, plan: Plan | None) -> list[tuple[Table, list[str]]]:
+    def table_scans(self, plan: Plan | None) -> list[tuple[Table, list[str]]]:
         """The table and the columns of each scan at or below ``plan``."""
-        found = []
-        for node in ops.walk(plan, across=True) if plan else ():
-            if isinstance(node, Operator) and (table := self._table(node)) is not None:
-                found.append((table, scans.scanned_columns(node)))
+        if plan is None:
+            return []
+        table_scans = []
+        for node in ops.walk(plan, across=True):
+            table = self._scanned_table(node)
+            if isinstance(node, Operator) and table is not None:
+                table_scans.append((table, scans.scanned_columns(node)))
             elif (number := shared_number(node)) is not None:
-                found += self.scanned(self.shared[number])
-        return found
+                table_scans += self.table_scans(self.shared[number])
+        return table_scans
 
     def describe(self, stage: Stage) -> str:
         """The inputs and the output of a stage, like ``orders, stage 1 → broadcast``."""
         if stage.plan is None:
             return "the whole query"
-        numbers = ((node, shared_number(node)) for node in ops.walk(stage.plan))
-        sources = [
-            f"stage {node.stage}" if isinstance(node, Read) else table.name if table else ""
-            for node in (it if number is None else stage.shared[number] for it, number in numbers)
-            for table in [self._table(node)]
-        ]
-        keys = ", ".join(stage.schema.names[key] for key in stage.keys)
-        output = f"hash by {keys}" if keys else stage.output or "result"
-        sources += (f"stage {number}" for number in stage.filters)
-        if stage.output == "bloom":
-            output = f"Bloom filter of {keys}"
-        elif stage.order:
-            keys = ", ".join(stage.schema.names[key.position] for key in stage.order)
-            output = f"{'ranges' if stage.output == 'range' else 'sample'} of {keys}"
-        return f"{', '.join(dict.fromkeys(filter(None, sources))) or 'constants'} → {output}"
+        sources = []
+        for node in _stage_nodes(stage):
+            table = self._scanned_table(node)
+            if isinstance(node, Read):
+                sources.append(f"stage {node.stage}")
+            elif table is not None and table.name:
+                sources.append(table.name)
+        for number in stage.filters:
+            sources.append(f"stage {number}")
+        inputs = ", ".join(dict.fromkeys(sources)) or "constants"
+        return f"{inputs} → {_describe_output(stage)}"
 
     def with_table_names(self, line: str) -> str:
-        """A line of DataFusion's description, with a table or stage in place of temporary files."""
+        """Replace the temporary files in a line of DataFusion's plan by their table or stage."""
 
-        def source(files: re.Match[str]) -> str:
+        def source_name(files: re.Match[str]) -> str:
             if stage := re.search(r"stage \d+", files[0]):
                 return stage[0]
             if "shared/" in files[0]:
                 return "shared rows"
-            table = re.search(r"tables/(\d+)", files[0])
-            return self.tables[int(table[1])].name if table else "no files"
+            if table := re.search(r"tables/(\d+)", files[0]):
+                return self.tables[int(table[1])].name
+            return "no files"
 
-        return re.sub(r"file_groups=\{.*?\]\]?\}", source, line)
+        return re.sub(r"file_groups=\{.*?\]\]?\}", source_name, line)
 
-    def _table(self, node: Plan) -> Table | None:
+    def _scanned_table(self, node: Plan) -> Table | None:
         if isinstance(node, Operator) and node.kind in ops.FILE_SCANS:
             return table_of(node, self.tables)
         return None
+
+
+def _stage_nodes(stage: Stage) -> Iterator[Plan]:
+    """Walk the plan of a stage. The scan of a shared query appears as a read of its stage."""
+    if stage.plan is None:
+        return
+    for node in ops.walk(stage.plan):
+        number = shared_number(node)
+        yield node if number is None else stage.shared[number]
+
+
+def _describe_output(stage: Stage) -> str:
+    names = stage.schema.names
+    hash_keys = ", ".join(names[key] for key in stage.keys)
+    if stage.output == "bloom":
+        return f"Bloom filter of {hash_keys}"
+    if stage.order:
+        sort_keys = ", ".join(names[key.position] for key in stage.order)
+        if stage.output == "range":
+            return f"ranges of {sort_keys}"
+        return f"sample of {sort_keys}"
+    if hash_keys:
+        return f"hash by {hash_keys}"
+    return stage.output or "result"

@@ -1,4 +1,8 @@
-"""How a worker of a SQL job divides its memory limit, and the batch sizes that follow from it."""
+"""The memory budget of a SQL worker, and the sizes of tasks and batches that follow from it.
+
+Half of the limit is DataFusion's pool, a quarter buffers shuffled rows, and the remainder is for
+batches in flight.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ def hash_table_bytes(rows: float, size_bytes: float) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """How a worker divides its memory limit; the remainder is for batches in flight."""
+    """The shares of the memory limit of a worker that runs ``threads`` tasks at a time."""
 
     limit_bytes: int
     threads: int = 1
@@ -38,7 +42,7 @@ class Memory:
 
     @property
     def buffer_bytes(self) -> int:
-        """Shuffled rows that are not spilled."""
+        """The memory for shuffled rows; further rows are spilled to disk."""
         return self.limit_bytes // 4
 
     @property
@@ -48,12 +52,15 @@ class Memory:
 
     @property
     def task_bytes(self) -> int:
-        """Small partitions are combined into tasks that each read up to this size."""
+        """The input size up to which small partitions are combined into one task."""
         return min(64 * MIB, self.engine_bytes // 8 // self.threads)
 
     @property
     def sort_task_bytes(self) -> int:
-        """A sort reserves over twice its input, and spills beyond a third of its thread's pool."""
+        """The input size that a task can sort without spilling.
+
+        A sort reserves over twice its input, and spills beyond a third of its thread's pool.
+        """
         return min(self.task_bytes, self.engine_bytes // 11 // self.threads)
 
     @property
@@ -68,7 +75,10 @@ class Memory:
 
     @property
     def has_room_for_views(self) -> bool:
-        """A batch of string views is charged for every Parquet page that it refers to."""
+        """Whether scans can afford to read text as Arrow string views.
+
+        A batch of string views is charged for every Parquet page that it refers to.
+        """
         return self.engine_bytes // self.threads >= 128 * MIB
 
     @property
@@ -77,21 +87,26 @@ class Memory:
         return self.engine_bytes // 64 // self.threads
 
     def batch_rows(self, row_bytes: float) -> int:
-        """DataFusion's batch size."""
-        return max(128, min(32_768, int(self.batch_bytes / max(1.0, row_bytes))))
+        """DataFusion's batch size for rows of ``row_bytes`` each."""
+        rows = int(self.batch_bytes / max(1.0, row_bytes))
+        return max(128, min(32_768, rows))
 
     def input_batch_bytes(self, merged: int = 1) -> int:
-        """The size of the batches that a task reads, if it merges that many inputs."""
+        """The size of the batches of a task that reads ``merged`` inputs at the same time."""
         return min(self.batch_bytes, self.engine_bytes // 8 // merged)
 
 
 def divided(batch: pa.RecordBatch, size_bytes: int) -> Iterator[pa.RecordBatch]:
-    """Pieces of about ``size_bytes``: DataFusion would charge each slice for the whole batch."""
-    if (size := size_of(batch)) <= 2 * size_bytes:
+    """Copy a large batch into batches of about ``size_bytes``.
+
+    Slices would not do: DataFusion charges each slice for the whole batch.
+    """
+    total_bytes = size_of(batch)
+    if total_bytes <= 2 * size_bytes:
         yield batch
         return
     size_bytes = max(size_bytes, LEAF_BYTES_MIN // 2 * leaf_count(batch.schema))
-    rows = max(1, len(batch) * size_bytes // size)
+    rows = max(1, len(batch) * size_bytes // total_bytes)
     for start in range(0, len(batch), rows):
         # A copy, because string views of a slice would still refer to all of the text.
         yield pa.concat_batches([batch.slice(start, rows)])  # type: ignore[attr-defined]

@@ -1,14 +1,21 @@
-"""Plans a query on the driver, so that it is refused before any worker starts."""
+"""Plans a query on the driver, so that an invalid one is refused before any worker starts.
+
+1. Compile the query against a sample of each input, and choose the files that its scans need.
+2. Compile the query against the chosen files.
+3. Cut DataFusion's physical plan at its exchanges. If that is impossible, one task runs the query.
+4. Choose the number of partitions, and omit the shuffles of inputs that are already partitioned.
+
+Broadcasts and task sizes are chosen while the query runs, from measured sizes: see ``program``.
+"""
 
 from __future__ import annotations
 
-import functools
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from itertools import chain, count, starmap
+from itertools import chain, count
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,15 +23,10 @@ import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.planner.inputs import partitioning
 from laminar.batch.planner.replacing import replacement_notes
 from laminar.batch.planner.result_layout import result_layout
 from laminar.batch.request.sizing import PARTITIONS_MAX
-from laminar.batch.scheduling.task_sizes import SCAN_TASK_BYTES
 from laminar.errors import ColumnTypeError, ConfigError, InputError, QueryError
-from laminar.io.naming import partition_of
-from laminar.io.read.plan import estimated_bytes
-from laminar.io.read.sources import SourceFile
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
@@ -40,13 +42,15 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.cutting import cut, spread
 from laminar.query.plan.demands import Demand, with_demands
-from laminar.query.plan.fields import Kind
-from laminar.query.plan.in_place import marked, scanned_key
-from laminar.query.plan.operators import Exchange, NotDistributableError, Operator, Plan
+from laminar.query.plan.operators import NotDistributableError, Operator, Plan
 from laminar.query.plan.stages import StagePlanner
+from laminar.query.stored_partitions import use_stored_partitions
 
 PARTITIONS_MIN: Final = 16
 """Small partitions are merged, so spare ones cost little, and serve workers that come later."""
+
+_TABLE_SCAN: Final = re.compile(r"file_groups=\{\d+ groups?: \[\[tables/")
+"""Matches the scan of an input in DataFusion's display of a physical plan."""
 
 
 def plan_query(job: SqlJob, cache: InputCache, *, cautious: bool = False) -> QueryPlan:
@@ -54,176 +58,194 @@ def plan_query(job: SqlJob, cache: InputCache, *, cautious: bool = False) -> Que
 
     Raises :class:`~laminar.errors.QueryError`, and the errors of a batch job's planner.
     """
-    job = replace(job, session=replace(job.session, expects_extreme_values=cautious))
-    with _planned(job, cache, cautious) as (plan, _):
+    session = replace(job.session, expects_extreme_values=cautious)
+    with _open_plan(replace(job, session=session), cache, cautious) as (plan, _):
         return plan
 
 
 def explain(job: SqlJob, cache: InputCache) -> str:
-    """The stages of a query with their operators, if no build side turns out to be small."""
-    with _planned(job, cache, cautious=False) as (plan, engine):
+    """Describe the stages of a query and their operators, assuming that no build side is small."""
+    with _open_plan(job, cache, cautious=False) as (plan, engine):
         lines = [f"note: {note}" for note in plan.notes]
-        faults = [f"corrected: {fault.value}" for fault in Fault if fault in (plan.faults or ())]
         if plan.root is None:
-            texts = [*plan.script.shared, plan.script.text]
-            plans = [engine.query(text).execution_plan() for text in texts]
-            return "\n".join([*lines, *(one.display_indent() for one in plans), *faults])
+            for text in plan.script.queries:
+                lines.append(engine.query(text).execution_plan().display_indent())
+        else:
+            lines += _explain_stages(job, plan, plan.root, engine)
+        for fault in Fault:
+            if plan.faults and fault in plan.faults:
+                lines.append(f"corrected: {fault.value}")
+        return "\n".join(lines)
 
-        def placeholder(read: Any) -> Operator:
-            return scans.arrow_scan(engine.encoded_schema(read.schema), [f"stage {read.stage}"])
 
-        planner = StagePlanner(1, Memory(0), plan.scanned_bytes, has_functions=bool(job.functions))
-        for stage in filter(None, planner.stages(plan.root, plan.schema, plan.shared)):
-            planner.sizes[stage.number] = None
-            text = engine.load(ops.encode(stage.plan or plan.root, placeholder)).display_indent()
-            lines.append(f"stage {stage.number}: {plan.describe(stage)}")
-            lines += [f"  {plan.with_table_names(line)}" for line in text.splitlines()]
-        return "\n".join([*lines, *faults])
+def _explain_stages(job: SqlJob, plan: QueryPlan, root: Plan, engine: Engine) -> Iterator[str]:
+    def placeholder_scan(read: Any) -> Operator:
+        return scans.arrow_scan(engine.encoded_schema(read.schema), [f"stage {read.stage}"])
+
+    planner = StagePlanner(1, Memory(0), plan.scanned_bytes, has_functions=bool(job.functions))
+    for stage in planner.stages(root, plan.schema, plan.shared):
+        if stage is None:
+            continue
+        planner.sizes[stage.number] = None  # nothing runs, so the planner must not wait for a size
+        physical = engine.load(ops.encode(stage.plan or root, placeholder_scan))
+        yield f"stage {stage.number}: {plan.describe(stage)}"
+        for line in physical.display_indent().splitlines():
+            yield f"  {plan.with_table_names(line)}"
 
 
 @contextmanager
-def _planned(job: SqlJob, cache: InputCache, cautious: bool) -> Iterator[tuple[QueryPlan, Engine]]:
-    listed = listed_inputs(job)
-    inputs = list(used_inputs(job, listed, cache, cautious=cautious))
+def _open_plan(
+    job: SqlJob, cache: InputCache, cautious: bool
+) -> Iterator[tuple[QueryPlan, Engine]]:
+    """Yield the plan and the engine that made it. The engine's files are deleted on exit."""
+    listings = listed_inputs(job)
+    inputs = list(used_inputs(job, listings, cache, cautious=cautious))
     with temporary_folder() as root:
-        folders = (root / str(number) for number in count())
-        try:
-            plan, engine = _plan_with_chosen_files(job, inputs, folders)
-        except (ConfigError, InputError, QueryError) as error:
-            if isinstance(error, ColumnTypeError) or all(it.is_whole for it in inputs):
-                raise
-            for one in inputs:  # the other files may have the missing column or type
-                one.choose_all()
-            try:
-                plan, engine = _plan_with_chosen_files(job, inputs, folders)
-            except (ConfigError, InputError, QueryError) as again:
-                raise again if isinstance(again, ColumnTypeError) else error from None
-        files = {name: found.files for name, found in listed.items()}
-        files |= {used.name: list(used.files) for used in inputs}
+        folders = (root / str(number) for number in count())  # a new one for each engine
+        plan, engine = _plan_with_fallback(job, inputs, folders)
+        files = {name: listing.files for name, listing in listings.items()}
+        for query_input in inputs:
+            files[query_input.name] = list(query_input.files)
         if job.writes_files and job.spec.writing.replaces:
-            names = (file.name for found in files.values() for file in found)
+            names = (file.name for file in chain.from_iterable(files.values()))
             plan = replace(plan, notes=(*plan.notes, *replacement_notes(job.spec, names)))
-        yield plan if cautious else _with_stored_partitions(job, plan, files), engine
+        if not cautious:
+            plan = use_stored_partitions(job, plan, files)
+        yield plan, engine
+
+
+def _plan_with_fallback(
+    job: SqlJob, inputs: Sequence[QueryInput], folders: Iterator[Path]
+) -> tuple[QueryPlan, Engine]:
+    """Plan with as few files as possible, and if that fails, with all files."""
+    try:
+        return _plan_with_chosen_files(job, inputs, folders)
+    except (ConfigError, InputError, QueryError) as first_error:
+        if isinstance(first_error, ColumnTypeError) or _all_files_are_chosen(inputs):
+            raise
+        _choose_all_files(inputs)  # the other files may have the missing column or type
+        try:
+            return _plan_with_chosen_files(job, inputs, folders)
+        except ColumnTypeError as type_error:
+            raise type_error from None
+        except (ConfigError, InputError, QueryError):
+            raise first_error from None
 
 
 def _plan_with_chosen_files(
     job: SqlJob, inputs: Sequence[QueryInput], folders: Iterator[Path]
 ) -> tuple[QueryPlan, Engine]:
-    """Files are chosen again if their types are not the samples', or if the clock has moved."""
+    """Choose the files to read and plan the query, repeating both until the choice is stable."""
     while True:
-        before = [it.table() for it in inputs]
+        sampled_tables = [query_input.table() for query_input in inputs]
         _choose_files(job, inputs, next(folders))
-        tables = tuple(it.table() for it in inputs)
-        if any(
-            (a.schema, a.from_folders) != (b.schema, b.from_folders)
-            for a, b in zip(before, tables, strict=True)
-        ):
+        tables = [query_input.table() for query_input in inputs]
+        if not all(map(_have_same_columns, sampled_tables, tables)):
+            continue  # the choice assumed the types of the samples
+
+        plan, engine = _plan_with_tables(job, tables, next(folders))
+        if to_convert := _tables_to_convert(plan, engine.memory):
+            for index, table in enumerate(tables):
+                if table.name in to_convert:
+                    tables[index] = replace(table, is_plain=False)
+            plan, engine = _plan_with_tables(job, tables, next(folders))
+
+        # The plan has a later value of now() than the choice had, so it may need further files.
+        if uses_clock(job) and _choose_files(job, inputs, next(folders)):
             continue
-        plan, engine = _plan(job, tables, next(folders))
-        if converted := _not_scannable(plan, engine.memory):
-            tables = tuple(
-                replace(it, is_plain=False) if it.name in converted else it for it in tables
-            )
-            plan, engine = _plan(job, tables, next(folders))
-        if not (uses_clock(job) and _choose_files(job, inputs, next(folders))):
-            return plan, engine
+        return plan, engine
+
+
+def _have_same_columns(first: Table, second: Table) -> bool:
+    return (first.schema, first.from_folders) == (second.schema, second.from_folders)
+
+
+def _all_files_are_chosen(inputs: Sequence[QueryInput]) -> bool:
+    return all(query_input.is_whole for query_input in inputs)
+
+
+def _choose_all_files(inputs: Sequence[QueryInput]) -> None:
+    for query_input in inputs:
+        query_input.choose_all()
 
 
 def _choose_files(job: SqlJob, inputs: Sequence[QueryInput], folder: Path) -> bool:
-    """Returns whether any file was added. Unlike with plain tables, every condition is a filter."""
-    if all(it.is_whole for it in inputs):
+    """Add the files that the query's scans need to ``inputs``. Returns whether any was added."""
+    if _all_files_are_chosen(inputs):
         return False
-    owners = {it.table().number: it for it in inputs}
-    tables = {number: replace(it.table(), is_plain=False) for number, it in owners.items()}
-    engine, compiled = _compiled(job, tuple(tables.values()), folder)
-    added, functions = [], [function.name for function in job.functions]
+    inputs_by_number = {}
+    tables = {}
+    for query_input in inputs:
+        table = query_input.table()
+        inputs_by_number[table.number] = query_input
+        # Unless a table is plain, every condition on it stays in the plan as a filter.
+        tables[table.number] = replace(table, is_plain=False)
+    engine, compiled = _compile(job, list(tables.values()), folder)
+    added_by_scan: list[bool] = []
 
-    def choose(scan: Operator, demand: Demand) -> Operator:
+    def choose_for_scan(scan: Operator, demand: Demand) -> Operator:
         if table := table_of(scan, tables):
-            added.append(owners[table.number].choose(engine, table, demand))
+            added_by_scan.append(inputs_by_number[table.number].choose(engine, table, demand))
         return scan
 
+    scan_count = 0
     for physical in compiled.plans:
-        for part in _decodable(engine, physical):
-            with_demands(part, choose, functions)
-    shown = "".join(physical.display_indent() for physical in compiled.plans)
-    if len(re.findall(r"file_groups=\{\d+ groups?: \[\[tables/", shown)) != len(added):
-        for one in inputs:  # a scan was not understood
-            one.choose_all()
+        for subtree in _decode_subtrees(engine, physical):
+            with_demands(subtree, choose_for_scan, job.function_names)
+        scan_count += len(_TABLE_SCAN.findall(physical.display_indent()))
+    if scan_count != len(added_by_scan):  # a scan was not understood
+        _choose_all_files(inputs)
         return True
-    return any(added)
+    return any(added_by_scan)
 
 
-def _decodable(engine: Engine, physical: Any) -> Iterator[Operator]:
-    """The plan, or else its largest parts that can be serialized."""
+def _decode_subtrees(engine: Engine, physical: Any) -> Iterator[Operator]:
+    """Decode a physical plan, or else the largest of its subtrees that can be serialized."""
     try:
         return iter([ops.decode(physical.to_bytes(engine.context))])
     except Exception:  # noqa: BLE001 - the plan that is to run reports it
-        return chain.from_iterable(_decodable(engine, it) for it in physical.children())
+        return chain.from_iterable(_decode_subtrees(engine, child) for child in physical.children())
 
 
-def _not_scannable(plan: QueryPlan, memory: Memory) -> set[str]:
-    """The plain tables that Laminar must read after all."""
+def _tables_to_convert(plan: QueryPlan, memory: Memory) -> set[str]:
+    """The names of the plain Parquet tables that DataFusion cannot scan, so Laminar reads them."""
+    names = set()
     if plan.root is None:
-        # Scans are redirected to copies in the serialized plan, which this query lacks.
-        return {it.name for it in plan.tables.values() if it.is_plain and not it.is_in_place}
-    return {
-        table.name
-        for table, columns in plan.scanned(plan.root)
-        if table.is_plain
-        and table.row_group_bytes * table.share_max(columns) > memory.row_group_bytes
-    }
+        # Scans are redirected to local copies in the serialized plan, which this query lacks.
+        for table in plan.tables.values():
+            if table.is_plain and not table.is_in_place:
+                names.add(table.name)
+        return names
+    for table, columns in plan.table_scans(plan.root):
+        if table.is_plain:
+            row_group_bytes = table.row_group_bytes * table.share_max(columns)
+            if row_group_bytes > memory.row_group_bytes:
+                names.add(table.name)
+    return names
 
 
-def _compiled(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine, Compiled]:
+def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine, Compiled]:
+    """Compile the query in a new engine that has the job's functions and these tables."""
     folder.mkdir()
-    memory = Memory(job.spec.memory_limit_bytes, job.spec.threads)
-    batch_rows = memory.batch_rows(max((it.plan.layout.row_bytes for it in tables), default=1))
+    widest_row_bytes = max((table.plan.layout.row_bytes for table in tables), default=1)
+    batch_rows = job.memory.batch_rows(widest_row_bytes)
     # Any plan for several partitions will do: tasks are sized later, by their bytes.
-    engine = Engine(folder, memory, 2, batch_rows, job.session)
-    functions = _register_functions(engine, job.functions)
+    engine = Engine(folder, job.memory, cores=2, batch_rows=batch_rows, session=job.session)
+    _register_functions(engine, job.functions)
+    tables_by_name = {}
     for table in tables:
         with engine_errors(f"input {table.name!r}"):
             if table.is_plain:
                 table.link(engine)
-            table.register(engine, [()] * (engine.partitions if len(table.plan.splits) > 1 else 1))
-    by_name = {name: table for table in tables for name in table.names}
-    return engine, compile_query(engine, [*job.views, *split(job.text)], by_name, functions)
+            partitions = engine.partitions if len(table.plan.splits) > 1 else 1
+            table.register(engine, [()] * partitions)
+        for name in table.names:
+            tables_by_name[name] = table
+    statements = [*job.views, *split(job.text)]
+    return engine, compile_query(engine, statements, tables_by_name, frozenset(job.function_names))
 
 
-def _plan(job: SqlJob, tables: tuple[Table, ...], folder: Path) -> tuple[QueryPlan, Engine]:
-    engine, compiled = _compiled(job, tables, folder)
-    spec, memory, functions = job.spec, engine.memory, [it.name for it in job.functions]
-    notes = [f"input {table.name!r}: {note}" for table in tables for note in table.plan.notes]
-    notes += compiled.notes
-    schema, script = compiled.schemas[-1], compiled.script
-    plan = QueryPlan(
-        {table.number: table for table in tables},
-        None,
-        schema,
-        engine.batch_rows,
-        1,
-        (),
-        script,
-        job.session,
-        faults=compiled.faults,
-    )
-    try:
-        plan = _distributed(plan, engine, compiled, functions)
-    except NotDistributableError as error:
-        notes.append(f"the query runs in one task, because it has {error}")
-        if job.functions:  # they can be serialized only as part of a plan
-            with engine_errors("cannot send the query and its functions to a worker"):
-                logical = (it.logical_plan().to_bytes(engine.context) for it in compiled.frames)
-                plan = replace(plan, logical=tuple(logical))
-    if job.writes_files:
-        result_layout(spec, empty_batch(physical_schema(plan.schema, ())))
-    partitions = job.partitions or _partition_count(plan, memory, spec.cores)
-    return replace(plan, partitions=partitions, notes=tuple(notes)), engine
-
-
-def _register_functions(engine: Engine, functions: Sequence[Any]) -> frozenset[str]:
-    """Returns their names."""
+def _register_functions(engine: Engine, functions: Sequence[Any]) -> None:
     from datafusion import AggregateUDF, ScalarUDF, WindowUDF
 
     for function in functions:
@@ -239,12 +261,55 @@ def _register_functions(engine: Engine, functions: Sequence[Any]) -> frozenset[s
             )
         if function.name in SPARK_FUNCTIONS and not isinstance(function, ScalarUDF):
             engine.context.deregister_udf(function.name)  # DataFusion would prefer the scalar
-    return frozenset(function.name for function in functions)
 
 
-def _distributed(
+def _plan_with_tables(
+    job: SqlJob, tables: Sequence[Table], folder: Path
+) -> tuple[QueryPlan, Engine]:
+    """Make a distributed plan if possible, and otherwise a plan for one task."""
+    engine, compiled = _compile(job, tables, folder)
+    notes = []
+    for table in tables:
+        for note in table.plan.notes:
+            notes.append(f"input {table.name!r}: {note}")
+    notes += compiled.notes
+    plan = QueryPlan(
+        tables={table.number: table for table in tables},
+        root=None,
+        schema=compiled.schemas[-1],
+        batch_rows=engine.batch_rows,
+        partitions=1,
+        notes=(),
+        script=compiled.script,
+        session=job.session,
+        faults=compiled.faults,
+    )
+    try:
+        plan = _distribute(plan, engine, compiled, job.function_names)
+    except NotDistributableError as error:
+        notes.append(f"the query runs in one task, because it has {error}")
+        if job.functions:  # functions can be serialized only as part of a plan
+            plan = replace(plan, logical=_serialize_logical_plans(engine, compiled))
+    if job.writes_files:
+        # This raises if the result cannot be written with the job's output options.
+        result_layout(job.spec, empty_batch(physical_schema(plan.schema, ())))
+    partitions = job.partitions or _partition_count(plan, engine.memory, job.spec.cores)
+    return replace(plan, partitions=partitions, notes=tuple(notes)), engine
+
+
+def _serialize_logical_plans(engine: Engine, compiled: Compiled) -> tuple[bytes, ...]:
+    with engine_errors("cannot send the query and its functions to a worker"):
+        return tuple(frame.logical_plan().to_bytes(engine.context) for frame in compiled.frames)
+
+
+def _distribute(
     plan: QueryPlan, engine: Engine, compiled: Compiled, functions: Sequence[str]
 ) -> QueryPlan:
+    """Narrow the scans of the physical plans, and cut the plans at their exchanges.
+
+    Raises :class:`NotDistributableError`.
+    """
+
     def schema_of(stage: Plan) -> pa.Schema:
         try:
             with engine_errors("a stage that DataFusion refuses"):
@@ -254,24 +319,26 @@ def _distributed(
 
     narrowing = Narrowing(engine, dict(plan.tables))
     plan = replace(plan, tables=narrowing.tables)
-    *shared, root = (
-        cut(
-            with_demands(_decoded(engine, it), narrowing.scan, functions),
+    trees = []
+    for physical in compiled.plans:
+        narrowed = with_demands(_decode_plan(engine, physical), narrowing.scan, functions)
+        tree = cut(
+            narrowed,
             schema_of,
             plan.batch_rows,
             plan.table_rows,
-            is_ordered=it.partition_count == 1,
-            is_result=it is compiled.plans[-1],
+            is_ordered=physical.partition_count == 1,
+            is_result=physical is compiled.plans[-1],
         )
-        for it in compiled.plans
-    )
+        trees.append(tree)
+    *shared, root = trees
     schema = pa.schema(map(pa.Field.with_name, schema_of(root), plan.schema.names))
     exchanges = tuple(map(spread, shared, compiled.schemas))
     return replace(plan, root=root, schema=schema, shared=exchanges)
 
 
-def _decoded(engine: Engine, physical: Any) -> Operator:
-    """The note names the lowest operator that is at fault."""
+def _decode_plan(engine: Engine, physical: Any) -> Operator:
+    """Decode a physical plan, or raise an error that names the lowest operator at fault."""
     try:
         return ops.decode(physical.to_bytes(engine.context))
     except Exception as error:
@@ -281,64 +348,14 @@ def _decoded(engine: Engine, physical: Any) -> Operator:
                 "create connections, locks and files inside it"
             ) from error
         for child in physical.children():
-            _decoded(engine, child)
+            _decode_plan(engine, child)
         name = physical.display().partition(":")[0].strip()
         raise NotDistributableError(f"the operator {name}") from error
 
 
 def _partition_count(plan: QueryPlan, memory: Memory, cores: int) -> int:
-    """A partition is a fraction of a task's memory even if no filter removes a row."""
+    """Choose enough partitions that each fits a task's memory, even if no filter removes a row."""
     partition_bytes = memory.engine_bytes / 4 / memory.threads
-    fitting = math.ceil(plan.scanned_bytes_max(plan.root) / partition_bytes)
-    return min(PARTITIONS_MAX, max(PARTITIONS_MIN, cores * math.ceil(max(1, fitting) / cores)))
-
-
-def _with_stored_partitions(
-    job: SqlJob, plan: QueryPlan, files: Mapping[str, Sequence[SourceFile]]
-) -> QueryPlan:
-    """Use the partitions of the largest input that has suitable ones, and of inputs like it."""
-
-    @functools.cache
-    def stored(number: int, key: tuple[str, ...]) -> int | None:
-        table = plan.tables[number]
-        if table.time_zone or not set(key) <= set(table.schema.names):
-            return None
-        found = partitioning(replace(table.spec, by=key), table.plan, files[table.name])
-        if found is None or found[0] != "laminar":
-            return None
-        return found[1] if _suits(job, plan, table, found[1]) else None
-
-    def count_of(scan: Operator, key: tuple[str, ...]) -> int | None:
-        table = table_of(scan, plan.tables)
-        return stored(table.number, key) if table else None
-
-    names = (file.name for table in plan.tables.values() for file in files[table.name][:1])
-    if plan.root is None or all(partition_of(name) is None for name in names):
-        return plan
-    exchanges = (it for it in ops.walk(plan.root, across=True) if isinstance(it, Exchange))
-    keys = sorted(
-        filter(None, map(scanned_key, exchanges)), key=lambda it: -plan.scanned_bytes(it[0])
-    )
-    if (count := next(filter(None, starmap(count_of, keys)), None)) is None:
-        return plan
-    root = marked(plan.root, lambda scan, key: count_of(scan, key) == count)
-    partitions = min(math.ceil(plan.partitions / count), PARTITIONS_MAX // count) * count
-    return replace(plan, root=root, partitions=partitions, stored_partitions=count)
-
-
-def _suits(job: SqlJob, plan: QueryPlan, table: Table, count: int) -> bool:
-    """Whether stored partitions fit in memory for a join, and occupy enough of the cores.
-
-    The largest one counts: unlike a shuffled partition, it is neither split nor swapped.
-    """
-    largest = max(estimated_bytes(it, table.plan.layout) for it in table.partitions().values())
-    share = largest / max(1.0, table.size_bytes)
-    size = plan.scanned_bytes_max(plan.root)
-    memory = Memory(job.spec.memory_limit_bytes, job.spec.threads)
-    holds_rows = plan.root is not None and ops.contains(plan.root, Kind.HASH_JOIN, Kind.WINDOW)
-    return (
-        count > 1
-        and not (job.partitions or count) % count
-        and not (holds_rows and size * share > memory.build_bytes)
-        and 2 * count >= min(job.spec.cores, size / SCAN_TASK_BYTES)
-    )
+    needed = max(1, math.ceil(plan.scanned_bytes_max(plan.root) / partition_bytes))
+    per_core = math.ceil(needed / cores)
+    return min(PARTITIONS_MAX, max(PARTITIONS_MIN, cores * per_core))

@@ -1,4 +1,7 @@
-"""Makes DataFusion's reason for refusing a query short, and says what to write instead."""
+"""Shortens DataFusion's reason for refusing a query, and adds what to write instead.
+
+For example, ``Invalid function 'explode'`` is followed by ``write unnest(list)``.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,9 @@ from laminar.query.corrections.binding.fields import remedy_for
 REASON_CHARACTERS_MAX: Final = 400
 
 _DISAGREE: Final = "dialects disagree on it; "
-_FUNCTIONS: Final = {
+
+# Each key lists functions of other dialects, separated by spaces.
+_FUNCTION_REMEDIES: Final = {
     "datediff date_diff timestampdiff timestamp_diff months_between age": (
         f"{_DISAGREE}write later::date - earlier::date for days, or "
         "extract(epoch from later - earlier) for seconds"
@@ -44,7 +49,9 @@ _FUNCTIONS: Final = {
     "regexp_matches regexp_contains": "write regexp_like(text, pattern)",
     "typeof": "write arrow_typeof(value)",
 }
-_CONSTRUCTS: Final = {
+
+# Each key is a regular expression for an error. The first that matches applies.
+_ERROR_REMEDIES: Final = {
     r"(?i)found: pivot\b": remedy_for("Pivot"),
     r"(?i)found: unpivot\b": remedy_for("Unpivot"),
     "(?i)Expected: (MATCH_CONDITION|JOIN, found: left)": remedy_for("AsOf"),
@@ -73,34 +80,35 @@ _SIMILARITY_MIN: Final = 0.8
 
 
 def with_remedy(reason: str, functions: Collection[str]) -> str:
-    """``functions`` are the names that the query could call."""
+    """Shorten ``reason`` and append advice. ``functions`` are the names that a query can call."""
     if unknown := re.search(r"Invalid function '([^']*)'", reason):
-        return f"{reason[: unknown.end()]}: {_for_function(unknown[1], functions)}"
-    short = _shortened(reason)
-    for pattern, remedy in _CONSTRUCTS.items():
+        return f"{reason[: unknown.end()]}: {_function_remedy(unknown[1], functions)}"
+    short_reason = _shorten(reason)
+    for pattern, remedy in _ERROR_REMEDIES.items():
         if re.search(pattern, reason):
-            return f"{short.rstrip('.')}; {remedy}"
-    return short
+            return f"{short_reason.rstrip('.')}; {remedy}"
+    return short_reason
 
 
-def _for_function(name: str, functions: Collection[str]) -> str:
-    for names, remedy in _FUNCTIONS.items():
+def _function_remedy(name: str, functions: Collection[str]) -> str:
+    for names, remedy in _FUNCTION_REMEDIES.items():
         if name in names.split():
             return remedy
     if name in functions:
         return "a window function requires OVER (…), and other functions cannot have it"
     # A longer or shorter word, such as sha384 for sha3, is another function and no misspelling.
-    alike = [other for other in functions if abs(len(other) - len(name)) <= 1]
+    candidates = [function for function in functions if abs(len(function) - len(name)) <= 1]
     advice = "use one of DataFusion's functions, or pass a Python function in udfs"
-    if similar := get_close_matches(name, alike, 1, _SIMILARITY_MIN):
+    if similar := get_close_matches(name, candidates, n=1, cutoff=_SIMILARITY_MIN):
         return f"if this is no misspelling of {similar[0]}, {advice}"
     return advice
 
 
-def _shortened(reason: str) -> str:
-    """Without the fields of a syntax tree or plan, and without the end of a long list."""
+def _shorten(reason: str) -> str:
+    """Remove Rust's debug output of a token, syntax tree or plan, and the end of a long list."""
     text = re.sub(r'Word\(Word \{ value: \\?"(\w+).*', r"\1", reason)
     text = re.sub(r"(?s)(\b[A-Z]\w*)[\w(\[]* \{ \w+: .*", r"\1", text)
     if len(text) > REASON_CHARACTERS_MAX:
-        return f"{text[:REASON_CHARACTERS_MAX].rpartition(' ')[0]} …"
+        whole_words = text[:REASON_CHARACTERS_MAX].rpartition(" ")[0]
+        return f"{whole_words} …"
     return text

@@ -1,4 +1,4 @@
-"""What DataFusion is given to plan: statements, and the values that they refer to."""
+"""The input of DataFusion's planner: a ``Script`` of SQL, and a ``Session`` with its parameters."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Parameters: TypeAlias = Mapping[str, object] | Sequence[object]
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """A query, and what precedes it."""
+    """A query, with the views and shared queries that it reads."""
 
     text: str
     views: tuple[str, ...] = ()
@@ -24,9 +24,14 @@ class Script:
     shared: tuple[str, ...] = ()
     """Queries that run once, and that later ones read by :func:`shared_name`."""
 
+    @property
+    def queries(self) -> tuple[str, ...]:
+        """The shared queries and then the main query, in the order in which they run."""
+        return (*self.shared, self.text)
+
 
 def shared_name(number: int) -> str:
-    """The table with the result of a shared query."""
+    """The name of the table that holds the result of a shared query."""
     return f"shared rows {number}"
 
 
@@ -37,27 +42,29 @@ class Session:
     parameters: Mapping[str, pa.Scalar[Any]] = field(default_factory=dict)
     time_zone: str | None = None
     expects_extreme_values: bool = False
-    """Whether to plan it so that no :class:`~laminar.errors.ExtremeValueError` can occur."""
+    """Whether the plan must rule out an :class:`~laminar.errors.ExtremeValueError`."""
 
     @classmethod
     def of(cls, params: Parameters | None, time_zone: str | None) -> Session:
-        """Raises :class:`~laminar.errors.ConfigError`."""
+        """Convert the user's arguments. Raises :class:`~laminar.errors.ConfigError`."""
         if isinstance(params, str | bytes) or not isinstance(params, Mapping | Sequence | None):
             raise ConfigError(f"params must be a dict or a list, got {type(params).__name__}")
-        named = params.items() if isinstance(params, Mapping) else enumerate(params or (), 1)
         if time_zone is not None:
             check_time_zone(time_zone)
-        values = {str(name): _in_zone(_scalar(name, value), time_zone) for name, value in named}
-        return cls(values, time_zone)
+        items = params.items() if isinstance(params, Mapping) else enumerate(params or (), 1)
+        parameters = {}
+        for name, value in items:
+            parameters[str(name)] = _to_time_zone(_to_scalar(name, value), time_zone)
+        return cls(parameters, time_zone)
 
 
-def _in_zone(value: pa.Scalar[Any], zone: str | None) -> pa.Scalar[Any]:
+def _to_time_zone(value: pa.Scalar[Any], zone: str | None) -> pa.Scalar[Any]:
     if zone and pa.types.is_timestamp(value.type) and value.type.tz:
         return value.cast(pa.timestamp(value.type.unit, zone))
     return value
 
 
-def _scalar(name: object, value: Any) -> pa.Scalar[Any]:
+def _to_scalar(name: object, value: Any) -> pa.Scalar[Any]:
     try:
         return value if isinstance(value, pa.Scalar) else pa.scalar(value)
     except (pa.ArrowException, OverflowError, TypeError) as error:
@@ -68,7 +75,7 @@ def _scalar(name: object, value: Any) -> pa.Scalar[Any]:
 
 
 def check_time_zone(name: str) -> None:
-    """Raise :class:`~laminar.errors.ConfigError` unless it is a zone or an offset."""
+    """Raise :class:`~laminar.errors.ConfigError` unless ``name`` is a time zone or an offset."""
     try:
         if not name.startswith(("+", "-")):
             zoneinfo.ZoneInfo(name)

@@ -1,4 +1,9 @@
-"""The statements that a context accepts. All of a call are checked before the first one runs."""
+"""Parses and checks the statements of a call to ``Context.sql``.
+
+A call has any number of ``CREATE`` and ``DROP`` statements, and may end with one that has a result.
+All are checked before the first runs. Text that is removed from a statement is replaced by white
+space, so that the positions in errors still refer to what the user wrote.
+"""
 
 from __future__ import annotations
 
@@ -12,17 +17,24 @@ from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.faults import UncheckedError
 
-_CHANGES: Final = ("CreateView", "CreateTable", "Drop")
-_QUERIES: Final = ("Query", "Explain", "ExplainTable", "")
-_DESCRIBE: Final = re.compile(r"(?is)(?>\s|--[^\n]*|/\*.*?\*/)*+desc(?:ribe)?\b")
+_DDL_KINDS: Final = ("CreateView", "CreateTable", "Drop")
+_QUERY_KINDS: Final = ("Query", "Explain", "ExplainTable", "")
+
+_SPACE: Final = r"(?>\s|--[^\n]*|/\*.*?\*/)"
+"""Matches white space or a comment."""
+_DESCRIBE: Final = re.compile(rf"(?is){_SPACE}*+desc(?:ribe)?\b")
 _EXPLAIN_ANALYZE: Final = re.compile(
-    r"(?is){space}*+explain{space}++analy[sz]e\b({space}++verbose\b)?".format(
-        space=r"(?>\s|--[^\n]*|/\*.*?\*/)"
-    )
+    rf"(?is){_SPACE}*+explain{_SPACE}++analy[sz]e\b({_SPACE}++verbose\b)?"
 )
-_REWRITE: Final = "compute the new rows with CREATE OR REPLACE TABLE name AS SELECT"
+
+_DEFAULT_REMEDY: Final = (
+    "a context has CREATE and DROP of tables and views, SHOW TABLES and DESCRIBE"
+)
 _REMEDIES: Final = {
-    **dict.fromkeys(("Insert", "Update", "Delete", "Merge", "Truncate", "AlterTable"), _REWRITE),
+    **dict.fromkeys(
+        ("Insert", "Update", "Delete", "Merge", "Truncate", "AlterTable"),
+        "compute the new rows with CREATE OR REPLACE TABLE name AS SELECT",
+    ),
     "Copy": "write the result of a query with out",
     "Set": "pass time_zone or params to the call",
     "ShowColumns": "use DESCRIBE",
@@ -30,10 +42,11 @@ _REMEDIES: Final = {
 
 
 class Statement(NamedTuple):
-    """``kind`` is the parser's. It is empty for text that DataFusion must run or explain."""
+    """One SQL statement and its syntax tree."""
 
     text: str
     kind: str = ""
+    """The parser's name, such as ``CreateView``. Empty for text that is left to DataFusion."""
     tree: syntax.Node = None
 
     @classmethod
@@ -46,20 +59,21 @@ class Statement(NamedTuple):
 
     @property
     def has_result(self) -> bool:
-        """Otherwise it changes the tables and views."""
-        return self.kind not in _CHANGES
+        """Whether the statement returns rows, instead of changing the tables and views."""
+        return self.kind not in _DDL_KINDS
 
     @property
     def stores_rows(self) -> bool:
-        """Whether it creates a table or a materialized view."""
-        return self.kind == "CreateTable" or (
-            self.kind == "CreateView" and self.tree["materialized"]
-        )
+        """Whether the statement creates a table or a materialized view."""
+        if self.kind == "CreateView":
+            return bool(self.tree["materialized"])
+        return self.kind == "CreateTable"
 
     @property
     def query(self) -> str:
         """The query of ``CREATE … AS``, after white space that keeps its lines and columns."""
-        for word in re.finditer(r"(?i)\bas\b", self.text):  # it may be in a name or a comment
+        # AS may also occur in a name or a comment. The keyword is the one that a query can follow.
+        for word in re.finditer(r"(?i)\bas\b", self.text):
             heading = self.text[: word.end()]
             probe = Statement.of(f"{heading} select 1")
             if probe.tree and probe.tree["query"]:
@@ -68,29 +82,29 @@ class Statement(NamedTuple):
 
 
 def checked_statements(text: str) -> list[Statement]:
-    """Raises :class:`~laminar.errors.QueryError`."""
+    """Split ``text`` into statements. Raises ``QueryError`` unless a context can run them all."""
     statements = list(map(Statement.of, syntax.split(text)))
     for statement in statements:
         _, kind, tree = statement
-        if kind in (*_CHANGES, "ShowTables"):
+        if kind in _DDL_KINDS or kind == "ShowTables":
             check_statement(kind, tree)
-        elif kind not in _QUERIES:
-            others = "a context has CREATE and DROP of tables and views, SHOW TABLES and DESCRIBE"
-            remedy = _REMEDIES.get(kind, others)
+        elif kind not in _QUERY_KINDS:
+            remedy = _REMEDIES.get(kind, _DEFAULT_REMEDY)
             syntax.refuse(tree, f"{syntax.keywords(kind)} is not supported: {remedy}")
         if statement.has_result and statement is not statements[-1]:
             syntax.refuse(tree, "only CREATE and DROP can precede the query: use another call")
     if any(statement.stores_rows for statement in statements):
         try:
             syntax.parse(statements[-1].text)
-        except UncheckedError as error:  # DataFusion would report it once those rows are stored
+        except UncheckedError as error:  # DataFusion would report it only after the rows are stored
             raise QueryError(f"invalid query: {error}") from error
     return statements
 
 
 def described_query(text: str) -> str | None:
     """The query whose columns ``text`` asks for, if it is a ``DESCRIBE`` statement."""
-    if not (heading := _DESCRIBE.match(text)):
+    heading = _DESCRIBE.match(text)
+    if heading is None:
         return None
     _, kind, tree = Statement.of(text)
     if kind:
@@ -101,11 +115,12 @@ def described_query(text: str) -> str | None:
 
 
 def analyzed_script(text: str, *, has_out: bool) -> str | None:
-    """``text`` without the ``EXPLAIN ANALYZE`` before its last statement; None if it has none."""
+    """Remove ``EXPLAIN ANALYZE`` from the last statement of ``text``; None if it is not there."""
     if not re.search(r"(?i)analy[sz]e", text):
         return None
-    last = syntax.split(text)[-1]
-    if not (heading := _EXPLAIN_ANALYZE.match(last)):
+    last = syntax.split(text)[-1]  # padded, so its offsets are those of ``text``
+    heading = _EXPLAIN_ANALYZE.match(last)
+    if heading is None:
         return None
     if has_out:
         raise ConfigError("EXPLAIN ANALYZE discards the result: omit out, or use report instead")
@@ -120,6 +135,9 @@ def all_of(name: str) -> str:
 
 def listing(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """The query whose result is these rows of text."""
-    literals = (", ".join(string(value).key for value in row) for row in rows or [columns])
-    values = ", ".join(f"({row})" for row in literals)
+    tuples = []
+    for row in rows or [columns]:  # VALUES needs a row; LIMIT 0 then drops it
+        literals = ", ".join(string(value).key for value in row)
+        tuples.append(f"({literals})")
+    values = ", ".join(tuples)
     return f"select * from (values {values}) listed({', '.join(columns)}) limit {len(rows)}"

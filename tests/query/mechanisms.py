@@ -7,7 +7,7 @@ import pyarrow.parquet as pq
 from laminar.batch.exchange import merge_plan
 from laminar.io.naming import part_name
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.query import planning
+from laminar.query import stored_partitions
 from laminar.query.plan import key_filters, properties, stages
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import JoinType, Kind
@@ -42,7 +42,7 @@ def with_merged_outputs(monkeypatch):
 
 def with_any_stored_partitions(monkeypatch):
     """Even those that do not fit in memory."""
-    monkeypatch.setattr(planning, "_suits", lambda *_: True)
+    monkeypatch.setattr(stored_partitions, "_are_suitable", lambda *_: True)
 
 
 def write_partitioned(table, folder, by, count, run_id="0a", hash_name="laminar"):

@@ -1,7 +1,7 @@
 """Invariant: the digests of two streams are equal only if their rows are."""
 
 import random
-from itertools import pairwise
+from itertools import chain, pairwise
 
 import pyarrow as pa
 import pytest
@@ -10,7 +10,7 @@ from laminar.query.worker.digest import Digest
 from tests.query.keyed_tables import FAMILIES
 
 FLAT = [
-    *(it for types in FAMILIES.values() for it in types if not pa.types.is_dictionary(it[0])),
+    *(case for case in chain(*FAMILIES.values()) if not pa.types.is_dictionary(case[0])),
     (pa.string(), ["", "a", "aa"]),
     (pa.binary(2), [b"ab", b"ba"]),
     (pa.month_day_nano_interval(), [(1, 0, 0), (0, 1, 0), (0, 0, 1)]),
@@ -25,11 +25,11 @@ OTHERS = [
 def digest_of(batch, cuts=()):
     digest = Digest(batch.schema)
     pieces = [batch[start:stop] for start, stop in pairwise([0, *sorted(cuts), len(batch)])]
-    assert len(list(digest.of(filter(len, pieces)))) == sum(map(bool, pieces))
+    assert len(list(digest.observe(filter(len, pieces)))) == sum(map(bool, pieces))
     return digest.value
 
 
-@pytest.mark.parametrize(("kind", "values"), FLAT + OTHERS, ids=lambda it: str(it)[:20])
+@pytest.mark.parametrize(("kind", "values"), FLAT + OTHERS, ids=lambda case: str(case)[:20])
 def test_other_rows_have_another_digest(kind, values):
     rng, rows_by_digest = random.Random(1), {}
     for _ in range(150):
@@ -40,7 +40,7 @@ def test_other_rows_have_another_digest(kind, values):
         assert rows_by_digest.setdefault(digest, rows) == rows
 
 
-@pytest.mark.parametrize(("kind", "values"), FLAT, ids=lambda it: str(it)[:20])
+@pytest.mark.parametrize(("kind", "values"), FLAT, ids=lambda case: str(case)[:20])
 def test_the_digest_of_flat_columns_does_not_depend_on_the_batches(kind, values):
     rng = random.Random(2)
     batch = pa.record_batch([pa.array(rng.choices([*values, None], k=50), kind)], ["a"])

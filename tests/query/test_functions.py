@@ -1,6 +1,6 @@
 """Every aggregate and window function of DataFusion's catalogue.
 
-Invariant: over several tasks, some of them empty, it gives what it gives in one partition.
+Invariant: a function has the same result over several tasks, some of them empty, as in one.
 """
 
 from itertools import product
@@ -52,19 +52,26 @@ def inputs(tmp_path_factory):
 def columns_of(name):
     if name.startswith((*OF_PAIRS, "approx_percentile_cont_with")):
         return "x, y"
-    return "b" if name.startswith("bool_") else "s" if name == "string_agg" else "x"
+    if name.startswith("bool_"):
+        return "b"
+    return "s" if name == "string_agg" else "x"
 
 
 def call(name, *, distinct=False, filtered=False, ordered=False):
     columns = columns_of(name)
-    is_percentile = "percentile" in name or "quantile" in name  # their order is WITHIN GROUP
-    order = f" order by {columns[0]} desc" * (ordered and not is_percentile)
-    arguments = f"{'distinct ' * distinct}{columns}{CONSTANTS.get(name, '')}{order}"
-    text = f"{name}({arguments})"
+    arguments = columns + CONSTANTS.get(name, "")
+    is_percentile = "percentile" in name or "quantile" in name
     if ordered and is_percentile:
-        rest = f"{columns[3:]}{CONSTANTS[name]}".lstrip(", ")
-        text = f"{name}({rest}) within group (order by x desc)"
-    return text + " filter (where id >= 2000)" * filtered
+        text = f"{name}({arguments.removeprefix('x, ')}) within group (order by x desc)"
+    else:
+        if distinct:
+            arguments = f"distinct {arguments}"
+        if ordered:
+            arguments += f" order by {columns[0]} desc"
+        text = f"{name}({arguments})"
+    if filtered:
+        text += " filter (where id >= 2000)"
+    return text
 
 
 def check(names, variant, inputs):
@@ -78,34 +85,43 @@ def check(names, variant, inputs):
     for name, text in calls.items():
         # Several functions ignore DISTINCT, so the reference removes the duplicates itself.
         columns = f"distinct {keys}{columns_of(name)}" if "distinct " in text else "*"
-        rows = f"(select {columns} from t{' where id >= 2000' * filtered})"
-        matters = ordered and (name in (*ANY_ROW, *ALL_ROWS) or "ile" in name)
-        is_open = name == "any_value" or not ordered
-        reference = "array_agg(x)" if name in ANY_ROW and is_open else call(name, ordered=matters)
+        condition = " where id >= 2000" if filtered else ""
+        rows = f"(select {columns} from t{condition})"
+        order_matters = ordered and (name in (*ANY_ROW, *ALL_ROWS) or "ile" in name)
+        order_is_undefined = name == "any_value" or not ordered
+        reference = (
+            "array_agg(x)"
+            if name in ANY_ROW and order_is_undefined
+            else call(name, ordered=order_matters)
+        )
         expected = datafusion_alone(f"select {reference} from {rows}{end}", inputs)
-        found = outcome.table.select([name])
-        pairs = [(a, b) for [a], [b] in zip(rows_of(found), rows_of(expected), strict=True)]
-        if name in ANY_ROW and is_open:
+        actual = outcome.table.select([name])
+        pairs = [(a, b) for [a], [b] in zip(rows_of(actual), rows_of(expected), strict=True)]
+        if name in ANY_ROW and order_is_undefined:
             assert all(value in values for value, values in pairs), name
-        elif name in ALL_ROWS and is_open:
+        elif name in ALL_ROWS and order_is_undefined:
             assert all(_elements(a) == _elements(b) for a, b in pairs), name
         else:
             is_estimate = name.startswith(("approx_median", "approx_percentile"))
             tolerance = 0.02 * LARGEST if is_estimate else 1e-7
             as_float = pa.schema([(name, pa.float64())])
             if is_estimate:
-                found, expected = (
-                    found.cast(as_float),
+                actual, expected = (
+                    actual.cast(as_float),
                     expected.rename_columns([name]).cast(as_float),
                 )
-            assert_same(found, expected, ordered=True, tolerance=tolerance)
+            assert_same(actual, expected, ordered=True, tolerance=tolerance)
 
 
 def _elements(value):
     return sorted(map(str, value.split(",") if isinstance(value, str) else value))
 
 
-@pytest.mark.parametrize("variant", VARIANTS, ids=lambda it: "".join(map("-x".__getitem__, it)))
+def variant_id(flags):
+    return "".join("x" if flag else "-" for flag in flags)
+
+
+@pytest.mark.parametrize("variant", VARIANTS, ids=variant_id)
 @pytest.mark.slow
 def test_all_aggregates_in_one_query(variant, inputs):
     check(AGGREGATES, variant, inputs)
@@ -121,11 +137,17 @@ def test_an_aggregate_by_itself(name, inputs):
 def window_calls():
     arguments = {"ntile": "3", "nth_value": "x, 2", "lag": "x, 2", "lead": "x, 1, 0"}
     for name in WINDOW_FUNCTIONS:
-        yield f"{name}({arguments.get(name, 'x' * name.endswith('_value'))})"
+        default = "x" if name.endswith("_value") else ""
+        yield f"{name}({arguments.get(name, default)})"
     for name in sorted(set(AGGREGATES) - {*WINDOW_FUNCTIONS, "any_value", *ALL_ROWS}):
         yield call(name)
         yield call(name, filtered=True)
     yield from ("count(distinct x)", "sum(distinct x)", "array_agg(x)", "string_agg(s, ',')")
+
+
+def needs_one_task(window_call):
+    """Whether the call has a FILTER that would be lost in a serialized plan."""
+    return "filter" in window_call and window_call.startswith(("approx", "perc", "quant"))
 
 
 @pytest.mark.parametrize("partition", ["", "partition by g"])
@@ -133,13 +155,8 @@ def window_calls():
 @pytest.mark.slow
 def test_all_window_functions(partition, frame, inputs):
     window, rows = f"over ({partition} order by id {frame})", "(select * from t where id % 40 = 0)"
-    # FILTER on other functions is lost in a serialized plan, so these run in one task.
     for in_one_task in (False, True):
-        calls = [
-            it
-            for it in window_calls()
-            if in_one_task == ("filter" in it and it.startswith(("approx", "perc", "quant")))
-        ]
+        calls = [text for text in window_calls() if needs_one_task(text) == in_one_task]
         listed = ", ".join(f"{text} {window} as c{number}" for number, text in enumerate(calls))
         text = f"select id, {listed} from {rows} order by id"
         outcome = run(text, inputs, workers=4)

@@ -113,10 +113,10 @@ def test_a_bloom_filter_keeps_its_keys_and_few_others(keys):
     numbers = np.random.default_rng(keys).permutation(20_000)
     rows = pa.record_batch({"n": numbers, "s": numbers.astype(str)})
     build_batches = [rows[: keys // 2], rows[keys // 2 : keys]]
-    bloom_filter = bloom.filter_of(build_batches, (1, 0), bloom.word_count(keys))
-    words = bloom.words_of([bloom_filter[:1], bloom_filter[1:]])
+    bloom_filter = bloom.build_filter(build_batches, (1, 0), bloom.word_count(keys))
+    words = bloom.read_filter([bloom_filter[:1], bloom_filter[1:]])
     passed = set()
-    for batch in bloom.passing([rows], (1, 0), words):
+    for batch in bloom.filter_rows([rows], (1, 0), words):
         passed.update(batch["n"].to_pylist())
     assert passed >= set(numbers[:keys])
     assert len(passed) <= keys + 0.02 * len(rows)

@@ -4,25 +4,25 @@ from itertools import count
 
 import pytest
 
-from laminar.query.worker.loaded_plans import LoadedPlans, Need
+from laminar.query.worker.loaded_plans import LoadedPlans, PlanRequest
 
 
 @pytest.mark.parametrize(
     ("between", "is_kept"),
     [
-        (Need("fits", 1, 40, only_scans=True), True),
-        (Need("too large", 1, 41, only_scans=True), False),
-        (Need("reads a shuffle", 1, 0, only_scans=False), False),
-        (Need("later", 3, 0, only_scans=True), False),
+        (PlanRequest("fits", 1, 40, only_scans=True), True),
+        (PlanRequest("too large", 1, 41, only_scans=True), False),
+        (PlanRequest("reads a shuffle", 1, 0, only_scans=False), False),
+        (PlanRequest("later", 3, 0, only_scans=True), False),
     ],
 )
 def test_a_plan_outlasts_the_rerun_of_an_earlier_scan_if_both_fit(between, is_kept):
     plans, partitions = LoadedPlans(100), count()
 
-    def run(need):
-        with plans.using(need, next(partitions), pytest.fail) as loaded:
+    def run(request):
+        with plans.acquire(request, next(partitions), pytest.fail) as loaded:
             return loaded
 
-    first = run(Need("join", 2, 60, only_scans=True))
+    first = run(PlanRequest("join", 2, 60, only_scans=True))
     run(between)
-    assert (run(first.need) is first) == is_kept
+    assert (run(first.request) is first) == is_kept

@@ -10,7 +10,6 @@ import laminar
 from benchmarks.batch.large_queries import QUERIES, keys_for, tables, write_tables
 from laminar.io.memory_budget import MIB
 from laminar.query.memory import Memory
-from laminar.query.worker.freed_memory import wide_scan
 
 TINY_BYTES = 8 * MIB
 LEAST_BYTES = 64 * MIB
@@ -45,7 +44,8 @@ def check(name, folder, limit_bytes, workers, threads):
 
 
 @pytest.mark.parametrize(
-    "name", [it if it in QUICK else pytest.param(it, marks=pytest.mark.nightly) for it in QUERIES]
+    "name",
+    [name if name in QUICK else pytest.param(name, marks=pytest.mark.nightly) for name in QUERIES],
 )
 @pytest.mark.slow
 def test_two_tasks_share_a_tenth_of_the_input(name, small):
@@ -92,8 +92,3 @@ def test_laminar_reads_row_groups_whose_columns_do_not_fit(column, reader, small
     monkeypatch.setattr(Memory, "row_group_bytes", 100_000)
     plan = laminar.sql(f"select distinct {column} from t", {"t": small}, explain=True)
     assert f"file_type={reader}" in plan
-
-
-def test_the_scan_that_releases_memory_can_be_repeated(tmp_path):
-    context, plan = wide_scan(tmp_path / "columns.parquet")
-    assert [len(list(context.execute(plan, 0))) for _ in range(2)] == [1, 1]

@@ -96,9 +96,9 @@ def test_only_a_large_result_is_sorted_in_ranges_of_even_size(tmp_path, monkeypa
 def test_random_keys_and_no_rows_are_sorted(text, tmp_path, monkeypatch):
     without_memory(monkeypatch)
     table = pa.table({"k": [0, 1, 2] * 100})
-    [found] = run(text, {"t": write(table, tmp_path / "t")}).table.to_pydict().values()
-    assert found == sorted(found)
-    assert len(found) == 300 * ("random" in text)
+    [values] = run(text, {"t": write(table, tmp_path / "t")}).table.to_pydict().values()
+    assert values == sorted(values)
+    assert len(values) == (300 if "random" in text else 0)
 
 
 @pytest.mark.nightly
@@ -114,8 +114,9 @@ def test_the_names_of_output_files_are_in_the_order_of_their_ranges(tmp_path, mo
 def test_further_keys_divide_the_rows_of_a_hot_first_key():
     order = [SortKey(0, False, False), SortKey(1, True, True)]
     rows = pa.record_batch({"k": [7] * 400 + list(range(600)), "v": range(1000)})
-    list((sampler := Sampler(order)).of([rows]))
-    assert np.bincount(Ranges.of(order, [sampler.value], 10).numbers(rows)).max() == 100
+    sampler = Sampler(order)
+    list(sampler.observe([rows]))
+    assert np.bincount(Ranges.from_samples(order, [sampler.value], 10).numbers(rows)).max() == 100
 
 
 def test_samples_of_tasks_of_any_size_give_even_ranges():
@@ -124,9 +125,9 @@ def test_samples_of_tasks_of_any_size_give_even_ranges():
     for start, stop in pairwise(ends):
         sampler = Sampler(order)
         parts = np.array_split(rng.permutation(np.arange(start, stop)), 7)
-        list(sampler.of(pa.record_batch({"k": part}) for part in parts if len(part)))
+        list(sampler.observe(pa.record_batch({"k": part}) for part in parts if len(part)))
         samples.append(sampler.value)
         assert len(sampler.value[1]) < 8 * 2 * SAMPLE_ROWS + 500
-    places = Ranges.of(order, samples, 5).numbers(pa.record_batch({"k": range(100_000)}))
+    places = Ranges.from_samples(order, samples, 5).numbers(pa.record_batch({"k": range(100_000)}))
     assert (np.diff(places) >= 0).all()
     assert np.bincount(places) == pytest.approx([20_000] * 5, rel=0.2)

@@ -19,14 +19,14 @@ def inputs(tmp_path_factory):
 
 
 def test_the_first_rows_of_a_task_do_not_depend_on_the_tasks_before_it(inputs, monkeypatch):
-    """Those may run again with other rows, which would not replace the ones that they displaced."""
+    """Earlier tasks may run again with other rows, and would not restore the displaced ones."""
     monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", ROWS)
     for order in ("k", "k desc"):
         first = run(f"select k from t order by {order} limit 2", inputs, workers=1).sizes[0]
         assert (first.tasks, first.rows) == (3, 6)
 
 
-def killing(stage, watch=id):
+def host_with_kill(stage, watch=id):
     """Two workers; the one that is given the fourth task of ``stage`` dies."""
     tasks = []
 
@@ -60,7 +60,7 @@ def test_rows_with_other_random_keys_are_neither_lost_nor_repeated(
         monkeypatch.setattr("laminar.query.memory.Memory.task_bytes", 0)
     else:
         without_memory(monkeypatch)
-    host, tasks = killing(run(text, inputs, workers=2).stages[-1].number)
+    host, tasks = host_with_kill(run(text, inputs, workers=2).stages[-1].number)
     outcome = run(text, inputs, workers=2, host=host)
     assert sorted(outcome.table["k"].to_pylist()) == list(range(ROWS))
     assert len(tasks) > len(set(tasks))
@@ -69,11 +69,11 @@ def test_rows_with_other_random_keys_are_neither_lost_nor_repeated(
 
 @pytest.mark.parametrize(("source", "versions"), [("(select k, k r from t)", 1), (RANDOM_KEYS, 2)])
 def test_workers_learn_whether_a_rerun_has_changed_an_input(source, versions, inputs, monkeypatch):
-    """They keep their broadcast tables unless it has."""
+    """Workers keep their broadcast tables unless the digest of the input changes."""
     without_memory(monkeypatch)
     commands = []
-    host, _ = killing(2, commands.append)
+    host, _ = host_with_kill(2, commands.append)
     run(f"select r, sum(k) from {source} group by r", inputs, workers=2, host=host)
-    sent = [it for it in commands if isinstance(it, protocol.Inputs)]
-    assert len({it.outputs for it in sent}) == 2
-    assert len({it.digest for it in sent}) == versions
+    sent = [command for command in commands if isinstance(command, protocol.Inputs)]
+    assert len({command.outputs for command in sent}) == 2
+    assert len({command.digest for command in sent}) == versions

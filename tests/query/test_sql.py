@@ -60,10 +60,8 @@ def test_the_result_is_a_stream_in_the_order_of_the_query(inputs):
     assert result["id"].to_pylist() == list(range(80_000))[::-1]
     assert set(result["name"].to_pylist()) == {None, "three", "four"}
     *_, sampled, last = snapshots[-1].stages
-    assert (sampled.description.endswith("sample of id"), sampled.rows, last.rows) == (
-        True,
-        *[80_000] * 2,
-    )
+    assert sampled.description.endswith("sample of id")
+    assert sampled.rows == last.rows == 80_000
     assert all(stage.is_finished and stage.seconds > 0 for stage in snapshots[-1].stages)
 
 
@@ -236,7 +234,7 @@ def test_a_file_that_changes_during_the_query_fails_it(tmp_path):
 
 
 def test_a_lost_worker_is_replaced(inputs, tmp_path):
-    assert check_kill(inputs, tmp_path / "out", lambda it: len(it.stages) == 2, **SMALL)
+    assert check_kill(inputs, tmp_path / "out", lambda snapshot: len(snapshot.stages) == 2, **SMALL)
 
 
 @pytest.fixture(scope="module")
@@ -244,7 +242,7 @@ def large(tmp_path_factory):
     """An input, and the seconds that the query takes on it."""
     folder = tmp_path_factory.mktemp("large")
     inputs, seconds = write_input(folder, 600_000), []
-    check_kill(inputs, folder / "out", lambda it: seconds.append(it.seconds), **SMALL)
+    check_kill(inputs, folder / "out", lambda snapshot: seconds.append(snapshot.seconds), **SMALL)
     return inputs, seconds[-1]
 
 

@@ -118,7 +118,7 @@ def test_views_precede_the_query(text, keys):
 
 def test_a_view_can_replace_the_input_that_it_reads(keys):
     text = "create or replace view t as select * from t where k < 3; select {} from t"
-    assert [rows(text.format(it), keys) for it in ("count(*)", "sum(k)")] == [[(3,)]] * 2
+    assert [rows(text.format(total), keys) for total in ("count(*)", "sum(k)")] == [[(3,)]] * 2
 
 
 @pytest.mark.parametrize(
@@ -179,11 +179,12 @@ def test_a_volatile_function_runs_once_for_each_call(keys, counting):
 @pytest.mark.parametrize("one_task", [False, True])
 def test_a_volatile_cte_runs_once(one_task, keys, counting, spilling):
     functions, seen = counting
-    text = f"""with {f"{RECURSIVE}," * one_task} a as (select k, draw(k) r from t),
+    recursive_cte = f"{RECURSIVE}," if one_task else ""
+    text = f"""with {recursive_cte} a as (select k, draw(k) r from t),
         b as (select * from a order by r limit 30)
         select count(*), (select count(*) from b join b c using (k, r))
         from (select k from a where r < 0.5 union all select k from a where r >= 0.5)
-        {", once" * one_task}"""
+        {", once" if one_task else ""}"""
     outcome = run(text, keys, udfs=functions)
     assert (rows_of(outcome.table), seen(), len(outcome.notes)) == ([(100, 30)], 100, one_task)
 
@@ -244,5 +245,5 @@ def test_distinct_values_and_not_in_gather_only_totals(text, keys):
 def _keeps_values(node):
     is_aggregate = getattr(node, "kind", None) is Kind.AGGREGATE
     return is_aggregate and any(
-        it.integer(AggregateExpr.DISTINCT) for it in aggregate_functions(node)
+        function.integer(AggregateExpr.DISTINCT) for function in aggregate_functions(node)
     )

@@ -73,14 +73,14 @@ def run(
         )
         session, cache = Session.of(params, time_zone), InputCache()
         job = SqlJob.of(text, spec, writes_files=False, functions=tuple(udfs), session=session)
-        plan, divided, runs = plan_query(job, cache), program._Run._divided, {}
+        plan, divided, runs = plan_query(job, cache), program._Execution._build_stage, {}
 
         def recorded(self, stage):
             runs.setdefault(self, {})[stage.number] = stage, (result := divided(self, stage))
             return result
 
         with (
-            patch.object(program._Run, "_divided", recorded),
+            patch.object(program._Execution, "_build_stage", recorded),
             patch.object(task_sizes, "FETCH_BYTES", 0),  # tiny tables have several tasks too
         ):
             query = program.QueryProgram(job, plan, cache, False)

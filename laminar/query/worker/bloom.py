@@ -1,9 +1,11 @@
 """A Bloom filter of the keys of a build side, which drops probe rows before they are shuffled.
 
-Invariant: it keeps every row whose key a shuffle would place with an equal key of the build side,
-since it uses the same hash. Each key has all its bits in one word, so a test is one memory access.
-The hash selects a word as it selects a partition, so each partition has its own range of words, and
-the tasks that build the filter need not combine their results.
+Invariant: the filter keeps every row whose key a shuffle would place with an equal key of the build
+side, since both use the same hash.
+
+The filter is an array of 64-bit words. Each key has all its bits in one word, so a test is one
+memory access. The hash selects a word as it selects a partition, so each partition has its own
+range of words, and the tasks that build the filter need not combine their results.
 """
 
 from __future__ import annotations
@@ -21,69 +23,80 @@ from laminar.partition.hashing import hash_columns
 SCHEMA: Final = pa.schema([("word", pa.uint64())])
 
 KEYS_PER_WORD: Final = 4
-"""At most; then about one in a hundred absent keys passes."""
+"""The highest load of a filter, at which about one in a hundred absent keys passes."""
 
-_PATTERN_BITS: Final = 12
+_PATTERN_COUNT: Final = 1 << 12
 _BITS_PER_KEY: Final = 4
 
 
 def word_count(keys: int) -> int:
-    """A power of two."""
+    """The number of words of a filter for this many keys, which is a power of two."""
     return 1 << (keys // KEYS_PER_WORD).bit_length()
 
 
-def filter_of(
-    batches: Iterable[pa.RecordBatch], keys: Sequence[int], count: int, own: range | None = None
+def build_filter(
+    batches: Iterable[pa.RecordBatch],
+    keys: Sequence[int],
+    total_words: int,
+    own_words: range | None = None,
 ) -> pa.RecordBatch:
-    """A filter of ``count`` words, with :data:`SCHEMA`, for the keys in these columns.
+    """Build a filter of the values in the columns ``keys``, as a batch with :data:`SCHEMA`.
 
-    With ``own``, the result has only those words, to which all keys must belong.
+    With ``own_words``, the result is only that part of the filter, to which all keys must belong.
     """
-    own = own or range(count)
-    words = np.zeros(len(own), np.uint64)
+    own_words = own_words or range(total_words)
+    words = np.zeros(len(own_words), np.uint64)
     for batch in filter(len, batches):
-        places, patterns = _places(batch, keys, count)
-        if not own.start <= places.min() <= places.max() < own.stop:
+        indices, patterns = _hash_keys(batch, keys, total_words)
+        if indices.min() < own_words.start or indices.max() >= own_words.stop:
             raise ValueError("a key of a Bloom filter belongs to another partition")
-        places -= own.start
-        # Of the keys that share a word, one assignment keeps only the last. `at` is slower.
-        words[places] |= patterns
-        missed = np.flatnonzero(words.take(places) & patterns != patterns)
-        np.bitwise_or.at(words, places[missed], patterns[missed])
+        indices -= own_words.start
+        # Of the keys that share a word, this assignment keeps only the last. `bitwise_or.at` keeps
+        # all but is slower, so it gets only the keys that were missed.
+        words[indices] |= patterns
+        missed = np.flatnonzero((words.take(indices) & patterns) != patterns)
+        np.bitwise_or.at(words, indices[missed], patterns[missed])
     return pa.RecordBatch.from_arrays([array_of(words)], schema=SCHEMA)
 
 
-def words_of(batches: Iterable[pa.RecordBatch]) -> Any:
-    """The inverse of :func:`filter_of`, however its rows were divided."""
-    columns: list[Any] = [batch.column(0) for batch in batches]
-    return np.concatenate(
-        [np.frombuffer(it.buffers()[1], np.uint64, len(it), 8 * it.offset) for it in columns]
-    )
+def read_filter(batches: Iterable[pa.RecordBatch]) -> Any:
+    """Join the rows from :func:`build_filter`, in batches of any size, into one NumPy array."""
+    parts = []
+    for batch in batches:
+        column: Any = batch.column(0)
+        _, data = column.buffers()
+        parts.append(np.frombuffer(data, np.uint64, count=len(column), offset=8 * column.offset))
+    return np.concatenate(parts)
 
 
-def passing(
+def filter_rows(
     batches: Iterable[pa.RecordBatch], keys: Sequence[int], words: Any
 ) -> Iterator[pa.RecordBatch]:
-    """The rows whose key may be in the filter."""
+    """Yield the rows whose key may be in the filter ``words``."""
     for batch in batches:
-        places, patterns = _places(batch, keys, len(words))
-        rows = np.flatnonzero(words.take(places) & patterns == patterns)
+        indices, patterns = _hash_keys(batch, keys, len(words))
+        rows = np.flatnonzero((words.take(indices) & patterns) == patterns)
         if len(rows):
             yield batch if len(rows) == len(batch) else gather_rows(batch, rows)
 
 
-def _places(batch: pa.RecordBatch, keys: Sequence[int], count: int) -> tuple[Any, Any]:
+def _hash_keys(batch: pa.RecordBatch, keys: Sequence[int], total_words: int) -> tuple[Any, Any]:
+    """Return the index of each row's word, and the bits that the row has in that word."""
     hashes = hash_columns([batch.column(key) for key in keys])
-    patterns = _patterns().take(hashes.view(np.int64) & (1 << _PATTERN_BITS) - 1)
-    hashes >>= np.uint64(32)  # as in vnodes_of, which allows fewer values
-    hashes *= np.uint64(count)
+    patterns = _bit_patterns().take(hashes.view(np.int64) & (_PATTERN_COUNT - 1))
+    # Scale the upper half of the hash to a word, like vnodes_of, which allows fewer values.
+    hashes >>= np.uint64(32)
+    hashes *= np.uint64(total_words)
     hashes >>= np.uint64(32)
     return hashes.view(np.int64), patterns
 
 
 @cache
-def _patterns() -> Any:
+def _bit_patterns() -> Any:
     """Words with a few bits set, by a formula that gives the same ones on every machine."""
-    mixed = hash_columns([array_of(np.arange(1 << _PATTERN_BITS, dtype=np.int64))])
-    shifts = (mixed >> np.uint64(6 * bit) & np.uint64(63) for bit in range(_BITS_PER_KEY))
-    return np.bitwise_or.reduce([np.uint64(1) << shift for shift in shifts])
+    hashes = hash_columns([array_of(np.arange(_PATTERN_COUNT, dtype=np.int64))])
+    patterns = np.zeros(_PATTERN_COUNT, np.uint64)
+    for bit in range(_BITS_PER_KEY):
+        positions = (hashes >> np.uint64(6 * bit)) & np.uint64(63)  # six bits choose one of 64
+        patterns |= np.uint64(1) << positions
+    return patterns

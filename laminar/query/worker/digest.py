@@ -16,60 +16,84 @@ from xxhash import xxh3_128
 
 
 class Digest:
-    """Of the batches that pass through :meth:`of`."""
+    """A running hash of the batches that pass through :meth:`observe`."""
 
     def __init__(self, schema: pa.Schema) -> None:
-        self._columns = [_Column(kind) for kind in schema.types]
+        self._columns = [_ColumnDigest(data_type) for data_type in schema.types]
         self._rows = 0
 
-    def of(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """``batches``, none of which is empty."""
+    def observe(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Hash each batch and yield it unchanged. No batch may be empty."""
         for batch in batches:
             for column, values in zip(self._columns, batch.columns, strict=True):
                 column.add(values, self._rows)
             self._rows += len(batch)
             yield batch
-            del batch
+            del batch  # do not hold it while the next one is computed
 
     @property
     def value(self) -> bytes:
-        """Sixteen bytes."""
-        parts = (part.digest() for column in self._columns for part in column.parts)
-        return xxh3_128(b"".join([self._rows.to_bytes(8), *parts])).digest()
+        """The 16-byte digest of the rows so far."""
+        combined = xxh3_128(self._rows.to_bytes(8))
+        for column in self._columns:
+            combined.update(column.digest())
+        return combined.digest()
 
 
-class _Column:
-    def __init__(self, kind: Any) -> None:
-        self.parts = self._nulls, self._lengths, self._values = xxh3_128(), xxh3_128(), xxh3_128()
-        is_fixed = pat.is_primitive(kind) or pat.is_decimal(kind) or pat.is_fixed_size_binary(kind)
-        self._width = kind.bit_width // 8 if is_fixed else 0
-        self._is_boolean = pat.is_boolean(kind)
-        self._offsets: Any = None
-        if pat.is_string(kind) or pat.is_binary(kind):
-            self._offsets = np.dtype(np.int32)
-        elif pat.is_large_string(kind) or pat.is_large_binary(kind):
-            self._offsets = np.dtype(np.int64)
+class _ColumnDigest:
+    """Hashes nulls, lengths and values separately, so that the ends of batches leave no trace."""
 
-    def add(self, column: Any, position: int) -> None:
-        if not (self._width or self._offsets or self._is_boolean):
+    def __init__(self, data_type: Any) -> None:
+        self._nulls = xxh3_128()
+        self._lengths = xxh3_128()
+        self._values = xxh3_128()
+        self._is_boolean = pat.is_boolean(data_type)
+        self._value_bytes = data_type.bit_width // 8 if _has_fixed_width(data_type) else 0
+        self._offset_type: Any = None
+        if pat.is_string(data_type) or pat.is_binary(data_type):
+            self._offset_type = np.dtype(np.int32)
+        elif pat.is_large_string(data_type) or pat.is_large_binary(data_type):
+            self._offset_type = np.dtype(np.int64)
+
+    def digest(self) -> bytes:
+        return self._nulls.digest() + self._lengths.digest() + self._values.digest()
+
+    def add(self, column: Any, first_row: int) -> None:
+        """Hash an array that starts at position ``first_row`` of the stream."""
+        is_flat = self._value_bytes or self._offset_type or self._is_boolean
+        if not is_flat:
             self._values.update(pa.RecordBatch.from_arrays([column], ["column"]).serialize())
             return
-        validity, first, *rest = column.buffers()
-        start, rows = column.offset, len(column)
+        validity, *buffers = column.buffers()
+        start = column.offset
+        rows = len(column)
         if column.null_count:
-            nulls: Any = np.flatnonzero(_bits(validity, start, rows) == 0) + position
-            self._nulls.update(nulls)
+            null_rows: Any = np.flatnonzero(_unpack_bits(validity, start, rows) == 0) + first_row
+            self._nulls.update(null_rows)
         if self._is_boolean:
-            self._values.update(_bits(first, start, rows))
-        elif self._width:
-            self._values.update(first.slice(start * self._width, rows * self._width))
+            self._values.update(_unpack_bits(buffers[0], start, rows))
+        elif width := self._value_bytes:
+            self._values.update(buffers[0].slice(start * width, rows * width))
         else:
-            ends = np.frombuffer(first, self._offsets, rows + 1, start * self._offsets.itemsize)
-            self._lengths.update(ends[1:] - ends[:-1])
-            if ends[-1] > ends[0]:
-                self._values.update(rest[0].slice(int(ends[0]), int(ends[-1] - ends[0])))
+            offset_buffer, data = buffers
+            first_byte = start * self._offset_type.itemsize
+            offsets = np.frombuffer(offset_buffer, self._offset_type, rows + 1, first_byte)
+            self._lengths.update(offsets[1:] - offsets[:-1])
+            if offsets[-1] > offsets[0]:
+                self._values.update(data.slice(int(offsets[0]), int(offsets[-1] - offsets[0])))
 
 
-def _bits(buffer: Any, start: int, count: int) -> Any:
-    data = np.frombuffer(buffer, np.uint8)[start // 8 : (start + count + 7) // 8]
-    return np.unpackbits(data, bitorder="little")[start % 8 : start % 8 + count]
+def _has_fixed_width(data_type: Any) -> bool:
+    return (
+        pat.is_primitive(data_type)
+        or pat.is_decimal(data_type)
+        or pat.is_fixed_size_binary(data_type)
+    )
+
+
+def _unpack_bits(bitmap: Any, start: int, count: int) -> Any:
+    """Return ``count`` bits of an Arrow bitmap from bit ``start``, as one byte each."""
+    first_byte, first_bit = divmod(start, 8)
+    end_byte = (start + count + 7) // 8
+    packed = np.frombuffer(bitmap, np.uint8)[first_byte:end_byte]
+    return np.unpackbits(packed, bitorder="little")[first_bit : first_bit + count]

@@ -1,4 +1,13 @@
-"""What a task does before its partition of a plan can run: mostly, write the files to scan."""
+"""Feeds: the inputs that a worker prepares before it executes a task's partition of a plan.
+
+DataFusion's Python API can stream rows into a serialized plan only from files. So the driver names
+files in the plan, and gives each task the feeds that create them:
+
+- ``Fetch`` writes the shuffled rows of an earlier stage as an Arrow file.
+- ``Convert`` does the same for an input that Laminar's own readers decode, such as CSV.
+- ``Link`` links to a local Parquet file, and ``downloads.Download`` copies a remote one.
+- ``VerifyKeys`` creates no file, but checks an input whose shuffle is omitted.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +42,8 @@ from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote
 
 COALESCED_BYTES: Final = 4 << 20
-"""DataFusion sorts each batch by itself and merges them all, so a sort of a large job's small
-pieces would take several times as long."""
+"""Fetched batches are concatenated up to this size. DataFusion sorts each batch by itself and
+merges them all, so a sort of a large job's small pieces would take several times as long."""
 
 
 @dataclass(slots=True)
@@ -45,7 +54,7 @@ class Links:
     _lock: Lock = field(default_factory=Lock)
 
     def add(self, path: Path, target: str) -> None:
-        """Create it, unless it exists."""
+        """Count a user of the link at ``path``, and create the link for the first user."""
         with self._lock:
             if path not in self._users:
                 path.parent.mkdir(parents=True, exist_ok=True)
@@ -53,52 +62,67 @@ class Links:
             self._users[path] += 1
 
     def remove(self, path: Path) -> None:
-        """After its last user, also delete the folders that are then empty."""
+        """Remove a user of the link at ``path``, and delete the link after the last user."""
         with self._lock:
             self._users[path] -= 1
-            if not self._users[path]:
+            if self._users[path] == 0:
                 del self._users[path]
                 path.unlink()
-                for folder in path.parents:
-                    if (
-                        any(other.is_relative_to(folder) for other in self._users)
-                        or folder.name == "tables"
-                    ):
-                        break
-                    folder.rmdir()
+                self._remove_empty_parents(path)
+
+    def _remove_empty_parents(self, path: Path) -> None:
+        for folder in path.parents:
+            has_links = any(link.is_relative_to(folder) for link in self._users)
+            if has_links or folder.name == "tables":
+                break
+            folder.rmdir()
 
 
-class Place(NamedTuple):
-    """Where feeds write. ``kept`` undoes that."""
+class Workspace(NamedTuple):
+    """The place where feeds create their files, and the attempt for which they do so."""
 
     attempt: Attempt
     engine: Engine
     links: Links
     prefix: str
-    kept: ExitStack
+    """The prefix of the file names of the loaded plan."""
+    cleanup: ExitStack
+    """Deletes the files when the task ends or, for broadcasts, when the plan is closed."""
 
     def new_file(self, name: str) -> Path:
-        """The path of a file that a plan names."""
+        """Return the path for a file that the plan names, and schedule its deletion."""
         path = self.engine.folder / f"{self.prefix}{name}"
-        self.kept.callback(path.unlink, missing_ok=True)
+        self.cleanup.callback(path.unlink, missing_ok=True)
         return path
 
 
 class Feed(Protocol):
-    """It is made on the driver."""
+    """An input that a worker prepares before a task runs, such as a file of fetched rows."""
 
-    def prepare(self, place: Place) -> None:
-        """Raises a :class:`~laminar.errors.LaminarError`."""
+    def prepare(self, workspace: Workspace) -> None:
+        """Make the input ready to be scanned. Raises a :class:`~laminar.errors.LaminarError`."""
 
 
-def _coalesced(batches: Iterable[pa.RecordBatch], size_bytes: int) -> Iterator[pa.RecordBatch]:
+def _resize_batches(batches: Iterable[pa.RecordBatch], size_bytes: int) -> Iterator[pa.RecordBatch]:
+    """Concatenate small batches, and split those that are much larger than ``size_bytes``."""
     batches = iter(batches)
-    if (first := next(batches, None)) is not None:
-        yield from joined(sized(chain([first], batches)), Concatenator(first.schema), size_bytes)
+    first = next(batches, None)
+    if first is None:
+        return
+    sized_batches = sized(chain([first], batches))
+    coalesced_bytes = min(size_bytes, COALESCED_BYTES)
+    for batch in joined(sized_batches, Concatenator(first.schema), coalesced_bytes):
+        yield from divided(batch, size_bytes)
+
+
+def _split_into_rows(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    for batch in batches:
+        for row in range(len(batch)):
+            yield batch.slice(row, 1)
 
 
 @lru_cache(64)
-def _unpickled(pickled: bytes) -> pa.Schema:
+def _unpickle_schema(pickled: bytes) -> pa.Schema:
     schema: pa.Schema = pickle.loads(pickled)
     return schema
 
@@ -110,27 +134,30 @@ class Piece(NamedTuple):
     parts: int
 
     def of(self, rows: int) -> range:
-        """The positions of this piece among ``rows``."""
-        return range(rows * self.number // self.parts, rows * (self.number + 1) // self.parts)
+        """The positions of this piece's rows in a partition of ``rows`` rows."""
+        start = rows * self.number // self.parts
+        stop = rows * (self.number + 1) // self.parts
+        return range(start, stop)
 
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """Rows of an earlier stage: as many of their first columns as ``schema`` has."""
+    """A feed that fetches rows of an earlier stage into the Arrow file ``name``."""
 
     name: str
     source: Input
     partitions: range | None
     pickled_schema: bytes
-    """Pickled once for all tasks: a schema takes longer to pickle than the rest of a task."""
+    """The schema, pickled once for all tasks: that takes longer than for the rest of a task."""
     batch_bytes: int
-    """0 for a batch per row."""
+    """The size of the file's batches, or 0 to give each row a batch of its own."""
     piece: Piece | None = None
+    """The task's share of an oversized partition; None reads all rows."""
 
     @property
     def schema(self) -> pa.Schema:
-        """The columns that the plan reads."""
-        return _unpickled(self.pickled_schema)
+        """The columns that the plan reads, which are the first ones of the fetched rows."""
+        return _unpickle_schema(self.pickled_schema)
 
     @property
     def portion(self) -> Portion:
@@ -138,80 +165,88 @@ class Fetch:
         return Portion(self.source, self.partitions)
 
     def batches(self, attempt: Attempt) -> Iterator[pa.RecordBatch]:
-        """In the types of a shuffle."""
+        """Fetch the rows, which still have the types in which they were shuffled."""
         columns = list(range(len(self.schema)))
         outputs = attempt.outputs(self.portion)
-        rows = self.piece.of(sum(output.rows for output in outputs)) if self.piece else ALL_ROWS
+        rows = ALL_ROWS
+        if self.piece is not None:
+            rows = self.piece.of(sum(output.rows for output in outputs))
         for batch in attempt.read(outputs, rows=rows):
             yield batch.select(columns)
 
-    def prepare(self, place: Place) -> None:
-        batches = self.batches(place.attempt)
+    def prepare(self, workspace: Workspace) -> None:
+        batches = self.batches(workspace.attempt)
         if self.batch_bytes:
-            batches = _coalesced(batches, min(self.batch_bytes, COALESCED_BYTES))
-            pieces = (piece for batch in batches for piece in divided(batch, self.batch_bytes))
+            batches = _resize_batches(batches, self.batch_bytes)
         else:
-            pieces = (batch.slice(row, 1) for batch in batches for row in range(len(batch)))
-        rows = (with_types(piece, self.schema) for piece in pieces)
-        write_arrow(place.new_file(self.name), self.schema, rows)
+            batches = _split_into_rows(batches)
+        typed_batches = (with_types(batch, self.schema) for batch in batches)
+        write_arrow(workspace.new_file(self.name), self.schema, typed_batches)
 
 
 @dataclass(frozen=True, slots=True)
 class Convert:
-    """Rows that Laminar's readers take from the splits of ``table``."""
+    """A feed that reads the splits of ``table`` with Laminar's readers into an Arrow file."""
 
     name: str
     table: Table
     columns: tuple[str, ...]
     rows: int | None = None
-    """So many are enough."""
+    """Stop after this many rows; None reads all."""
 
     @property
     def reads_ahead(self) -> bool:
-        """Whether it needs all rows of remote files."""
-        return self.rows is None and any(
-            is_remote(split.source) for split in self.table.plan.splits
-        )
+        """Whether the feed needs all rows of remote files, which can then be downloaded early."""
+        if self.rows is not None:
+            return False
+        return any(is_remote(split.source) for split in self.table.plan.splits)
 
     def start(self, attempt: Attempt) -> ReadAhead:
-        """Start its downloads, unless they are running."""
+        """Start to download the splits, unless that is under way."""
         return attempt.started(self.name, lambda: closing(self.table.read_ahead(self.columns)))
 
-    def prepare(self, place: Place) -> None:
-        path, splits = place.new_file(self.name), self.table.plan.splits
-        ahead = self.start(place.attempt) if self.reads_ahead else None
+    def prepare(self, workspace: Workspace) -> None:
+        attempt = workspace.attempt
+        path = workspace.new_file(self.name)
+        splits = self.table.plan.splits
+        read_ahead = self.start(attempt) if self.reads_ahead else None
         self.table.convert(
-            place.engine, splits, self.columns, path, place.attempt.checked, self.rows, ahead
+            workspace.engine, splits, self.columns, path, attempt.checked, self.rows, read_ahead
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A local Parquet file that DataFusion scans."""
+    """A feed that links ``path`` in the engine's store to the local Parquet file ``source``."""
 
     path: str
     source: str
     columns: tuple[str, ...]
-    """Those to verify if its pages have checksums, which DataFusion ignores."""
+    """The columns to verify if the file's pages have checksums, which DataFusion ignores."""
     offsets: range | None
+    """The byte range that the task scans, or None for the whole file."""
 
-    def prepare(self, place: Place) -> None:
-        path = place.engine.folder / self.path
-        place.links.add(path, os.path.abspath(source := local_path(self.source) or self.source))
-        place.kept.callback(place.links.remove, path)
+    def prepare(self, workspace: Workspace) -> None:
+        link = workspace.engine.folder / self.path
+        source = local_path(self.source) or self.source
+        workspace.links.add(link, os.path.abspath(source))
+        workspace.cleanup.callback(workspace.links.remove, link)
         checksums.verify(source, self.columns, self.offsets)
 
 
 @dataclass(frozen=True, slots=True)
 class VerifyKeys:
-    """Checks that the rows of ``table`` are in the files of their partitions."""
+    """A feed that checks that each row of ``table`` is in a file of its key's partition."""
 
     table: Table
     by: tuple[str, ...]
     partitions: int
 
-    def prepare(self, place: Place) -> None:
-        table, by = self.table, HashPartitioner(self.by, ["all"], self.partitions)
-        keys = verified_keys(table.name, table.spec, table.plan.layout, table.plan.splits, by)
-        for _ in place.attempt.checked(keys):
-            pass
+    def prepare(self, workspace: Workspace) -> None:
+        table = self.table
+        partitioner = HashPartitioner(self.by, ["all"], self.partitions)
+        keys = verified_keys(
+            table.name, table.spec, table.plan.layout, table.plan.splits, partitioner
+        )
+        for _ in workspace.attempt.checked(keys):
+            pass  # reading a misplaced key raises

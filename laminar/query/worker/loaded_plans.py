@@ -1,4 +1,4 @@
-"""The plans that a worker has loaded. The tasks of a stage share one, and so its broadcast tables.
+"""A worker's cache of deserialized plans, through which tasks share broadcast hash tables.
 
 Invariant: no partition of a loaded plan runs twice, since operators keep state. A plan is shared
 only by tasks that read the same rows as its broadcasts.
@@ -14,54 +14,62 @@ from itertools import count
 from threading import Condition, Lock
 from typing import Any, Final, NamedTuple
 
-WAIT_S: Final = 0.1
+CANCELLATION_POLL_S: Final = 0.1
 
 
-class Need(NamedTuple):
-    """The plan that a task runs. Tasks with equal ones can share it."""
+class PlanRequest(NamedTuple):
+    """Identifies the plan that a task runs. Tasks with equal requests can share a loaded plan."""
 
     key: Hashable
     stage: int
     broadcast_bytes: int
     only_scans: bool
-    """Whether it reads no shuffled rows, which could need all the memory."""
+    """Whether the task reads no shuffled rows, which could need all the memory."""
 
 
 @dataclass(slots=True, eq=False)
-class Loaded:
-    """The first task loads ``plan`` while it holds ``lock``."""
+class LoadedPlan:
+    """An entry of the cache. The first task loads ``plan`` while it holds ``lock``."""
 
-    need: Need
+    request: PlanRequest
     prefix: str
-    """Starts the names of its files."""
+    """The prefix of the names of the plan's input files."""
     plan: Any = None
-    kept: ExitStack = field(default_factory=ExitStack)
+    cleanup: ExitStack = field(default_factory=ExitStack)
+    """Deletes the files of the plan's broadcasts."""
     lock: Lock = field(default_factory=Lock)
-    started: set[int] = field(default_factory=set)
+    started_partitions: set[int] = field(default_factory=set)
     users: int = 0
     has_failed: bool = False
     scan_ns: int = 0
     spilled_bytes: int = 0
+    """The scan time and the spills that tasks have reported so far."""
+
+    def can_run(self, partition: int) -> bool:
+        """Whether a task can still execute this partition of the plan."""
+        return not self.has_failed and partition not in self.started_partitions
 
 
 class LoadedPlans:
-    """The broadcasts of all plans in use take at most ``broadcast_bytes``, unless one plan's do."""
+    """Plans whose broadcasts together fit in ``broadcast_bytes``. A single plan may exceed that."""
 
     def __init__(self, broadcast_bytes: int) -> None:
         self._bytes_max = broadcast_bytes
-        self._plans: list[Loaded] = []
+        self._plans: list[LoadedPlan] = []
         self._changed = Condition()
         self._numbers = count()
 
     @contextmanager
-    def using(self, need: Need, partition: int, check: Callable[[], None]) -> Iterator[Loaded]:
-        """Wait until there is room for the plan; ``check`` raises if that is of no more use."""
+    def acquire(
+        self, request: PlanRequest, partition: int, check_cancelled: Callable[[], None]
+    ) -> Iterator[LoadedPlan]:
+        """Reserve a partition of a plan, waiting for memory unless ``check_cancelled`` raises."""
         with self._changed:
-            while (loaded := self._find(need, partition)) is None:
-                check()
-                self._changed.wait(WAIT_S)
+            while (loaded := self._find_or_add(request, partition)) is None:
+                check_cancelled()
+                self._changed.wait(CANCELLATION_POLL_S)
             loaded.users += 1
-            loaded.started.add(partition)
+            loaded.started_partitions.add(partition)
         try:
             yield loaded
         except BaseException:
@@ -72,28 +80,33 @@ class LoadedPlans:
                 loaded.users -= 1
                 self._changed.notify_all()
 
-    def _find(self, need: Need, partition: int) -> Loaded | None:
+    def _find_or_add(self, request: PlanRequest, partition: int) -> LoadedPlan | None:
+        """Return an entry for the request, or None if the plans in use leave no memory for one."""
         for loaded in self._plans:
-            if loaded.need == need and not loaded.has_failed and partition not in loaded.started:
+            if loaded.request == request and loaded.can_run(partition):
                 return loaded
-        self.close_idle(need.stage)  # after a rerun of this stage, a later one continues
-        if not (need.only_scans and self._has_room(need.broadcast_bytes)):
+        # Plans of later stages stay if possible: those stages continue after a rerun of this one.
+        self.close_idle(request.stage)
+        can_keep_later_plans = request.only_scans and self._has_room(request.broadcast_bytes)
+        if not can_keep_later_plans:
             self.close_idle()
-        if not self._has_room(need.broadcast_bytes):
+        if not self._has_room(request.broadcast_bytes):
             return None
-        self._plans.append(Loaded(need, f"input-{next(self._numbers)}-"))
-        return self._plans[-1]
+        loaded = LoadedPlan(request, prefix=f"input-{next(self._numbers)}-")
+        self._plans.append(loaded)
+        return loaded
 
-    def _has_room(self, size: int) -> bool:
-        held = sum(loaded.need.broadcast_bytes for loaded in self._plans)
-        return not (held and size) or held + size <= self._bytes_max
+    def _has_room(self, size_bytes: int) -> bool:
+        used_bytes = sum(loaded.request.broadcast_bytes for loaded in self._plans)
+        if used_bytes == 0 or size_bytes == 0:
+            return True
+        return used_bytes + size_bytes <= self._bytes_max
 
     def close_idle(self, last_stage: float = math.inf) -> None:
-        """Free the plans up to that stage that no task uses."""
+        """Free the plans that no task uses, apart from those of stages after ``last_stage``."""
         with self._changed:
-            for loaded in [
-                it for it in self._plans if not it.users and it.need.stage <= last_stage
-            ]:
-                self._plans.remove(loaded)
-                loaded.plan = None
-                loaded.kept.close()
+            for loaded in self._plans.copy():
+                if loaded.users == 0 and loaded.request.stage <= last_stage:
+                    self._plans.remove(loaded)
+                    loaded.plan = None
+                    loaded.cleanup.close()

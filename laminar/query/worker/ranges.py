@@ -1,4 +1,7 @@
-"""Divides rows into ranges of their sort key, in DataFusion's order, from samples of them.
+"""Range partitioning for ``ORDER BY``, in DataFusion's sort order.
+
+Each task samples its sort keys with a ``Sampler``. The driver combines the samples into ``Ranges``,
+by which the tasks of the next stage partition the rows.
 
 Invariant: a row that sorts before another is never in a later range. That holds for any boundaries,
 so a sample decides only how even the ranges are.
@@ -21,7 +24,7 @@ from laminar.partition.range_partitioner import Nulls, Order, RangePartitioner, 
 from laminar.query.plan.operators import SortKey
 
 SAMPLE_ROWS: Final = 512
-"""A task keeps between one and two times as many."""
+"""The sample of a task has between one and two times this many rows."""
 
 SAMPLE_ROWS_MIN: Final = 32
 ALL_SAMPLES_ROWS: Final = 1 << 21
@@ -31,63 +34,67 @@ SAMPLED_TEXT_BYTES_MAX: Final = 1024
 
 
 def sample_rows(tasks: int) -> int:
-    """The size of the sample of each of ``tasks``."""
+    """The sample size per task, in a stage with this many tasks."""
     return max(SAMPLE_ROWS_MIN, min(SAMPLE_ROWS, ALL_SAMPLES_ROWS // tasks))
 
 
 class Sampler:
-    """Keeps the keys of every ``stride``-th row that passes through :meth:`of`."""
+    """Keeps the sort key of every n-th row. That stride doubles whenever the sample is full."""
 
     def __init__(self, order: Sequence[SortKey], rows: int = SAMPLE_ROWS) -> None:
-        self._rows = rows
-        self._order, self._stride, self._position = order, 1, 0
-        self._kept: list[pa.RecordBatch] = []
+        self._key_columns = [key.position for key in order]
+        self._rows_max = 2 * rows
+        self._stride = 1
+        self._rows_seen = 0
+        self._sample: list[pa.RecordBatch] = []
 
-    def of(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """``batches``."""
+    def observe(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Sample each batch and yield it unchanged."""
         for batch in batches:
-            while self._position + len(batch) > 2 * self._rows * self._stride:
+            while self._rows_seen + len(batch) > self._rows_max * self._stride:
                 self._stride *= 2
-                self._kept = [_every(2, self._kept)] if self._kept else []
-            rows = np.arange(-self._position % self._stride, len(batch), self._stride)
+                if self._sample:
+                    self._sample = [_concatenate(self._sample, step=2)]
+            first_row = -self._rows_seen % self._stride
+            rows = np.arange(first_row, len(batch), self._stride)
             if len(rows):
-                keys = batch.select([key.position for key in self._order])
-                self._kept.append(_shortened(gather_rows(keys, rows)))
-            self._position += len(batch)
+                keys = batch.select(self._key_columns)
+                self._sample.append(_truncate_text(gather_rows(keys, rows)))
+            self._rows_seen += len(batch)
             yield batch
 
     @property
     def value(self) -> tuple[int, bytes]:
-        """The stride, and the sample as an Arrow IPC stream; empty without rows."""
-        return self._stride, _encoded(_every(1, self._kept)) if self._kept else b""
+        """The stride, and the sample as an Arrow IPC stream, which has no bytes without rows."""
+        if not self._sample:
+            return self._stride, b""
+        return self._stride, _to_ipc(_concatenate(self._sample))
 
 
 @dataclass(frozen=True)
 class Ranges:
-    """``boundaries`` are the first keys of all ranges but the first."""
+    """Consecutive ranges of a sort key."""
 
     order: tuple[SortKey, ...]
     boundaries: pa.Table
+    """The first key of each range but the first."""
 
     @classmethod
-    def of(
+    def from_samples(
         cls, order: Sequence[SortKey], samples: Sequence[tuple[int, bytes]], count: int
     ) -> Ranges:
-        """``samples`` are values of :class:`Sampler`, at least one of which has rows."""
-        widest = max(stride for stride, _ in samples)
-        sample = [
-            _every(widest // stride, list(pa.ipc.open_stream(data)))
-            for stride, data in samples
-            if data
-        ]
-        keys = tuple(key._replace(position=n) for n, key in enumerate(order))
-        whole = _every(1, sample)
-        for used in dict.fromkeys([1, len(keys)]):  # one key is faster to compare, if it suffices
-            comparable, (by, nulls) = _comparable(whole, keys[:used]), _directions(keys[:used])
-            found = RangePartitioner.from_sample([comparable], by, range_names(count), nulls=nulls)
-            if np.bincount(found.indices(comparable)).max() <= 2 * len(whole) / count:
+        """Choose ``count`` even ranges from values of :class:`Sampler`; at least one has rows."""
+        sample = _combine_samples(samples)
+        sample_order = [key._replace(position=index) for index, key in enumerate(order)]
+        # The first key alone is faster to compare, so all keys are used only if it is skewed.
+        for key_count in sorted({1, len(order)}):
+            keys = _comparable_keys(sample, sample_order[:key_count])
+            by, nulls = _partitioner_order(sample_order[:key_count])
+            partitioner = RangePartitioner.from_sample([keys], by, range_names(count), nulls=nulls)
+            largest_range_rows = np.bincount(partitioner.indices(keys)).max()
+            if largest_range_rows <= 2 * len(sample) / count:
                 break
-        return cls(tuple(order[:used]), found.boundaries)
+        return cls(tuple(order[:key_count]), partitioner.boundaries)
 
     @property
     def count(self) -> int:
@@ -95,17 +102,32 @@ class Ranges:
         return len(self.boundaries) + 1
 
     def numbers(self, batch: pa.RecordBatch) -> Any:
-        """The range of each row."""
-        return self._partitioner.indices(_comparable(batch, self.order))
+        """The number of the range of each row, as a NumPy array."""
+        return self._partitioner.indices(_comparable_keys(batch, self.order))
 
     @cached_property
     def _partitioner(self) -> RangePartitioner:
-        by, nulls = _directions(self.order)
+        by, nulls = _partitioner_order(self.order)
         return RangePartitioner(by, range_names(self.count), self.boundaries, nulls=nulls)
 
 
-def _directions(order: Sequence[SortKey]) -> tuple[dict[str, Order], Nulls]:
-    """A partitioner has one place for nulls, so a key with the other gets a flag before it."""
+def _combine_samples(samples: Sequence[tuple[int, bytes]]) -> pa.RecordBatch:
+    """Thin all samples to the largest stride, so that every row has the same weight."""
+    largest_stride = max(stride for stride, _ in samples)
+    thinned = []
+    for stride, data in samples:
+        if data:
+            batches = list(pa.ipc.open_stream(data))
+            thinned.append(_concatenate(batches, step=largest_stride // stride))
+    return _concatenate(thinned)
+
+
+def _partitioner_order(order: Sequence[SortKey]) -> tuple[dict[str, Order], Nulls]:
+    """Express a sort order as the arguments ``by`` and ``nulls`` of a ``RangePartitioner``.
+
+    A partitioner puts the nulls of all columns at the same end. A key that needs them at the other
+    end is therefore preceded by an "is null" column.
+    """
     by: dict[str, Order] = {}
     for number, key in enumerate(order):
         if key.nulls_first != order[0].nulls_first:
@@ -114,42 +136,50 @@ def _directions(order: Sequence[SortKey]) -> tuple[dict[str, Order], Nulls]:
     return by, "at_start" if order[0].nulls_first else "at_end"
 
 
-def _comparable(batch: pa.RecordBatch, order: Sequence[SortKey]) -> pa.RecordBatch:
+def _comparable_keys(batch: pa.RecordBatch, order: Sequence[SortKey]) -> pa.RecordBatch:
+    """Compute the columns that :func:`_partitioner_order` names."""
     columns: dict[str, Any] = {}
     for number, key in enumerate(order):
         column = batch.column(key.position)
         if key.nulls_first != order[0].nulls_first:
             columns[f"{number} is null"] = column.is_null()
-        columns[str(number)] = _total_order(column) if pat.is_floating(column.type) else column
+        if pat.is_floating(column.type):
+            column = _total_order(column)
+        columns[str(number)] = column
     return pa.RecordBatch.from_arrays(list(columns.values()), list(columns))
 
 
 def _total_order(floats: Any) -> Any:
-    """Integers in the order of IEEE 754's totalOrder, by which DataFusion sorts."""
+    """Map floats to integers in IEEE 754's totalOrder, by which DataFusion sorts."""
     width = floats.type.byte_width
-    bits = np.frombuffer(floats.buffers()[1], f"i{width}", floats.offset + len(floats))
-    keys = array_of(bits ^ ((bits >> (8 * width - 1)) & np.iinfo(bits.dtype).max))
-    buffers = [floats.buffers()[0], keys.buffers()[1]]
+    validity, data = floats.buffers()
+    bits = np.frombuffer(data, f"i{width}", floats.offset + len(floats))
+    sign_bit = 8 * width - 1
+    magnitude_mask = np.iinfo(bits.dtype).max
+    # Invert the magnitude of negative values, for which the shift gives all ones.
+    keys = array_of(bits ^ ((bits >> sign_bit) & magnitude_mask))
+    buffers = [validity, keys.buffers()[1]]
     return pa.Array.from_buffers(keys.type, len(floats), buffers, offset=floats.offset)
 
 
-def _shortened(keys: pa.RecordBatch) -> pa.RecordBatch:
-    """Any value serves as a boundary, so a long text can be cut."""
+def _truncate_text(keys: pa.RecordBatch) -> pa.RecordBatch:
+    """Cut long text and binary values of a sample. That is safe: any value can be a boundary."""
     columns: list[Any] = keys.columns
     for index, column in enumerate(columns):
         if pat.is_string(column.type) or pat.is_large_string(column.type):
             columns[index] = pc.utf8_slice_codeunits(column, 0, SAMPLED_TEXT_BYTES_MAX)
         elif pat.is_binary(column.type) or pat.is_large_binary(column.type):
             columns[index] = pc.binary_slice(column, 0, SAMPLED_TEXT_BYTES_MAX)
-    return pa.RecordBatch.from_arrays(columns, [str(n) for n in range(len(columns))])
+    return pa.RecordBatch.from_arrays(columns, [str(index) for index in range(len(columns))])
 
 
-def _every(step: int, batches: Sequence[pa.RecordBatch]) -> pa.RecordBatch:
-    whole = pa.concat_batches(batches)  # type: ignore[attr-defined]
-    return gather_rows(whole, np.arange(0, len(whole), step))
+def _concatenate(batches: Sequence[pa.RecordBatch], step: int = 1) -> pa.RecordBatch:
+    """Copy every ``step``-th row of the batches into one batch."""
+    combined = pa.concat_batches(batches)  # type: ignore[attr-defined]
+    return gather_rows(combined, np.arange(0, len(combined), step))
 
 
-def _encoded(batch: pa.RecordBatch) -> bytes:
+def _to_ipc(batch: pa.RecordBatch) -> bytes:
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batch.schema) as stream:
         stream.write_batch(batch)

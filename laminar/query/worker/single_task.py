@@ -1,4 +1,4 @@
-"""Plans and runs a whole script in one task."""
+"""Plans and runs a whole query in one task, if its plan cannot be cut into stages."""
 
 from __future__ import annotations
 
@@ -10,39 +10,46 @@ import pyarrow as pa
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.query.engine import Engine, with_types
-from laminar.query.inputs.tables import register_shared
+from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.job import QueryPlan
 
 
 def run_script(engine: Engine, plan: QueryPlan) -> Iterator[pa.RecordBatch]:
-    """The result of the query."""
+    """Register the inputs, run the shared queries, and return the batches of the result."""
     # Parquet's statistics omit NaN, and there is no serialized plan to remove them from.
     engine.context.sql("set datafusion.execution.collect_statistics = false")
     for table in plan.tables.values():
-        if table.is_plain:
-            table.link(engine)
-        table.register(engine, [table.plan.splits])
-        for split in table.files if table.is_plain else ():
-            checksums.verify(local_path(split.source) or split.source, table.schema.names)
-    for view in () if plan.logical else plan.script.views:
-        engine.create_view(view)
-    for number in range(len(plan.script.shared)):
-        frame = _frame(engine, plan, number)
+        _register_table(engine, table)
+    if not plan.logical:  # logical plans already contain the views
+        for view in plan.script.views:
+            engine.create_view(view)
+    shared_count = len(plan.script.shared)
+    for number in range(shared_count):
+        frame = _data_frame(engine, plan, number)
         schema = engine.result_schema(frame)
-        register_shared(
-            engine, number, schema, [(with_types(it, schema) for it in _batches(frame))]
-        )
-    return _batches(_frame(engine, plan, len(plan.script.shared)))
+        batches = (with_types(batch, schema) for batch in _execute(frame))
+        register_shared(engine, number, schema, [batches])
+    return _execute(_data_frame(engine, plan, shared_count))
 
 
-def _frame(engine: Engine, plan: QueryPlan, number: int) -> Any:
+def _register_table(engine: Engine, table: Table) -> None:
+    if table.is_plain:
+        table.link(engine)
+    table.register(engine, [table.plan.splits])
+    if table.is_plain:  # DataFusion scans the files, and ignores their checksums
+        for split in table.files:
+            checksums.verify(local_path(split.source) or split.source, table.schema.names)
+
+
+def _data_frame(engine: Engine, plan: QueryPlan, number: int) -> Any:
+    """The data frame for one of the script's queries, from its logical plan or else its text."""
     from datafusion import LogicalPlan
 
     if not plan.logical:
-        return engine.query([*plan.script.shared, plan.script.text][number])
+        return engine.query(plan.script.queries[number])
     logical = LogicalPlan.from_bytes(engine.context, plan.logical[number])
     return engine.context.create_dataframe_from_logical_plan(logical)
 
 
-def _batches(frame: Any) -> Iterator[pa.RecordBatch]:
+def _execute(frame: Any) -> Iterator[pa.RecordBatch]:
     return (batch.to_pyarrow() for batch in frame.execute_stream())

@@ -1,8 +1,13 @@
-"""The task of a query: runs one partition of a stage's plan, and keeps or writes its rows."""
+"""Runs a task of a query, which is one partition of a stage's plan.
+
+The driver sends a ``StageWork`` for the stage, a ``BoundPlan`` for a run of tasks, and a ``Task``.
+The worker loads the plan unless an earlier task has done so, writes the task's input files
+(``feeds``), has DataFusion execute the partition, and passes the batches to ``emission``.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -14,33 +19,24 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from laminar.arrow.codec import empty_batch
-from laminar.batch.exchange.shares import Portion
-from laminar.batch.output.publisher import Destination
-from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import Output
-from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.attempt import Attempt, Resources
 from laminar.batch.worker.calls import is_raised_by_user, raised_by_user
-from laminar.batch.worker.results import durable_output, write_files, write_stream
+from laminar.batch.worker.results import durable_output
 from laminar.errors import QueryError
-from laminar.io.memory_budget import divide
 from laminar.query.engine import Engine, engine_errors, with_types
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import properties, scans
-from laminar.query.plan.operators import Operator, Plan, Read, SortKey
+from laminar.query.plan.operators import Operator, Plan, Read
 from laminar.query.script import Session
-from laminar.query.worker import bloom
-from laminar.query.worker.digest import Digest
 from laminar.query.worker.downloads import Download
-from laminar.query.worker.feeds import Convert, Feed, Fetch, Links, Place
+from laminar.query.worker.emission import Emission, write_result, write_shuffle_output
+from laminar.query.worker.feeds import Convert, Feed, Fetch, Links, Workspace
 from laminar.query.worker.freed_memory import ScanMemory
-from laminar.query.worker.loaded_plans import Loaded, LoadedPlans, Need
-from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
+from laminar.query.worker.loaded_plans import LoadedPlan, LoadedPlans, PlanRequest
 from laminar.query.worker.single_task import run_script
-from laminar.shuffle.retained.options import WriteHints
 from laminar.support.task_clock import in_phase
 
 
@@ -49,7 +45,7 @@ class BoundPlan(NamedTuple):
 
     plan: Plan
     shared: tuple[Feed, ...]
-    """What all its tasks need."""
+    """The inputs that all tasks of the plan need, which are its broadcasts."""
     broadcast_bytes: int
 
 
@@ -57,46 +53,25 @@ class Task(NamedTuple):
     """One partition of one of a stage's plans."""
 
     plan: int
+    """The index of the task's :class:`BoundPlan` among those of the stage."""
     partition: int | None
-    """None if the stage has no rows to read, or is the whole query."""
+    """The partition to execute; None if the stage has no rows to read, or is the whole query."""
     feeds: tuple[Feed, ...]
     size_bytes: int
 
     @property
     def downloads(self) -> list[Download | Convert]:
         """The feeds that read remote files."""
-        return [
-            feed
-            for feed in self.feeds
-            if isinstance(feed, Download) or (isinstance(feed, Convert) and feed.reads_ahead)
-        ]
-
-
-@dataclass(frozen=True, slots=True)
-class Emission:
-    """Where the rows of a stage go: to partitions by ``keys`` or ``ranges``, or else to one."""
-
-    schema: pa.Schema
-    keys: tuple[int, ...] = ()
-    partitions: int = 1
-    ranges: Ranges | None = None
-    sampled: tuple[SortKey, ...] = ()
-    """The key of which each task returns a sample."""
-    sample_rows: int = SAMPLE_ROWS
-    keeps_rows: bool = True
-    """Otherwise the sample is the only result."""
-    filters: tuple[Input, ...] = ()
-    """Bloom filters that the keys must pass."""
-    bloom_words: int = 0
-    """Unless 0, the output is a Bloom filter of the keys, with so many words per partition."""
-    destination: Destination | None = None
-    """For the last stage."""
-    hints: WriteHints = WriteHints()  # noqa: RUF009 - immutable
+        downloads: list[Download | Convert] = []
+        for feed in self.feeds:
+            if isinstance(feed, Download) or (isinstance(feed, Convert) and feed.reads_ahead):
+                downloads.append(feed)
+        return downloads
 
 
 @dataclass(frozen=True, slots=True)
 class StageWork:
-    """See :class:`~laminar.batch.worker.attempt.Work`."""
+    """The :class:`~laminar.batch.worker.attempt.Work` that runs each task of a stage."""
 
     name: str
     emission: Emission
@@ -104,175 +79,168 @@ class StageWork:
     batch_rows: int
     time_zone: str | None
     whole: QueryPlan | None = None
-    """For a query that one task plans and runs."""
+    """The whole query, if it cannot be distributed, so that one task plans and runs it."""
     calls_functions: bool = False
 
     def prefetch(self, attempt: Attempt, task: Task) -> None:
-        """See :class:`~laminar.batch.worker.attempt.Prefetching`."""
-        for feed in task.downloads[:1]:  # the memory is for one at a time
-            feed.start(attempt)
+        """Start the first download of a queued task. There is memory for only one at a time."""
+        if downloads := task.downloads:
+            downloads[0].start(attempt)
 
     def run(self, attempt: Attempt, task: Task) -> Output:
-        """Raises :class:`~laminar.errors.QueryError` or another error of a job."""
+        """Run a task. Raises :class:`~laminar.errors.QueryError` or another error of a job."""
+        emission = self.emission
         spills: list[int] = []
-        with attempt.calling(), closing(self._rows(attempt, task, spills)) as rows:
-            output = self._emit(attempt, task, rows)
+        with attempt.calling(), closing(self._compute(attempt, task, spills)) as batches:
+            if emission.destination is None:
+                output = write_shuffle_output(attempt, emission, task.feeds, batches)
+            else:
+                files = write_result(
+                    attempt, emission.destination, emission.schema, self.memory, batches
+                )
+                output = durable_output(attempt, [files])
         return replace(output, spilled_bytes=sum(spills))
 
-    def _rows(self, attempt: Attempt, task: Task, spills: list[int]) -> Any:
-        schema = self.emission.schema
-        with _naming_task(attempt), ExitStack() as kept, engine_errors(self.name):
-            batches: Iterator[pa.RecordBatch] = iter(())
+    def _compute(
+        self, attempt: Attempt, task: Task, spills: list[int]
+    ) -> Generator[pa.RecordBatch, None, None]:
+        """Yield the task's non-empty batches. At the end, add its spilled bytes to ``spills``."""
+        with _name_task_in_user_errors(attempt), ExitStack() as cleanup, engine_errors(self.name):
             if self.whole is not None:
-                batches = self._whole_query(attempt, self.whole, kept)
-            elif isinstance(attempt.plan.plan, Read):  # it only moves rows
-                fetches = (feed for feed in task.feeds if isinstance(feed, Fetch))
+                batches = self._execute_whole_query(attempt, self.whole, cleanup)
+            elif isinstance(attempt.plan.plan, Read):  # the stage only moves rows
+                fetches = _fetches(task.feeds)
                 batches = chain.from_iterable(fetch.batches(attempt) for fetch in fetches)
             elif task.partition is not None:
-                batches = self._partition(attempt, task, task.partition, kept, spills)
+                batches = self._execute_partition(attempt, task, task.partition, cleanup, spills)
+            else:
+                return
             for batch in filter(len, batches):
-                attempt.check()  # a filter may drop all its rows
-                yield with_types(batch, schema)
+                attempt.check()  # a filter may drop all rows before they reach the writer
+                yield with_types(batch, self.emission.schema)
 
-    def _whole_query(self, attempt: Attempt, whole: QueryPlan, kept: ExitStack) -> Iterator[Any]:
-        folder = Path(kept.enter_context(TemporaryDirectory(dir=attempt.worker.folder())))
-        engine = Engine(folder, self.memory, self.memory.threads, self.batch_rows, whole.session)
-        engine.prepare_spilling()
-        return run_script(engine, whole)
-
-    def _partition(
-        self, attempt: Attempt, task: Task, partition: int, kept: ExitStack, spills: list[int]
+    def _execute_whole_query(
+        self, attempt: Attempt, query: QueryPlan, cleanup: ExitStack
     ) -> Iterator[pa.RecordBatch]:
-        state = attempt.worker.kept(
-            _WorkerState, partial(_WorkerState, attempt.worker, self.memory)
-        )
-        engine, bound = state.engine(self.batch_rows, self.time_zone), attempt.plan
+        folder = Path(cleanup.enter_context(TemporaryDirectory(dir=attempt.worker.folder())))
+        engine = Engine(folder, self.memory, self.memory.threads, self.batch_rows, query.session)
+        engine.prepare_spilling()
+        return run_script(engine, query)
+
+    def _execute_partition(
+        self, attempt: Attempt, task: Task, partition: int, cleanup: ExitStack, spills: list[int]
+    ) -> Iterator[pa.RecordBatch]:
+        create_state = partial(_WorkerState, attempt.worker, self.memory)
+        state = attempt.worker.kept(_WorkerState, create_state)
+        engine = state.engine(self.batch_rows, self.time_zone)
         if state.plans.close_idle not in attempt.job.on_end:
             attempt.job.on_end.append(state.plans.close_idle)
-        broadcasts = tuple(
-            attempt.inputs[feed.portion].digest for feed in bound.shared if isinstance(feed, Fetch)
-        )
-        # A top-k would drop rows in favour of those of another attempt, which may not count.
-        owner = attempt.number if properties.has_top_k(bound.plan) else None
-        key = attempt.job.number, task.plan, broadcasts, owner
-        only_scans = not any(isinstance(feed, Fetch) for feed in task.feeds)
-        need = Need(key, abs(attempt.task.stage), bound.broadcast_bytes, only_scans)
-        with in_phase("fetching"):  # it waits for the memory of its broadcast tables
-            loaded = kept.enter_context(state.plans.using(need, partition, attempt.check))
+
+        bound: BoundPlan = attempt.plan
+        request = _plan_request(attempt, task, bound)
+        with in_phase("fetching"):  # the task waits for memory for its broadcast tables
+            loaded = cleanup.enter_context(state.plans.acquire(request, partition, attempt.check))
         with in_phase("fetching" if bound.shared else "computing"), loaded.lock:
             if loaded.plan is None:
+                plan_space = Workspace(attempt, engine, state.links, loaded.prefix, loaded.cleanup)
                 for feed in bound.shared:
-                    feed.prepare(Place(attempt, engine, state.links, loaded.prefix, loaded.kept))
-                loaded.plan = engine.load(_encoded(bound.plan, engine, loaded.prefix))
+                    feed.prepare(plan_space)
+                loaded.plan = engine.load(_encode_plan(bound.plan, engine, loaded.prefix))
+
+        task_space = Workspace(attempt, engine, state.links, loaded.prefix, cleanup)
         for feed in task.feeds:
             with in_phase("fetching" if isinstance(feed, Fetch) else "reading"):
-                feed.prepare(Place(attempt, engine, state.links, loaded.prefix, kept))
-        kept.callback(lambda: spills.append(self._take_metrics(loaded, attempt)))
+                feed.prepare(task_space)
+        cleanup.callback(self._record_metrics, loaded, attempt, spills)
         return engine.execute(loaded.plan, partition)
 
-    def _take_metrics(self, loaded: Loaded, attempt: Attempt) -> int:
-        """Count the plan's scanning since the last call as reading; returns its new spills."""
+    def _record_metrics(self, loaded: LoadedPlan, attempt: Attempt, spills: list[int]) -> None:
+        """Charge an attempt with the spills and scan time of its plan since the last call."""
         with loaded.lock:
-            metrics = loaded.plan.collect_metrics()
-            spilled, scanned_ns = loaded.spilled_bytes, loaded.scan_ns
-            loaded.spilled_bytes = sum(values.spilled_bytes or 0 for _, values in metrics)
-            loaded.scan_ns = sum(
-                values.sum_by_name("time_elapsed_processing") or 0
-                for operator, values in metrics
-                if "file_type=parquet" in operator
-            )
+            spilled_bytes, scan_ns = plan_metrics(loaded.plan)
             if not self.calls_functions:  # DataFusion may call them within the scan
-                attempt.clock.count_as_reading((loaded.scan_ns - scanned_ns) / 1e9)
-            return loaded.spilled_bytes - spilled
+                attempt.clock.count_as_reading((scan_ns - loaded.scan_ns) / 1e9)
+            spills.append(spilled_bytes - loaded.spilled_bytes)
+            loaded.spilled_bytes = spilled_bytes
+            loaded.scan_ns = scan_ns
 
-    def _emit(self, attempt: Attempt, task: Task, rows: Iterator[pa.RecordBatch]) -> Output:
-        emission, placement = self.emission, dict[str, Any]()
-        if emission.destination is not None:
-            return durable_output(attempt, [self._write(attempt, emission.destination, rows)])
-        for source in emission.filters:
-            rows = bloom.passing(rows, emission.keys, _bloom_filter(attempt, source))
-        schema = emission.schema
-        if emission.bloom_words:
-            rows, schema = iter([_bloom_words(task, emission, rows)]), bloom.SCHEMA
-        elif emission.keys:
-            placement = {"by": emission.keys, "partitions": emission.partitions}
-        elif emission.ranges:
-            placement = {
-                "partition": emission.ranges.numbers,
-                "partitions": emission.ranges.count,
-            }
-        digest, sampler = Digest(schema), Sampler(emission.sampled, emission.sample_rows)
-        if not emission.keeps_rows:
-            count = sum(map(len, sampler.of(rows)))
-            return Output(count, value=sampler.value)
-        batches = digest.of(sampler.of(rows) if emission.sampled else rows)
-        handle = attempt.write(batches, emission.hints, schema=schema, **placement)
-        return Output(handle.rows, handle.size_bytes, handle, digest.value, value=sampler.value)
 
-    def _write(
-        self, attempt: Attempt, to: Destination, rows: Iterator[pa.RecordBatch]
-    ) -> TaskFiles:
-        """Only task 0 has a file without rows, so that the schema is always written."""
-        schema = self.emission.schema
-        if (first := next(rows, None if attempt.task.task else empty_batch(schema))) is None:
-            return TaskFiles()
-        if to.is_private:
-            return write_stream(attempt, to, schema, chain([first], rows))
-        budget = divide(self.memory.limit_bytes // (2 * self.memory.threads), 1)
-        return write_files(attempt, to, budget, attempt.task.task, chain([first], rows))()
+def plan_metrics(plan: Any) -> tuple[int, int]:
+    """The spilled bytes and the nanoseconds in Parquet scans of all tasks of a loaded plan."""
+    spilled_bytes = 0
+    scan_ns = 0
+    for operator, metrics in plan.collect_metrics():
+        spilled_bytes += metrics.spilled_bytes or 0
+        if "file_type=parquet" in operator:
+            scan_ns += metrics.sum_by_name("time_elapsed_processing") or 0
+    return spilled_bytes, scan_ns
 
 
 class _WorkerState:
-    """It outlives a query, because an engine has the footers of the files that it has scanned."""
+    """The engine and the loaded plans that the tasks of a worker share.
+
+    The state outlives a query, because an engine caches the footers of the files that it scans.
+    """
 
     def __init__(self, worker: Resources, memory: Memory) -> None:
-        self.links, self.plans = Links(), LoadedPlans(memory.broadcast_bytes)
-        self._memory, self._folder = memory, worker.folder()
-        self._engine: tuple[str | None, Engine] | None = None
+        self.links = Links()
+        self.plans = LoadedPlans(memory.broadcast_bytes)
+        self._memory = memory
+        self._folder = worker.folder()
+        self._engine: Engine | None = None
         self._lock = Lock()
         worker.memory_releases[ScanMemory] = ScanMemory(self._folder).release
 
     def engine(self, batch_rows: int, time_zone: str | None) -> Engine:
+        """Return the worker's engine, which is replaced when the time zone changes."""
         with self._lock:
-            if self._engine is None or self._engine[0] != time_zone:
-                memory, session = self._memory, Session(time_zone=time_zone)
+            if self._engine is None or self._engine.session.time_zone != time_zone:
+                memory = self._memory
+                session = Session(time_zone=time_zone)
                 engine = Engine(self._folder, memory, memory.threads, batch_rows, session)
                 engine.prepare_spilling()
-                self._engine = time_zone, engine
-            self._engine[1].set_batch_rows(batch_rows)
-            return self._engine[1]
+                self._engine = engine
+            self._engine.set_batch_rows(batch_rows)
+            return self._engine
 
 
-def _bloom_words(task: Task, emission: Emission, rows: Iterator[pa.RecordBatch]) -> pa.RecordBatch:
-    """The words of the filter for the partitions that ``task`` reads."""
-    [partitions] = (
-        feed.partitions for feed in task.feeds if isinstance(feed, Fetch) and feed.partitions
+class _PlanKey(NamedTuple):
+    """The values in which two tasks of a stage must agree to share a loaded plan."""
+
+    job: int
+    plan: int
+    broadcast_digests: tuple[bytes, ...]
+    sole_attempt: int | None
+    """The number of the attempt, if the plan must not be shared."""
+
+
+def _plan_request(attempt: Attempt, task: Task, bound: BoundPlan) -> PlanRequest:
+    digests = tuple(attempt.inputs[fetch.portion].digest for fetch in _fetches(bound.shared))
+    # A shared top-k would drop rows in favour of those of another attempt, which may be discarded.
+    sole_attempt = attempt.number if properties.has_top_k(bound.plan) else None
+    return PlanRequest(
+        key=_PlanKey(attempt.job.number, task.plan, digests, sole_attempt),
+        stage=abs(attempt.task.stage),  # the number is negated if the outputs will be merged
+        broadcast_bytes=bound.broadcast_bytes,
+        only_scans=not _fetches(task.feeds),
     )
-    words = emission.bloom_words
-    own = range(partitions.start * words, partitions.stop * words)
-    return bloom.filter_of(rows, emission.keys, emission.partitions * words, own)
 
 
-def _bloom_filter(attempt: Attempt, source: Input) -> Any:
-    """A worker keeps the filters of the stage that it has run last."""
-    words, stage = attempt.inputs[Portion(source)], attempt.task.stage
-    with attempt.job.lock:
-        if attempt.job.shared.get(_bloom_filter, (None,))[0] != stage:
-            attempt.job.shared[_bloom_filter] = stage, {}
-        known = attempt.job.shared[_bloom_filter][1]
-    if (key := (source, words.digest)) not in known:
-        known[key] = bloom.words_of(attempt.read(words.outputs))
-    return known[key]
+def _fetches(feeds: tuple[Feed, ...]) -> list[Fetch]:
+    return [feed for feed in feeds if isinstance(feed, Fetch)]
 
 
-def _encoded(plan: Plan, engine: Engine, prefix: str) -> bytes:
+def _encode_plan(plan: Plan, engine: Engine, prefix: str) -> bytes:
+    """Serialize a plan so that it scans the files that its feeds write under ``prefix``."""
+
     def with_paths(node: Plan) -> Operator:
         if isinstance(node, Read):
             paths = [prefix + name for name in node.files]
             return scans.arrow_scan(engine.encoded_schema(node.schema), paths)
         if not isinstance(node, Operator):
             raise TypeError("a stage cannot contain an exchange")
-        if node.kind in ops.FILE_SCANS and "/" not in scans.first_path(node):  # it is no link
+        # A path with a folder is a link to an input file, which all plans share.
+        if node.kind in ops.FILE_SCANS and "/" not in scans.first_path(node):
             return scans.with_prefix(node, prefix)
         return node.over(*map(with_paths, node.inputs))
 
@@ -280,7 +248,7 @@ def _encoded(plan: Plan, engine: Engine, prefix: str) -> bytes:
 
 
 @contextmanager
-def _naming_task(attempt: Attempt) -> Iterator[None]:
+def _name_task_in_user_errors(attempt: Attempt) -> Iterator[None]:
     try:
         yield
     except QueryError as error:
