@@ -322,7 +322,7 @@ def _add_advice(text: str) -> str:
 
 def _strip_internals(text: str) -> str:
     """Remove hints about DataFusion's settings, and the names of its components."""
-    text = re.sub(r",? or (?:disable|set) the datafusion\.\S+ configuration", "", text)
+    text = re.sub(r" or disable the datafusion\.\S+ configuration", "", text)
     prefixes = "|".join(_ERROR_PREFIXES)
     text = re.sub(rf"^(?:(?:{prefixes}): )+", "", text)
     return re.sub(r'^(?:Parser|Tokenizer)Error\("(.*)"\)$', r"\1", text, flags=re.DOTALL)
@@ -332,7 +332,7 @@ def _explain_exhaustion(reason: str) -> str:
     """Restate a lack of disk space or memory in terms of Laminar's options; keep other reasons."""
     if "No space left on device" in reason:
         return "the temporary folder is full: set --spill-dir to a larger disk, or add workers"
-    if "Resources exhausted" not in reason and "Not enough memory" not in reason:
+    if "Resources exhausted" not in reason:
         return reason
     operator = _exhausted_operator(reason)
     if "join" not in operator and "aggregation" not in operator:
@@ -345,7 +345,7 @@ def _explain_exhaustion(reason: str) -> str:
 
 def _exhausted_operator(reason: str) -> str:
     """Describe the operator whose memory reservation has failed."""
-    match = re.search(r"(?:for|from) (\w+)", reason)
+    match = re.search(r"for (\w+)", reason)
     if match is None:
         return "an operator"
     reservation = match[1]

@@ -30,7 +30,7 @@ _SUBJECT_PATTERNS: Final = (
     r"Cannot cast string ('.*') to",
     r"(?:expression|operation) .*? (<>|!=|<=|>=|\|\||[-+*/%<>=]|AND|OR) ",
     r"in (I?LIKE|CASE)\b",
-    r"\b(IN) list|(UNION|INTERSECT|EXCEPT)\b",
+    r"(UNION|INTERSECT|EXCEPT)\b",
     r"SQL type (\w+)",
 )
 _SIMILAR_OPERATOR: Final = {
@@ -112,8 +112,7 @@ def _subject_of(reason: str) -> str:
     """The normalized token that an error mentions, or empty text."""
     for pattern in _SUBJECT_PATTERNS:
         if match := re.search(pattern, reason):
-            captured = "".join(match.groups(default=""))  # only one group takes part in a match
-            return _normalize_token(captured)
+            return _normalize_token(match[1])
     return ""
 
 
