@@ -274,7 +274,8 @@ def _check_count(input_plan: InputPlan, outputs: Sequence[Output]) -> None:
     """A read checks that it gets all rows of the outputs."""
     if input_plan.plan.rows not in (None, read := sum(output.rows for output in outputs)):
         raise JobError(
-            f"row count mismatch in input {input_plan.name!r}: {input_plan.plan.rows:,} in the files, "
+            f"row count mismatch in input {input_plan.name!r}: "
+            f"{input_plan.plan.rows:,} in the files, "
             f"{read:,} read; nothing was published"
         )
 

@@ -28,7 +28,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Plan, Read
 from laminar.query.plan.protobuf import Message
 from laminar.query.script import Session
-from laminar.support.extras import install_command
+from laminar.support.extras import install_command, missing_extra
 
 MAJOR_VERSION: Final = 55
 """The plan format and the semantics of operators change between major versions."""
@@ -97,9 +97,7 @@ def check_version() -> None:
         found = metadata.version("datafusion")
         metadata.version("sqloxide")
     except metadata.PackageNotFoundError as error:
-        raise ConfigError(
-            f"SQL queries require DataFusion and sqloxide: {install_command('sql')}"
-        ) from error
+        raise missing_extra("SQL", "sql", error) from error
     if found.partition(".")[0] != str(MAJOR_VERSION):
         raise ConfigError(
             f"SQL queries require DataFusion {MAJOR_VERSION}, but {found} is installed: "
