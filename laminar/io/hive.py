@@ -21,7 +21,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import InputError
-from laminar.io.cast import cast
+from laminar.io.conversion.cast import cast
 from laminar.io.dialects.categories import wide_index
 from laminar.io.nested import storage
 from laminar.io.read.plan import Rules

@@ -23,7 +23,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.io.cast import cast
+from laminar.io.conversion.cast import cast
 from laminar.io.dialects.categories import wide_index
 from laminar.io.dialects.logical_types import name_of
 from laminar.io.nested import leaves

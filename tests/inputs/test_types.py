@@ -19,8 +19,8 @@ import laminar
 from laminar import flow
 from laminar.errors import InputError
 from laminar.flow.connectors.source_context import Outputs
-from laminar.io.cast import cast
-from laminar.io.exact import text_as
+from laminar.io.conversion.cast import cast
+from laminar.io.conversion.exact import text_as
 from laminar.io.read.text import csv_pieces
 from tests.inputs.readers import ALL, Stream
 from tests.io.read.generated import in_files, read_as_job

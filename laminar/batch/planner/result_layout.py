@@ -16,7 +16,7 @@ from laminar.batch.request.spec import JobSpec
 from laminar.errors import FunctionError, OutputError
 from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.commit.tables import as_stored, open_table
-from laminar.io.exact import may_fit
+from laminar.io.conversion.exact import may_fit
 from laminar.io.hive import check_folders
 from laminar.io.nested import leaves
 from laminar.io.read.plan import Layout

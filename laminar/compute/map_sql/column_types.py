@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
-from laminar.io.cast import cast
+from laminar.io.conversion.cast import cast
 from laminar.io.nested import Field, children, map_child_arrays, map_children, map_fields
 
 DECIMAL_DIGITS_MAX: Final = 38

@@ -9,8 +9,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from laminar.io import hive
-from laminar.io.cast import cast
-from laminar.io.exact import is_parsed, may_fit, text_as
+from laminar.io.conversion.cast import cast
+from laminar.io.conversion.exact import is_parsed, may_fit, text_as
 from laminar.io.nested import is_text, storage
 
 BATCH_ROWS: Final = 65_536

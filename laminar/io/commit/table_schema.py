@@ -8,10 +8,10 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.errors import OutputError
+from laminar.io.conversion.exact import may_fit
 from laminar.io.dialects import int96, spark, variant
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.dialects.metadata import FIELD_ID, LENGTH_MAX
-from laminar.io.exact import may_fit
 from laminar.io.nested import (
     Field,
     children,

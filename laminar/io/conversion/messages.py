@@ -29,7 +29,7 @@ from laminar.io.conversion.arrays import (
     with_nulls,
     wrap,
 )
-from laminar.io.exact import decimal_array, times_of_day
+from laminar.io.conversion.exact import decimal_array, times_of_day
 from laminar.io.nested import Field, is_list, is_text, storage
 
 _ZONE_OFFSET: Final = r"[T ].*[Z+-]"

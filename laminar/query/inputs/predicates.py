@@ -19,7 +19,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.io.exact import is_number
+from laminar.io.conversion.exact import is_number
 from laminar.query.plan import expressions
 from laminar.query.plan.expressions import UNKNOWN, UTC_NAMES, Column, Parsed, binary, boolean
 from laminar.query.plan.fields import Node

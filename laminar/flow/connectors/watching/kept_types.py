@@ -12,7 +12,7 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.flow.connectors.source_context import SourceContext
-from laminar.io.exact import may_fit
+from laminar.io.conversion.exact import may_fit
 from laminar.io.nested import Field, children, is_list, map_children, storage
 from laminar.io.schema import pack_schema, unpack_schema
 from laminar.io.schema_union import wider

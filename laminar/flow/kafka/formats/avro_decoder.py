@@ -22,8 +22,8 @@ from laminar.io.conversion.arrays import (
     map_array,
     struct_array,
 )
+from laminar.io.conversion.exact import decimal_array
 from laminar.io.conversion.messages import convert
-from laminar.io.exact import decimal_array
 from laminar.io.nested import Field, is_list, is_text, storage
 
 

@@ -18,8 +18,8 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError
 from laminar.io.conversion.arrays import build, interleave, list_array, map_array, struct_array
+from laminar.io.conversion.exact import decimal_array
 from laminar.io.conversion.messages import convert
-from laminar.io.exact import decimal_array
 from laminar.io.nested import is_bytes, is_list, is_text, storage
 from laminar.partition.gather import array_of
 

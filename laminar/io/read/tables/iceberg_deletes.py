@@ -21,7 +21,7 @@ from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
 from pyiceberg.table.puffin import PuffinFile
 
 from laminar.errors import InputError
-from laminar.io.cast import cast
+from laminar.io.conversion.cast import cast
 from laminar.io.dialects.metadata import FIELD_ID
 from laminar.io.nested import storage, tag
 from laminar.io.read.access.input_file import InputFile

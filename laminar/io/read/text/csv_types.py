@@ -24,7 +24,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import ConfigError
-from laminar.io.exact import doubles, plain_digits, text_as
+from laminar.io.conversion.exact import doubles, plain_digits, text_as
 from laminar.io.input_options import CsvOptions
 from laminar.io.read.plan import Rules
 from laminar.io.read.text.csv_values import usual_values

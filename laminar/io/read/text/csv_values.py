@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.io.exact import SAFE_DIGITS, plain_digits
+from laminar.io.conversion.exact import SAFE_DIGITS, plain_digits
 from laminar.partition.hashing import raw_values
 
 PLACES_MAX: Final = 6

@@ -17,7 +17,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.io.exact import FLOAT_INTEGER_MAX, double_keeps, significant_digits
+from laminar.io.conversion.exact import FLOAT_INTEGER_MAX, double_keeps, significant_digits
 from laminar.io.nested import FieldPath, child_arrays, children, walk
 from laminar.io.read.text.json_parser import VERBATIM, Number, objects_in
 

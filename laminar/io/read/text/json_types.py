@@ -10,8 +10,8 @@ from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
-from laminar.io import exact
-from laminar.io.cast import cast
+from laminar.io.conversion import exact
+from laminar.io.conversion.cast import cast
 from laminar.io.nested import (
     Field,
     FieldPath,

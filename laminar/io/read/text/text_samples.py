@@ -15,7 +15,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.io import exact
+from laminar.io.conversion import exact
 from laminar.io.input_options import CsvOptions
 from laminar.io.memory_budget import RECORD_BYTES_MIN
 from laminar.io.nested import FieldPath, is_text, leaves

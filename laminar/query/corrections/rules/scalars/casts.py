@@ -7,7 +7,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.io.exact import is_number
+from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr

@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 import pyarrow.types as pat
 
 from laminar.errors import ConfigError, QueryError
-from laminar.io.exact import is_number
+from laminar.io.conversion.exact import is_number
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import QueryError
-from laminar.io.exact import is_number
+from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.relations import Call, Relation, Window

@@ -6,7 +6,7 @@ import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.io.cast import cast
+from laminar.io.conversion.cast import cast
 
 LARGEST = 10**18 - 1
 

@@ -8,9 +8,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.io.conversion.exact import exactly, may_fit
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.dialects.variant import unshred
-from laminar.io.exact import exactly, may_fit
 from laminar.io.nested import Field, child_arrays, children, is_list, map_child_arrays
 from laminar.partition.gather import bitmap_of, valid_rows
 
