@@ -15,7 +15,8 @@ Then the query runs on :mod:`laminar.batch`:
 - ``tasks`` divides a stage by those sizes, and ``stage_builder`` describes it to the scheduler.
 - ``worker`` runs a task.
 
-Both sides use ``engine`` (DataFusion's session and errors), ``memory`` (the budget of a worker) and
-``script`` (SQL text and parameters). ``statements``, ``views`` and ``table_names`` handle the other
-statements of a :class:`laminar.Context`, such as ``CREATE VIEW``.
+Both sides use ``engine`` (DataFusion's session), ``engine_errors`` (the translation of its errors),
+``memory`` (the budget of a worker) and ``script`` (SQL text and parameters). ``statements``,
+``views`` and ``table_names`` handle the other statements of a :class:`laminar.Context`, such as
+``CREATE VIEW``.
 """

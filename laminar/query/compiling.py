@@ -19,7 +19,8 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.binding.macros import DEFINITIONS
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
-from laminar.query.engine import Engine, engine_errors, reason_of
+from laminar.query.engine import Engine
+from laminar.query.engine_errors import engine_errors, reason_of
 from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.positions import refuse_explain, with_position
 from laminar.query.remedies import with_remedy

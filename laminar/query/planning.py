@@ -32,7 +32,8 @@ from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
-from laminar.query.engine import SPARK_FUNCTIONS, Engine, engine_errors, reason_of
+from laminar.query.engine import SPARK_FUNCTIONS, Engine
+from laminar.query.engine_errors import engine_errors, reason_of
 from laminar.query.inputs.choosing import QueryInput, listed_inputs, used_inputs, uses_clock
 from laminar.query.inputs.pruning import Narrowing
 from laminar.query.inputs.tables import Table, table_of

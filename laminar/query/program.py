@@ -36,7 +36,8 @@ from laminar.query.inputs.tables import table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan import scans
 from laminar.query.plan.demands import limited_scan
-from laminar.query.plan.stages import Size, Stage, StagePlanner
+from laminar.query.plan.stage_outputs import Size
+from laminar.query.plan.stages import Stage, StagePlanner
 from laminar.query.planning import plan_query
 from laminar.query.stage_builder import StageBuilder, called_functions
 from laminar.query.tasks.binding import SERIAL_ROWS_MAX

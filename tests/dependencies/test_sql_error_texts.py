@@ -17,7 +17,8 @@ import pytest
 import laminar
 from laminar.batch.worker.calls import is_raised_by_user
 from laminar.errors import ConfigError, QueryError
-from laminar.query.engine import RAISED, Engine, engine_errors
+from laminar.query.engine import Engine
+from laminar.query.engine_errors import RAISED, engine_errors
 from laminar.query.memory import Memory
 from laminar.query.script import Session
 from laminar.query.statements import checked_statements

@@ -11,7 +11,8 @@ from datafusion import SessionConfig, SessionContext
 
 from laminar.errors import QueryError
 from laminar.query.corrections.faults import Fault
-from laminar.query.engine import SETTINGS, engine_errors, reason_of
+from laminar.query.engine import SETTINGS
+from laminar.query.engine_errors import engine_errors, reason_of
 from laminar.query.plan import properties
 from laminar.query.worker.feeds import Fetch
 from tests.query.generated import dialect

@@ -20,7 +20,7 @@ from pyiceberg.catalog.sql import SqlCatalog
 
 from laminar.errors import QueryError
 from laminar.query.corrections.binding import macros
-from laminar.query.engine import engine_errors
+from laminar.query.engine_errors import engine_errors
 from tests.query.generated.binder import engine_with
 from tests.query.workers import rows_of, run
 

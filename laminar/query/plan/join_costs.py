@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeGuard
+from typing import Final, TypeGuard
 
 from laminar.query.memory import hash_table_bytes
 from laminar.query.plan import operators as ops
@@ -16,10 +16,8 @@ from laminar.query.plan.estimates import FILTER_SELECTIVITY
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.key_filters import has_key_filter
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
+from laminar.query.plan.stage_outputs import Size
 from laminar.query.worker.bloom import word_count
-
-if TYPE_CHECKING:
-    from laminar.query.plan.stages import Size
 
 SHUFFLE_COST: Final = 2
 """The CPU time of shuffling a byte, relative to that of building a byte of a hash table."""

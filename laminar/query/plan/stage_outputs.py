@@ -15,6 +15,13 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, Plan, Read
 
 
+class Size(NamedTuple):
+    """The measured size of a stage's output."""
+
+    rows: int
+    size_bytes: int
+
+
 class _ReusableOutput(NamedTuple):
     exchange: Exchange
     scalars: Sequence[Read]

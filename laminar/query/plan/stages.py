@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple, TypeAlias, TypeGuard, TypeVar
+from typing import Final, TypeAlias, TypeGuard, TypeVar
 
 import pyarrow as pa
 
@@ -38,7 +38,7 @@ from laminar.query.plan.key_filters import (
     with_bloom_filter,
 )
 from laminar.query.plan.operators import Distribution, Exchange, Operator, Plan, Read, SortKey
-from laminar.query.plan.stage_outputs import StageOutputs
+from laminar.query.plan.stage_outputs import Size, StageOutputs
 
 T = TypeVar("T")
 
@@ -79,13 +79,6 @@ class Stage:
     def output_schema(self) -> pa.Schema:
         """``schema`` with plain strings in place of views, which keep whole pages in memory."""
         return physical_schema(self.schema, ())
-
-
-class Size(NamedTuple):
-    """The measured size of a stage's output."""
-
-    rows: int
-    size_bytes: int
 
 
 Steps: TypeAlias = Generator[Stage | None, None, T]

@@ -24,7 +24,8 @@ from laminar.batch.worker.attempt import Attempt, Resources
 from laminar.batch.worker.calls import is_raised_by_user, raised_by_user
 from laminar.batch.worker.results import durable_output
 from laminar.errors import QueryError
-from laminar.query.engine import Engine, engine_errors, with_types
+from laminar.query.engine import Engine, with_types
+from laminar.query.engine_errors import engine_errors
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops

@@ -10,7 +10,8 @@ from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.corrections import rewriting
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.rules.subqueries.lowering import lower_subqueries
-from laminar.query.engine import Engine, engine_errors
+from laminar.query.engine import Engine
+from laminar.query.engine_errors import engine_errors
 from laminar.query.inputs.tables import register_shared
 from laminar.query.memory import Memory
 from laminar.query.script import Session

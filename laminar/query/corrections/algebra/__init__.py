@@ -4,6 +4,7 @@ Every column is an object with its own identity, so a rule can move an expressio
 operator without changing which columns the expression refers to.
 
 - ``expressions``: scalar expressions, columns and subqueries
+- ``calls``: sort keys, and calls of aggregates and window functions
 - ``relations``: the operators, and the functions that build and traverse plans
 - ``catalog``: the tables and functions that a query can use, and the types of expressions
 - ``pruning``: removes unused columns from a plan

@@ -26,7 +26,8 @@ from laminar.query.corrections.algebra.expressions import (
     number,
 )
 from laminar.query.corrections.faults import Fault, UncheckedError
-from laminar.query.engine import Engine, reason_of
+from laminar.query.engine import Engine
+from laminar.query.engine_errors import reason_of
 from laminar.query.inputs.tables import Table
 
 _BOOLEAN_OPS: Final = (*COMPARISONS, "AND", "OR", "NOT", "IN", "IS NULL", "IS NOT NULL", "BOOLEAN")

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Final
 
 from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.calls import Call, Key
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.relations import Call, Key
 from laminar.query.corrections.binding.aliases import disambiguate
 from laminar.query.corrections.binding.scopes import ExpressionBinder, Scope
 from laminar.query.corrections.binding.syntax import (

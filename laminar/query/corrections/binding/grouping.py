@@ -16,8 +16,9 @@ from typing import Final, TypeAlias
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import Call, Relation
+from laminar.query.corrections.algebra.relations import Relation
 from laminar.query.corrections.binding.scopes import Scope
 from laminar.query.corrections.binding.select_list import bind_key
 from laminar.query.corrections.binding.syntax import Node, refuse, variant

@@ -16,13 +16,12 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column
 from laminar.query.corrections.algebra.relations import (
-    Call,
     Computing,
     Filter,
-    Key,
     Project,
     Relation,
     Sort,

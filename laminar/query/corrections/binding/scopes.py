@@ -12,9 +12,10 @@ from typing import Final, NamedTuple, Protocol
 
 import pyarrow as pa
 
+from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import Call, Relation
+from laminar.query.corrections.algebra.relations import Relation
 from laminar.query.corrections.binding.aliases import column_or_alias
 from laminar.query.corrections.binding.syntax import SCHEMAS, Node
 from laminar.query.corrections.faults import UncheckedError

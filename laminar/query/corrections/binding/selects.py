@@ -13,8 +13,9 @@ from dataclasses import dataclass, replace
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call, Key, without_repetitions
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import Call, Key, Relation
+from laminar.query.corrections.algebra.relations import Relation
 from laminar.query.corrections.binding.aliases import disambiguate
 from laminar.query.corrections.binding.calls import sort_key
 from laminar.query.corrections.binding.grouping import (
@@ -192,7 +193,7 @@ def _flag_repeated_sort_keys(order: Sequence[Key], scope: Scope) -> None:
         after:  SELECT k, a FROM t
                 QUALIFY row_number() OVER (PARTITION BY k ORDER BY a) = 1 ORDER BY k, a
     """
-    if len(rel.without_repetitions(order)) < len(order):
+    if len(without_repetitions(order)) < len(order):
         scope.catalog.faults.add(Fault.AGGREGATE)
 
 
@@ -253,7 +254,7 @@ def _keep_first_rows(rows: Relation, partition: Sequence[Column], order: Sequenc
 def _sort(rows: Relation, keys: Sequence[Key]) -> Relation:
     if not keys:
         return rows
-    return rel.Sort(rows, rel.without_repetitions(keys))
+    return rel.Sort(rows, without_repetitions(keys))
 
 
 # --- Checks ---

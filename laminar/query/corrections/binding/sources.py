@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Key
 from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
 from laminar.query.corrections.algebra.relations import Join, JoinKind, Relation, Source
 from laminar.query.corrections.binding.scalars import bind, bind_all, cast_to
@@ -333,7 +334,7 @@ def _apply_sample(rows: Relation, sample: Node, scope: Scope) -> Relation:
         limit = scope.catalog.value_of(size)
         if not isinstance(limit, int):
             refuse(sample, "the number of rows of a sample must be an integer")
-        return rel.Sort(rows, (rel.Key(random_column),), limit)
+        return rel.Sort(rows, (Key(random_column),), limit)
     if quantity["unit"] is None and sample["name"] is None:
         refuse(sample, "write PERCENT or ROWS after the size of a sample")
     random_percentage = ex.infix("*", ex.volatile(random), ex.number(100))

@@ -11,7 +11,7 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Filter, Join, Relation, Sort
-from laminar.query.engine import RAISED
+from laminar.query.engine_errors import RAISED
 
 
 def unsimplified(value: Expr) -> Expr:
@@ -50,7 +50,7 @@ def behind_fence(rows: Relation, operands: Sequence[Column]) -> Relation:
 def fail_if(condition: Expr, message: str, value: Expr) -> Expr:
     """Return an expression that equals ``value``, but fails the query if ``condition`` holds.
 
-    The expression casts the message to a boolean, and :func:`laminar.query.engine.reason_of`
+    The expression casts the message to a boolean, and :func:`laminar.query.engine_errors.reason_of`
     extracts it from the resulting error. The user sees the message in lower case.
     """
     message_or_true = ex.case(condition, ex.string(f"{RAISED}{message}"), ex.string("true"))

@@ -13,16 +13,10 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call, Compute, without_repetitions
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import (
-    Aggregate,
-    Call,
-    Compute,
-    Computing,
-    Project,
-    Relation,
-)
+from laminar.query.corrections.algebra.relations import Aggregate, Computing, Project, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.aggregates.min_max import correct_min_max
 from laminar.query.corrections.rules.equality.canonical import canonical
@@ -87,7 +81,7 @@ def _drop_repeated_sort_keys(call: Call, catalog: Catalog) -> Call:
         before: array_agg(a ORDER BY a, a)
         after:  array_agg(a ORDER BY a)
     """
-    order = rel.without_repetitions(call.order)
+    order = without_repetitions(call.order)
     if order == call.order:
         return call
     catalog.faults.add(Fault.AGGREGATE)

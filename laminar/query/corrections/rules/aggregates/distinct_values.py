@@ -27,9 +27,10 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call, Calls
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import Aggregate, Call, Calls, Join, Project
+from laminar.query.corrections.algebra.relations import Aggregate, Join, Project
 
 _BIGINT_DIGITS: Final = 18
 _PLAIN_TAG: Final = 0

@@ -8,9 +8,9 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.calls import Call, Compute, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.relations import Call, Compute, Key
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.equality.canonical import canonical, float_literal

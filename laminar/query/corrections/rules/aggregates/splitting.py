@@ -24,17 +24,10 @@ from typing import Final, NamedTuple
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import IDEMPOTENT, SUMS, Call, Calls, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import (
-    Aggregate,
-    Call,
-    Calls,
-    Join,
-    Key,
-    Project,
-    Relation,
-)
+from laminar.query.corrections.algebra.relations import Aggregate, Join, Project, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.aggregates.distinct_values import (
     DistinctInput,
@@ -45,11 +38,11 @@ from laminar.query.corrections.rules.windows.moments import MOMENT_PREFIXES
 
 _COLLECTING: Final = ("array_agg", "string_agg")
 _NEEDING_SORTED_INPUT: Final = (*_COLLECTING, "nth_value")
-_KEEPING_DISTINCT: Final = (*_COLLECTING, *rel.IDEMPOTENT)
+_KEEPING_DISTINCT: Final = (*_COLLECTING, *IDEMPOTENT)
 """Aggregates that keep their ``DISTINCT``, because their state is no larger than their result."""
 _DEDUPLICATED_BY_DATAFUSION: Final = ("count", "sum", "avg")
 """Aggregates by whose distinct argument DataFusion groups by itself, if there are no others."""
-_SMALL_STATE_PREFIXES: Final = ("count", *rel.SUMS, *rel.IDEMPOTENT, *MOMENT_PREFIXES)
+_SMALL_STATE_PREFIXES: Final = ("count", *SUMS, *IDEMPOTENT, *MOMENT_PREFIXES)
 """Plain aggregates that can join the one pass, where each distinct value has a state of each."""
 
 

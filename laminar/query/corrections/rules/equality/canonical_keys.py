@@ -9,11 +9,11 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
-    Call,
     Computing,
     Project,
     Relation,

@@ -11,15 +11,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, defined
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
-    Call,
     Computing,
     Filter,
     Join,
-    Key,
     Project,
     Relation,
     Sort,

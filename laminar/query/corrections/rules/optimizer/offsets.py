@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Key
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.relations import Filter, Key, Project, Relation, Sort
+from laminar.query.corrections.algebra.relations import Filter, Project, Relation, Sort
 from laminar.query.corrections.faults import Fault
 
 

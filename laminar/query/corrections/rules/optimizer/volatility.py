@@ -9,10 +9,10 @@ from typing import Final
 import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import SUMS, Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import (
-    Call,
     Computing,
     Filter,
     Project,
@@ -125,7 +125,7 @@ def _is_repeatable(call: Call, catalog: Catalog) -> bool:
     """Whether ``call`` depends neither on the order of ties nor on the order of float additions."""
     if call.frame and call.frame.startswith("ROWS"):
         return False
-    if call.name in rel.SUMS:
+    if call.name in SUMS:
         arguments_and_result = (*call.args, call.expression)
         return not any(pat.is_floating(catalog.type_of(value)) for value in arguments_and_result)
     return call.name in (*_ORDER_INDEPENDENT, *_EQUAL_FOR_TIES)

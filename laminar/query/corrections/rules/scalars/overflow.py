@@ -14,9 +14,10 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, defined
-from laminar.query.corrections.algebra.relations import Call, Compute, Relation, Union
+from laminar.query.corrections.algebra.relations import Relation, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import fail_if, unsimplified
 from laminar.query.corrections.rules.lineage import is_source_column, lineage

@@ -14,11 +14,11 @@ from typing import Final
 from laminar.errors import QueryError
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, Subquery
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
-    Call,
     Filter,
     Join,
     Project,

@@ -16,7 +16,7 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.barriers import fail_if
 from laminar.query.corrections.rules.equality.canonical import float_literal
-from laminar.query.engine import EXTREME_VALUE
+from laminar.query.engine_errors import EXTREME_VALUE
 
 INT256: Final = "Decimal256(76, 0)"
 

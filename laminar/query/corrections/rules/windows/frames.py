@@ -10,8 +10,9 @@ import pyarrow.types as pat
 from laminar.errors import QueryError
 from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text
+from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.relations import Call, Relation, Window
+from laminar.query.corrections.algebra.relations import Relation, Window
 from laminar.query.corrections.binding.calls import DEFAULT_FRAME
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.equality.canonical import is_plain_list

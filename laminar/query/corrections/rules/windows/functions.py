@@ -10,15 +10,14 @@ import pyarrow.types as pat
 
 from laminar.errors import QueryError
 from laminar.query.corrections.algebra import expressions as ex
-from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import IDEMPOTENT, SUMS, Call, Key
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.relations import Call, Key
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.windows.moments import MOMENT_PREFIXES
 
 _IGNORING_NULLS: Final = (
-    *rel.IDEMPOTENT,
-    *rel.SUMS,
+    *IDEMPOTENT,
+    *SUMS,
     *MOMENT_PREFIXES,
     "count",
     "bit_xor",

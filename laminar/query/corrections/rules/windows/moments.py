@@ -19,8 +19,8 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.relations import Call, Compute
 from laminar.query.corrections.rules.barriers import fail_if
 from laminar.query.corrections.rules.windows.fixed_point import (
     INT256,
@@ -29,7 +29,7 @@ from laminar.query.corrections.rules.windows.fixed_point import (
     is_finite,
     scale_up,
 )
-from laminar.query.engine import EXTREME_VALUE
+from laminar.query.engine_errors import EXTREME_VALUE
 
 MOMENT_PREFIXES: Final = ("var", "stddev", "covar", "corr", "regr_")
 """The prefixes of the names of all aggregates that are based on moments."""

@@ -22,9 +22,9 @@ from typing import Final
 import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.calls import SUMS, Call, Compute
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.relations import SUMS, Call, Compute
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.equality.canonical import canonical

@@ -19,8 +19,8 @@ from dataclasses import replace
 from typing import Final
 
 from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.relations import Call, Compute
 from laminar.query.corrections.rules.windows.fixed_point import (
     INT256,
     MagnitudeRange,
