@@ -22,7 +22,7 @@ from laminar.batch.driver.pool import open_pool
 from laminar.batch.driver.running import run_program
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.inputs import make_named_inputs
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.batch.worker.merging import MergeWork
@@ -76,7 +76,7 @@ def _linked(source: Path, folder: Path, copies: int) -> str:
 
 
 def _program(tables: Mapping[str, str], size: WorkerSize, folder: str) -> QueryProgram:
-    inputs = reading_inputs({name: (path,) for name, path in tables.items()}, InputOptions())
+    inputs = make_named_inputs({name: (path,) for name, path in tables.items()}, InputOptions())
     out = Path(folder, "result")
     out.mkdir(exist_ok=True)
     job, cache = (

@@ -35,7 +35,7 @@ from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.partitioned.collector import Placing, Rows
 from laminar.shuffle.partitioned.routing import Key
-from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, listed_handles
+from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
 
@@ -239,7 +239,7 @@ class BlockingNode:
         owner: str | None = None,
     ) -> ShuffleOutput:
         """Combine outputs into one on this node; see :meth:`Node.merge_outputs`."""
-        sources = listed_handles(outputs)  # the user's iterator runs in the calling thread
+        sources = as_handle_list(outputs)  # the user's iterator runs in the calling thread
         return self._thread.call(
             self._source.merge_outputs,
             sources,

@@ -61,7 +61,7 @@ def _reply_with_rows(reader: ShuffleReader, reply: Reply[list[Delivery] | None])
     """On the event loop: reply once rows have arrived, or with ``None`` if the read is failing."""
     read = reader._read
     rows = reader._fetcher.take_nowait(read)
-    if rows is None and read.is_sound:
+    if rows is None and read.is_healthy:
         read.on_progress = partial(reply.run_soon, partial(_reply_with_rows, reader))
     else:
         reply.send(rows)

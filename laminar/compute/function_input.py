@@ -116,7 +116,7 @@ class FunctionInput:
             return
         limit, size, buffer = self._spec.memory_limit_bytes, 0, self._pool.buffer(self.held_schema)
         try:
-            for batch in attempt.checked(self.held(self._from_files(self._splits))):
+            for batch in attempt.cancellable(self.held(self._from_files(self._splits))):
                 buffer.add(batch, [(0, 0, batch.num_rows)])
                 size += self._decoded_bytes(batch)
                 if max(size, buffer.size_bytes[0]) > limit:
@@ -152,7 +152,9 @@ class FunctionInput:
         """The rows of ``outputs``, sorted by partition."""
         if not outputs:
             return []
-        numbers = np.concatenate([np.repeat(*output._of(None)[:2]) for output in outputs])
+        numbers = np.concatenate(
+            [np.repeat(*output._partition_stats(None)[:2]) for output in outputs]
+        )
         step = Step(list(attempt.read(outputs)), numbers)
         return list(segments_of(step, Concatenator(self.held_schema)))
 

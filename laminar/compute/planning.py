@@ -10,13 +10,13 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.planner.input_schema import Stored
+from laminar.batch.planner.input_schema import ExistingOutput
 from laminar.batch.planner.inputs import (
     Partitioning,
+    detect_partitioning,
     input_files,
     naming_input,
     output_texts,
-    partitioning,
 )
 from laminar.batch.planner.planning import InputPlanner
 from laminar.batch.planner.replacing import replacement_notes
@@ -56,7 +56,7 @@ def plan_compute(
 
     def planned(name: str, entry: str) -> Plan:
         planner = InputPlanner(
-            PlanRequest(specs[name], cautious), listed[name], Stored(texts=texts)
+            PlanRequest(specs[name], cautious), listed[name], ExistingOutput(texts=texts)
         )
         with naming_input(name):
             return cache.get((entry, texts), specs[name], files[name], cautious, planner.plan)
@@ -91,7 +91,7 @@ def plan_compute(
         name: found
         for name in sorted(keys, key=lambda name: -sizes[name])
         if not (cautious or earlier) and schemas[name] == stored[name]
-        if (found := partitioning(specs[name], plans[name], files[name]))
+        if (found := detect_partitioning(specs[name], plans[name], files[name]))
     }
     key_types = {tuple(selected(schemas[name], by).types) for name, by in keys.items()}
     usable = {

@@ -70,7 +70,7 @@ class FunctionProgram:
 
     async def run(self, job: Job, pool: Pool, output: TaskOutput, *, cautious: bool) -> Outcome:
         """See ``Program``."""
-        job.present = lambda snapshot: replace(snapshot, stages=())
+        job.extend_snapshot = lambda snapshot: replace(snapshot, stages=())
         spec = replace(self.spec, workers=pool.workers)
         finished = FinishedPartitions(job, output, spec, self.function.digest)
         await finished.load()
@@ -80,7 +80,7 @@ class FunctionProgram:
             job, PlanWork(spec, self.function, earlier.plan if earlier else None), cautious
         )
         spec = replace(spec, partitions=plan.partitions)
-        job.phase, job.present = "shuffling", partial(_with_totals, plan, finished)
+        job.phase, job.extend_snapshot = "shuffling", partial(_with_totals, plan, finished)
         for warning in plan.query.warnings if plan.query else ():
             job.warn(warning)
         async with finished.saving(plan, cautious=cautious) if self.is_resumable else nullcontext():
@@ -115,7 +115,7 @@ class FunctionProgram:
             job.release(number)
         return (await job.next_completed()).outputs
 
-    def completed(self, summary: Summary) -> Summary:
+    def adapt_summary(self, summary: Summary) -> Summary:
         """The summary without the stages, which are an implementation detail."""
         return replace(summary, stages=())
 
@@ -213,9 +213,9 @@ def _reading(
     splits = input_plan.plan.splits
     sizes = [estimated_bytes([split], input_plan.plan.layout) for split in splits]
     count = task_sizes.task_count(
-        sum(sizes), task_sizes.SCAN_TASK_BYTES, cores, task_sizes.least_bytes(cores)
+        sum(sizes), task_sizes.SCAN_TASK_BYTES, cores, task_sizes.task_bytes_min(cores)
     )
-    runs = task_sizes.consecutive(sizes, count)
+    runs = task_sizes.split_by_size(sizes, count)
     parts = [splits[run.start : run.stop] for run in runs]
     readers = min(input_plan.plan.layout.readers for input_plan in plan.inputs)
     moved = (source.plan for source in plan.inputs if source.shuffled)

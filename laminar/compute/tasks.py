@@ -52,7 +52,7 @@ class PlanWork:
         """Plan the job. The value of the output is a :class:`ComputePlan`."""
         from laminar.compute.planning import plan_compute  # not on the driver
 
-        cache = attempt.worker.kept(InputCache, InputCache)
+        cache = attempt.worker.singleton(InputCache, InputCache)
         mark_reached(str(self.spec.out))
         with in_phase("reading"):
             plan = plan_compute(
@@ -80,7 +80,7 @@ class ReadWork:
             source = FunctionInput(self.spec, self.input, self.hash, attempt.job.buffers())
             return closing(source.split_reader().read_ahead(splits))
 
-        return attempt.started(ReadWork, start)
+        return attempt.download(ReadWork, start)
 
     def run(self, attempt: Attempt, splits: Sequence[Split]) -> Output:
         """A file that has changed is refused, so a second run gives the same rows."""

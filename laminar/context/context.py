@@ -32,10 +32,10 @@ from laminar.batch.request.options import (
     ReportOptions,
     WorkerOptions,
     WriteOptions,
+    accepts_options,
     check_all_taken,
-    divided,
-    taken,
-    takes,
+    pop_options,
+    split_options,
 )
 from laminar.batch.summary import OnProgress, Summary
 from laminar.compute.function import name_of
@@ -72,7 +72,7 @@ class Context:
 
     _is_persistent = True
 
-    @takes(WorkerOptions, ReadOptions)
+    @accepts_options(WorkerOptions, ReadOptions)
     def __init__(
         self,
         inputs: Mapping[str, Data] | None = None,
@@ -80,7 +80,7 @@ class Context:
         dashboard: bool | str = False,
         **options: Unpack[keywords.ContextKeywords],
     ) -> None:
-        worker_options, read_options = divided("Context", options, WorkerOptions, ReadOptions)
+        worker_options, read_options = split_options("Context", options, WorkerOptions, ReadOptions)
         state = ContextState(worker_options, read_options, is_persistent=self._is_persistent)
         self._state = state
         self._pid = os.getpid()
@@ -128,7 +128,7 @@ class Context:
         self._finalizer()
         atexit.unregister(self._finalizer)
 
-    @takes(ReadOptions)
+    @accepts_options(ReadOptions)
     def register(self, name: str, data: Data, **options: Unpack[keywords.RegisterKeywords]) -> None:
         """Make ``data`` available to later calls as the input ``name``.
 
@@ -205,7 +205,7 @@ class Context:
     @keywords.append_option_docs(
         keywords.QueryKeywords, keywords.JobKeywords, keywords.ReadKeywords, keywords.WriteKeywords
     )
-    @takes(CallOptions, ReportOptions, ReadOptions, WriteOptions)
+    @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
     def sql(
         self,
         query: str,
@@ -242,9 +242,11 @@ class Context:
         from laminar.context.sql_call import SqlCall
 
         remaining = dict[str, Any](options)
-        call_options = taken(CallOptions, remaining)
-        monitor = Monitor(str(query), taken(ReportOptions, remaining), on_progress, self._dashboard)
-        read_options, write_options = divided("sql", remaining, ReadOptions, WriteOptions)
+        call_options = pop_options(CallOptions, remaining)
+        monitor = Monitor(
+            str(query), pop_options(ReportOptions, remaining), on_progress, self._dashboard
+        )
+        read_options, write_options = split_options("sql", remaining, ReadOptions, WriteOptions)
         call = SqlCall(
             state=self._state,
             monitor=monitor,
@@ -299,7 +301,7 @@ class Context:
         keywords.ReadKeywords,
         keywords.WriteKeywords,
     )
-    @takes(CallOptions, ReportOptions, ReadOptions, WriteOptions)
+    @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
     def map_partitions(
         self,
         function: Callable[..., object],
@@ -337,10 +339,12 @@ class Context:
         the errors.
         """
         remaining = dict[str, Any](options)
-        call_options = taken(CallOptions, remaining)
+        call_options = pop_options(CallOptions, remaining)
         title = name_of(function)
-        monitor = Monitor(title, taken(ReportOptions, remaining), on_progress, self._dashboard)
-        read_options, write_options = divided(
+        monitor = Monitor(
+            title, pop_options(ReportOptions, remaining), on_progress, self._dashboard
+        )
+        read_options, write_options = split_options(
             "map_partitions", remaining, ReadOptions, WriteOptions
         )
         call = FunctionCall(

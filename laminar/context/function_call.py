@@ -37,7 +37,7 @@ from laminar.context.function_inputs import resolve_function_inputs
 from laminar.context.state import ContextState
 from laminar.errors import ConfigError
 from laminar.io.write.temporary_folder import temporary_folder
-from laminar.query.statements import all_of
+from laminar.query.statements import select_all
 
 
 @dataclass(slots=True, kw_only=True)
@@ -134,7 +134,7 @@ class FunctionCall:
         is_view = named_input.sources == (STREAM,) and name in self.state.catalog.views.names
         if not is_view:
             return named_input
-        query = all_of(name)
+        query = select_all(name)
         staging = self.read_options.staging
         runner = self.state.prepare_catalog_query(query, self.monitor, staging=staging)
         return replace(named_input, sources=runner.materialize(name, query).sources)

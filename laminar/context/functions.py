@@ -18,8 +18,8 @@ from laminar.batch.request.options import (
     ReportOptions,
     WorkerOptions,
     WriteOptions,
-    taken,
-    takes,
+    accepts_options,
+    pop_options,
 )
 from laminar.batch.summary import OnProgress, Summary
 from laminar.context.context import Context
@@ -81,7 +81,7 @@ def sql(
     **options: Unpack[SqlKeywords],
 ) -> Summary | pa.RecordBatchReader | str: ...
 @append_option_docs(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
-@takes(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
+@accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def sql(
     query: str,
     inputs: Mapping[str, Data] | None = None,
@@ -117,7 +117,7 @@ def sql(
     the workers once and keeps tables.
     """
     arguments: dict[str, Any] = {**options}
-    worker_options = taken(WorkerOptions, arguments)
+    worker_options = pop_options(WorkerOptions, arguments)
     arguments.update(
         out=out,
         params=params,
@@ -150,7 +150,7 @@ def map_partitions(
     **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
 @append_option_docs(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
-@takes(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
+@accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def map_partitions(
     function: Callable[..., object],
     inputs: Mapping[str, Data],
@@ -190,7 +190,7 @@ def map_partitions(
     publishes nothing.
     """
     arguments: dict[str, Any] = {**options}
-    worker_options = taken(WorkerOptions, arguments)
+    worker_options = pop_options(WorkerOptions, arguments)
     arguments.update(
         by=by,
         out=out,

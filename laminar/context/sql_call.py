@@ -35,7 +35,7 @@ from laminar.errors import ConfigError
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.job import SqlJob
 from laminar.query.script import Parameters, Session
-from laminar.query.statements import Statement, analyzed_script, checked_statements
+from laminar.query.statements import Statement, checked_statements, strip_explain_analyze
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,7 +66,7 @@ class SqlCall:
         job = self._build_job(inputs, folder)
 
         # EXPLAIN ANALYZE runs the rest of the script, and returns the monitor's measurements.
-        script_to_analyze = analyzed_script(job.text, has_out=self.out is not None)
+        script_to_analyze = strip_explain_analyze(job.text, has_out=self.out is not None)
         if script_to_analyze is not None:
             self.monitor.is_watched = True
         script = script_to_analyze or job.text

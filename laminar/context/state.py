@@ -15,7 +15,7 @@ from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.inputs import (
     Data,
     input_names,
-    reading_inputs,
+    make_named_inputs,
 )
 from laminar.batch.request.options import (
     Name,
@@ -57,7 +57,7 @@ class ContextState:
         Data that is not in files has the placeholder ``STREAM`` as its source until it is staged.
         """
         sources = {name: input_names(value) for name, value in data.items()}
-        return reading_inputs(sources, InputOptions(), **self._default_read_options)
+        return make_named_inputs(sources, InputOptions(), **self._default_read_options)
 
     def stage_inputs(
         self,

@@ -30,7 +30,7 @@ from laminar.io.write.writers import check_writable
 from laminar.query import planning
 from laminar.query.corrections.binding import syntax
 from laminar.query.job import QueryPlan, SqlJob
-from laminar.query.statements import Statement, all_of, listing
+from laminar.query.statements import Statement, select_all, values_query
 
 _KINDS_BY_OBJECT_TYPE: Final = {
     "Table": ("table", "input"),
@@ -141,7 +141,7 @@ class StatementRunner:
             entry = CatalogEntry(self.materialize(name, statement.query), "table")
         else:
             # The rows are read through the view, because a view can rename its query's columns.
-            script = f"{statement.text}\n; {all_of(name)}"
+            script = f"{statement.text}\n; {select_all(name)}"
             entry = CatalogEntry(self.materialize(name, script), "materialized view")
         self.catalog = self.catalog.without([name]).with_entries([entry])
         self._inputs[name] = entry.input
@@ -149,7 +149,7 @@ class StatementRunner:
     def _create_view(self, name: str, statement: Statement) -> None:
         if name in self.catalog.entries:  # the view replaces a materialized view
             self._remove([name])
-        views = self.catalog.views.adding(name, statement)
+        views = self.catalog.views.with_view(name, statement)
         self.catalog = replace(self.catalog, views=views)
         self._check_view(name)
 
@@ -215,7 +215,7 @@ class StatementRunner:
         """Return the query that computes the rows which ``statement`` returns or stores."""
         if statement.kind == "ShowTables":
             kinds = dict.fromkeys(self._inputs, "input") | self.catalog.kinds
-            return listing(["table_name", "table_type"], sorted(kinds.items()))
+            return values_query(["table_name", "table_type"], sorted(kinds.items()))
         if statement.has_result:
             return statement.text
         return statement.query
@@ -242,7 +242,7 @@ class StatementRunner:
 
     def _check_view(self, name: str) -> None:
         """Raise ``QueryError`` unless a query of all rows of the view can be planned."""
-        job = replace(self._job_for(all_of(name)), writes_files=False)
+        job = replace(self._job_for(select_all(name)), writes_files=False)
         planning.plan_query(job, self._job_runner.input_cache)
 
     @contextmanager

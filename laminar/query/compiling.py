@@ -25,7 +25,7 @@ from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.positions import refuse_explain, with_position
 from laminar.query.remedies import with_remedy
 from laminar.query.script import Script
-from laminar.query.statements import described_query, listing
+from laminar.query.statements import described_query, values_query
 
 _CORRECTABLE_ERRORS: Final = (
     "does not support logical expression",
@@ -126,8 +126,8 @@ def _compile_describe(engine: Engine, described: Compiled) -> Compiled:
     rows = []
     for field, logical_field in zip(result_schema, logical_schema, strict=True):
         is_nullable = "YES" if logical_field.nullable else "NO"
-        rows.append((field.name, catalog.name_of(field.type), is_nullable))
-    text = listing(["column_name", "data_type", "is_nullable"], rows)
+        rows.append((field.name, catalog.type_name(field.type), is_nullable))
+    text = values_query(["column_name", "data_type", "is_nullable"], rows)
     return _compile_script(engine, Script(text))
 
 

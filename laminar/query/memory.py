@@ -96,7 +96,7 @@ class Memory:
         return min(self.batch_bytes, self.engine_bytes // 8 // merged)
 
 
-def divided(batch: pa.RecordBatch, size_bytes: int) -> Iterator[pa.RecordBatch]:
+def split_batch(batch: pa.RecordBatch, size_bytes: int) -> Iterator[pa.RecordBatch]:
     """Copy a large batch into batches of about ``size_bytes``.
 
     Slices would not do: DataFusion charges each slice for the whole batch.

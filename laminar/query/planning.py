@@ -34,15 +34,15 @@ from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
 from laminar.query.engine import SPARK_FUNCTIONS, Engine
 from laminar.query.engine_errors import engine_errors, reason_of
-from laminar.query.inputs.choosing import QueryInput, listed_inputs, used_inputs, uses_clock
-from laminar.query.inputs.pruning import Narrowing
+from laminar.query.inputs.choosing import QueryInput, list_inputs, used_inputs, uses_clock
+from laminar.query.inputs.pruning import RowGroupPruner
 from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.cutting import cut, spread
-from laminar.query.plan.demands import Demand, with_demands
+from laminar.query.plan.demands import Demand, map_scans
 from laminar.query.plan.operators import NotDistributableError, Operator, Plan
 from laminar.query.plan.stages import StagePlanner
 from laminar.query.stored_partitions import use_stored_partitions
@@ -99,7 +99,7 @@ def _open_plan(
     job: SqlJob, cache: InputCache, cautious: bool
 ) -> Iterator[tuple[QueryPlan, Engine]]:
     """Yield the plan and the engine that made it. The engine's files are deleted on exit."""
-    listings = listed_inputs(job)
+    listings = list_inputs(job)
     inputs = list(used_inputs(job, listings, cache, cautious=cautious))
     with temporary_folder() as root:
         folders = (root / str(number) for number in count())  # a new one for each engine
@@ -192,7 +192,7 @@ def _choose_files(job: SqlJob, inputs: Sequence[QueryInput], folder: Path) -> bo
     scan_count = 0
     for physical in compiled.plans:
         for subtree in _decode_subtrees(engine, physical):
-            with_demands(subtree, choose_for_scan, job.function_names)
+            map_scans(subtree, choose_for_scan, job.function_names)
         scan_count += len(_TABLE_SCAN.findall(physical.display_indent()))
     if scan_count != len(added_by_scan):  # a scan was not understood
         _choose_all_files(inputs)
@@ -214,7 +214,7 @@ def _tables_to_convert(plan: QueryPlan, memory: Memory) -> set[str]:
     if plan.root is None:
         # Scans are redirected to local copies in the serialized plan, which this query lacks.
         for table in plan.tables.values():
-            if table.is_plain and not table.is_in_place:
+            if table.is_plain and not table.is_local_parquet:
                 names.add(table.name)
         return names
     for table, columns in plan.table_scans(plan.root):
@@ -318,11 +318,11 @@ def _distribute(
         except QueryError as error:
             raise NotDistributableError(str(error)) from error
 
-    narrowing = Narrowing(engine, dict(plan.tables))
-    plan = replace(plan, tables=narrowing.tables)
+    pruner = RowGroupPruner(engine, dict(plan.tables))
+    plan = replace(plan, tables=pruner.tables)
     trees = []
     for physical in compiled.plans:
-        narrowed = with_demands(_decode_plan(engine, physical), narrowing.scan, functions)
+        narrowed = map_scans(_decode_plan(engine, physical), pruner.scan, functions)
         tree = cut(
             narrowed,
             schema_of,

@@ -40,7 +40,7 @@ from laminar.query.plan.stage_outputs import Size
 from laminar.query.plan.stages import Stage, StagePlanner
 from laminar.query.planning import plan_query
 from laminar.query.stage_builder import StageBuilder, called_functions
-from laminar.query.tasks.binding import SERIAL_ROWS_MAX
+from laminar.query.tasks.builder import SERIAL_ROWS_MAX
 
 WORKER_MODULES: Final = (WITHOUT_PANDAS, "datafusion", "laminar.query.worker.tasks")
 
@@ -95,7 +95,7 @@ class QueryProgram:
         await anyio.to_thread.run_sync(_check_inputs_unchanged, plan)
         return Outcome(_combine_results(outputs), plan.partitions, plan.notes)
 
-    def completed(self, summary: Summary) -> Summary:
+    def adapt_summary(self, summary: Summary) -> Summary:
         """Return the runtime's summary, to which a query has nothing to add."""
         return summary
 
@@ -206,7 +206,7 @@ class _Execution:
         table = table_of(scan, plan.tables)
         round_number = self._latest_round(stage.number)
         piece_count = ROUND_GROWTH ** (round_number // ROUND_NUMBER_STEP)
-        if table is None or table.is_in_place or len(table.pieces) <= piece_count:
+        if table is None or table.is_local_parquet or len(table.pieces) <= piece_count:
             return plan
         if scans.limit_of(scan) is not None and (table.is_plain or rows_needed <= SERIAL_ROWS_MAX):
             return plan  # the scan already reads no more than it needs
@@ -228,6 +228,6 @@ def _combine_results(outputs: Sequence[Output]) -> TaskFiles:
 def _check_inputs_unchanged(plan: QueryPlan) -> None:
     """Raise if a file that DataFusion has scanned has changed. Laminar's readers check theirs."""
     for table in plan.tables.values():
-        if table.is_in_place:
+        if table.is_local_parquet:
             for split in table.files:
                 check_unchanged(split)

@@ -1,6 +1,6 @@
 """Turns a stage of a query's plan into a stage that the batch runtime can schedule.
 
-``tasks.binding`` divides the stage into tasks. This module adds where their rows go, and what the
+``tasks.builder`` divides the stage into tasks. This module adds where their rows go, and what the
 scheduler must know: the inputs of each task, and whether it may be duplicated or prefetched.
 """
 
@@ -27,7 +27,7 @@ from laminar.query.plan import building
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan
 from laminar.query.plan.stages import Stage
-from laminar.query.tasks.binding import Binding
+from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.emission import Emission
 from laminar.query.worker.feeds import Fetch
@@ -106,8 +106,8 @@ class StageBuilder:
         if stage.plan is None:
             return [], [Task(plan=0, partition=None, feeds=(), size_bytes=0)]
         # A function may be slow on few rows.
-        task_bytes_min = 0 if calls_functions else task_sizes.least_bytes(self.cores)
-        binding = Binding(
+        task_bytes_min = 0 if calls_functions else task_sizes.task_bytes_min(self.cores)
+        builder = TaskBuilder(
             round_plan,
             stage,
             self.outputs,
@@ -117,7 +117,7 @@ class StageBuilder:
             partial(self._count_columns, stage.plan),
             self.round_numbers,
         )
-        return binding.tasks(stage.plan)
+        return builder.tasks(stage.plan)
 
     def _emission(self, stage: Stage) -> Emission:
         """Decide what the tasks of a stage do with their rows."""

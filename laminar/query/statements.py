@@ -110,11 +110,11 @@ def described_query(text: str) -> str | None:
     if kind:
         check_statement(kind, tree)
     if kind == "ExplainTable":
-        return all_of(syntax.defined_name(tree["table_name"]))
+        return select_all(syntax.defined_name(tree["table_name"]))
     return syntax.blank(heading[0]) + text[heading.end() :]
 
 
-def analyzed_script(text: str, *, has_out: bool) -> str | None:
+def strip_explain_analyze(text: str, *, has_out: bool) -> str | None:
     """Remove ``EXPLAIN ANALYZE`` from the last statement of ``text``; None if it is not there."""
     if not re.search(r"(?i)analy[sz]e", text):
         return None
@@ -128,12 +128,12 @@ def analyzed_script(text: str, *, has_out: bool) -> str | None:
     return text[:start] + syntax.blank(heading[0][start:]) + text[heading.end() :]
 
 
-def all_of(name: str) -> str:
+def select_all(name: str) -> str:
     """The query for all rows of a table or view."""
     return f"select * from {quoted(name)}"
 
 
-def listing(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+def values_query(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """The query whose result is these rows of text."""
     tuples = []
     for row in rows or [columns]:  # VALUES needs a row; LIMIT 0 then drops it

@@ -12,7 +12,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from laminar.batch.planner.inputs import partitioning
+from laminar.batch.planner.inputs import detect_partitioning
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.batch.scheduling.task_sizes import SCAN_TASK_BYTES
 from laminar.io.naming import partition_of
@@ -22,7 +22,7 @@ from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.in_place import marked, scanned_key
+from laminar.query.plan.in_place import mark_stored_keys, scanned_key
 from laminar.query.plan.operators import Exchange, Operator, Plan
 
 
@@ -57,7 +57,7 @@ def use_stored_partitions(
     def has_chosen_count(scan: Operator, key: tuple[str, ...]) -> bool:
         return scan_partitions(scan, key) == count
 
-    root = marked(plan.root, has_chosen_count)
+    root = mark_stored_keys(plan.root, has_chosen_count)
     multiple = min(math.ceil(plan.partitions / count), PARTITIONS_MAX // count)
     return replace(plan, root=root, partitions=multiple * count, stored_partitions=count)
 
@@ -86,7 +86,7 @@ def _stored_count(table: Table, key: tuple[str, ...], files: Sequence[SourceFile
     """The partition count of a table, or None unless it is partitioned as a shuffle by ``key``."""
     if table.time_zone or not set(key) <= set(table.schema.names):
         return None
-    stored = partitioning(replace(table.spec, by=key), table.plan, files)
+    stored = detect_partitioning(replace(table.spec, by=key), table.plan, files)
     if stored is None:
         return None
     scheme, count = stored

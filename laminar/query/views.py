@@ -28,7 +28,7 @@ class Views:
         """The names of the views, in the order of their creation."""
         return self._by_name.keys()
 
-    def adding(self, name: str, statement: Statement) -> Views:
+    def with_view(self, name: str, statement: Statement) -> Views:
         """Return a copy with a new or replaced view. Raises :class:`~laminar.errors.QueryError`."""
         tree = statement.tree
         if any("Placeholder" in node for node in syntax.nodes(tree["query"])):

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.distributed_input import engine_of, staged_blocks
 from laminar.batch.request.hosts import open_cluster, serve_if_agent
-from laminar.batch.request.inputs import STREAM, ArrowStream, Data, input_names, staged
+from laminar.batch.request.inputs import STREAM, ArrowStream, Data, input_names, staged_stream
 from laminar.batch.request.options import (
     Name,
     ReportOptions,
     WorkerOptions,
     WriteOptions,
+    accepts_options,
     check_all_taken,
     column_names,
-    taken,
-    takes,
+    pop_options,
 )
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec
@@ -90,7 +90,7 @@ def run_shuffle(
     dashboard: bool | str = ...,
     dry_run: Literal[False] = ...,
 ) -> Summary: ...
-@takes(WriteOptions, WorkerOptions, ReportOptions)  # type: ignore[misc] # a dry run requires out
+@accepts_options(WriteOptions, WorkerOptions, ReportOptions)  # type: ignore[misc] # a dry run requires out
 def run_shuffle(
     data: Data,
     *,
@@ -133,8 +133,8 @@ def run_shuffle(
     The summary's notes are also logged as warnings. Raises a :class:`~laminar.errors.LaminarError`
     with a one-line message on failure. Nothing is published after a failure or Ctrl-C.
     """
-    writing, placing = taken(WriteOptions, options), taken(WorkerOptions, options)
-    monitor = Monitor("shuffle", taken(ReportOptions, options), on_progress)
+    writing, placing = pop_options(WriteOptions, options), pop_options(WorkerOptions, options)
+    monitor = Monitor("shuffle", pop_options(ReportOptions, options), on_progress)
     check_all_taken("run_shuffle", options)
     on, scheduler = placing.on, placing.scheduler
     if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
@@ -177,7 +177,7 @@ def run_shuffle(
         )
         if isinstance(data, ArrowStream):
             columns = spec.writing.sources((*spec.by, *(spec.reading.select or ())))
-            folder = stack.enter_context(staged(data, columns, where))
+            folder = stack.enter_context(staged_stream(data, columns, where))
             spec = replace(spec, inputs=(str(folder),))
         if dry_run:
             return _preview(spec)

@@ -13,7 +13,7 @@ import pyarrow.dataset as ds
 import pytest
 
 from laminar.batch import protocol
-from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.inputs import make_named_inputs
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.scheduling import task_sizes
 from laminar.batch.worker import results
@@ -53,7 +53,7 @@ def kills(seed, share, most):
 
 def run_map(function, inputs, out, host, partitions=12):
     sources = {name: (str(path),) for name, path in inputs.items()}
-    named = with_keys(reading_inputs(sources, InputOptions()), "id", ())
+    named = with_keys(make_named_inputs(sources, InputOptions()), "id", ())
     spec = JobSpec.of_named(named, partitions, WorkerSize(host.workers, 1, 64 << 20), out=out)
     packed, seen = PackedFunction.of(function, inputs), []
     program = FunctionProgram.of(spec, packed, writes_files=True, is_remote=False)

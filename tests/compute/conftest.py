@@ -7,7 +7,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.batch.protocol import Finished
-from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.inputs import make_named_inputs
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import PackedFunction
 from laminar.compute.keys import with_keys
@@ -36,7 +36,7 @@ def compute(tmp_path, monkeypatch):
 
     async def run(function, inputs, by="k", broadcast=(), partitions=3, **options):
         sources = {name: (str(it),) for name, it in inputs.items()}
-        named = with_keys(reading_inputs(sources, InputOptions()), by, broadcast)
+        named = with_keys(make_named_inputs(sources, InputOptions()), by, broadcast)
         if "writing" not in options or not options["writing"].append:
             shutil.rmtree(tmp_path / "out", ignore_errors=True)
         size = WorkerSize(1, 1, 64 * MIB)

@@ -16,7 +16,7 @@ from laminar import HashPartitioner, LaminarError, map_partitions
 from laminar.arrow.readers import RepeatableReader
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings
-from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.inputs import make_named_inputs
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import PackedFunction, Query
 from laminar.compute.key_types import aligned
@@ -67,7 +67,7 @@ def test_a_bad_rows_report_replaces_no_other_input_or_output(rows, tmp_path, pat
     (tmp_path / "a.csv").write_text("k\n1\n")
     sources = {"a": (str(tmp_path / "a.csv"),), "b": (str(rows["rows"]),)}
     named = with_keys(
-        reading_inputs(sources, InputOptions(), bad_rows={"a": tmp_path / path}), "k", ()
+        make_named_inputs(sources, InputOptions(), bad_rows={"a": tmp_path / path}), "k", ()
     )
     with pytest.raises(LaminarError, match=why):
         planned(named, tmp_path)
@@ -350,5 +350,5 @@ def test_a_tiny_input_does_not_set_the_partition_count(tmp_path, partitioned, ex
             file = part_name(number, "ab", "parquet") if name == partitioned else "all.parquet"
             pq.write_table(pa.table(part), tmp_path / name / file, use_dictionary=False)
     sources = {it: (str(tmp_path / it),) for it in sizes}
-    named = with_keys(reading_inputs(sources, InputOptions()), "k", ())
+    named = with_keys(make_named_inputs(sources, InputOptions()), "k", ())
     assert planned(named, tmp_path).partitions == count

@@ -14,7 +14,7 @@ import laminar
 from laminar import Data, SinglePartitioner, flow
 from laminar.arrow.codec import single_batch
 from laminar.batch.request.distributed_input import _stage_partition
-from laminar.batch.request.inputs import staged
+from laminar.batch.request.inputs import staged_stream
 from laminar.compute.function_results import result_batches
 from laminar.flow.testing import JobTester
 from laminar.state.keyed_state import KeyedState
@@ -113,7 +113,7 @@ async def test_a_sender_and_an_exchange(frame):
 
 @every_frame
 def test_the_inputs_and_results_of_batch_jobs(frame):
-    with staged(frame, ["k"], None) as folder:
+    with staged_stream(frame, ["k"], None) as folder:
         (file,) = folder.iterdir()
         check(pa.ipc.open_stream(file.read_bytes()).read_all(), frame)
     check(pa.Table.from_batches(result_batches(len, lambda: frame, 0)), frame)

@@ -96,7 +96,7 @@ def test_one_thread_has_requests_in_flight_across_files_and_for_its_next_task(
             together.wait()
 
     monkeypatch.setattr(task_sizes, "task_count", lambda *_: tasks)
-    monkeypatch.setattr("laminar.query.tasks.binding.task_count", lambda *_: tasks)
+    monkeypatch.setattr("laminar.query.tasks.builder.task_count", lambda *_: tasks)
     together, lake.relay.intercept = Barrier(DAYS, timeout=30), intercept
     found = run("select sum(id) from t", {"t": lake.uri}, workers=1, where=where)
     assert (found.table[0][0].as_py(), found.sizes[0].tasks) == (TOTAL, tasks)

@@ -13,7 +13,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import JoinType, Kind
 from laminar.query.plan.join_costs import JoinCosts, StageScope
 from laminar.query.plan.operators import Operator, Read
-from laminar.query.tasks import binding
+from laminar.query.tasks import builder
 from laminar.query.worker.feeds import Fetch
 
 
@@ -37,7 +37,7 @@ def with_merged_outputs(monkeypatch):
     monkeypatch.setattr(merge_plan, "UNMERGED_PIECES_MAX", 0)
     monkeypatch.setattr(merge_plan, "BUNDLE_TASKS_MIN", 2)
     monkeypatch.setattr(merge_plan, "WINDOW_BYTES_MAX", 4000)
-    monkeypatch.setattr(binding, "PLAN_TASKS", 1)
+    monkeypatch.setattr(builder, "PLAN_TASKS", 1)
 
 
 def with_any_stored_partitions(monkeypatch):

@@ -10,7 +10,7 @@ import pytest
 from laminar.batch import protocol
 from laminar.batch.scheduling import task_sizes
 from laminar.query.memory import Memory
-from laminar.query.tasks import binding
+from laminar.query.tasks import builder
 from tests.batch.test_losses import IDS, RANDOM_KEYS, flat, kills
 from tests.batch.thread_host import ThreadHost
 from tests.query import many_tasks
@@ -102,7 +102,7 @@ def test_a_task_gets_only_the_sizes_of_its_partitions(inputs, monkeypatch):
 def test_any_run_of_the_tasks_of_a_union_has_a_plan_of_its_own(seed, inputs, monkeypatch):
     rng = random.Random(seed)
     monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", 10_000)
-    monkeypatch.setattr(binding, "PLAN_TASKS", 1 + seed % 3)
+    monkeypatch.setattr(builder, "PLAN_TASKS", 1 + seed % 3)
     if seed % 2:
         with_filters(monkeypatch, bloom=True)
     text = " union all ".join(rng.sample(BRANCHES, 4))

@@ -33,7 +33,7 @@ def inputs(tmp_path_factory):
 
 @pytest.mark.parametrize("workers", [1, 3])
 def test_tasks_are_sized_by_bytes_and_not_by_workers(workers, inputs, monkeypatch):
-    monkeypatch.setattr(task_sizes, "least_bytes", lambda _: 1 << 20)
+    monkeypatch.setattr(task_sizes, "task_bytes_min", lambda _: 1 << 20)
     outcome = run_and_compare(GROUPS, inputs, workers, partitions=64)
     assert [size.tasks for size in outcome.sizes] == [1, 1]
     monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", 2400 * 16 // 5.5)
@@ -52,7 +52,7 @@ def test_tasks_are_sized_by_bytes_and_not_by_workers(workers, inputs, monkeypatc
 )
 def test_independent_stages_overlap(text, inputs, monkeypatch):
     """The only task of the first stage cannot start until that of the second has."""
-    monkeypatch.setattr(task_sizes, "least_bytes", lambda _: 1 << 20)
+    monkeypatch.setattr(task_sizes, "task_bytes_min", lambda _: 1 << 20)
     other_started = Event()
     overlapped = []
 

@@ -15,7 +15,7 @@ from datafusion import SessionConfig, SessionContext
 
 from laminar.batch.output.results import read_result
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.inputs import make_named_inputs
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.scheduling import task_sizes
 from laminar.hosting.cores import WorkerSize
@@ -66,7 +66,7 @@ def run(
     sources = {name: (str(path),) for name, path in inputs.items()}
     with ExitStack() as stack:
         spec = JobSpec.of_named(
-            reading_inputs(sources, InputOptions(), **options),
+            make_named_inputs(sources, InputOptions(), **options),
             partitions or 2 * workers + 1,
             WorkerSize(workers, threads, 1 << 30),
             out=stack.enter_context(temporary_folder()),

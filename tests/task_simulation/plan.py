@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, field, replace
 
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskId, TaskSpec
-from laminar.batch.scheduling.task_sizes import evenly
+from laminar.batch.scheduling.task_sizes import split_evenly
 
 FAULTS = ("crash", "reclaim", "drain", "freeze", "slow", "small disk", "damage", "error", "arrival")
 """What can happen to a worker."""
@@ -67,7 +67,7 @@ def plan_of(seed):
 
 def merged(stage, number, bundles, bands):
     """``stage``, which has that ``number``, in bundles, and the stage that merges its outputs."""
-    runs = evenly(len(stage.tasks), bundles)
+    runs = split_evenly(len(stage.tasks), bundles)
     merges = [TaskSpec(1, (Input(number, run),)) for _ in range(bands) for run in runs]
     writing = replace(stage, bundle_starts=[run.start for run in runs])
     return [writing, StageSpec(merges, replaces_inputs=True)]

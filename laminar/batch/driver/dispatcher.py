@@ -59,14 +59,14 @@ class Dispatcher:
 
     # -- jobs --------------------------------------------------------------------------------
 
-    def begin(self, job: Job) -> None:
+    def begin_job(self, job: Job) -> None:
         """Make ``job`` the current job. A worker learns of the job with its first task."""
         self._working_directory = os.getcwd()
         self.job = job
         for member in self._members:
             member.progress = None
 
-    def end(self) -> None:
+    def end_job(self) -> None:
         """Cancel the attempts of the current job, and free its outputs."""
         self.scheduler.end_job()
         self.dispatch()
@@ -237,7 +237,7 @@ class Dispatcher:
 
     # -- lost and unresponsive workers -------------------------------------------------------
 
-    def lost(self, member: Member, reason: str) -> None:
+    def worker_lost(self, member: Member, reason: str) -> None:
         """Remove a worker whose process has exited, and reschedule its work."""
         self._members.remove(member)
         self._draining.discard(member)
@@ -263,7 +263,7 @@ class Dispatcher:
         text = without_secrets(f"{reason}; starting a replacement")
         job.progress.worker_lost(text, member.progress)
 
-    def stalled(self, member: Member) -> None:
+    def worker_stalled(self, member: Member) -> None:
         """Pause an unresponsive worker, so that its tasks get second attempts."""
         if self.job is None:
             return
@@ -331,7 +331,7 @@ class Dispatcher:
                 member.send(protocol.CopyOutput(number, output.handle))
             case orders.Drop(_, output) if output.handle:
                 self._outputs_by_handle.pop(output.handle, None)
-                member.send(protocol.DropOutput(output.handle._bare()))
+                member.send(protocol.DropOutput(output.handle._without_partitions()))
             case orders.Exclude() if job and self._disk_failure:
                 self._excluded_names[member.name] = None
                 job.warn(f"{member.name} gets no more tasks: {self._disk_failure.message}")

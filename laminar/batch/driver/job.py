@@ -35,7 +35,7 @@ from laminar.batch.scheduling.orders import Complete, GiveUp
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import TaskId
 from laminar.batch.summary import OnProgress, Snapshot, StageProgress, Summary
-from laminar.batch.worker.results import cannot_keep
+from laminar.batch.worker.results import result_storage_error
 from laminar.errors import LaminarError, WorkerError
 from laminar.io.location import display_name
 from laminar.support.redaction import without_secrets
@@ -82,7 +82,7 @@ class Job:
         """The attempts that have computed their result, and wait for storage."""
         self.failure: BaseException | None = None
         self.phase = "starting"
-        self.present: Callable[[Snapshot], Snapshot] = lambda snapshot: snapshot
+        self.extend_snapshot: Callable[[Snapshot], Snapshot] = lambda snapshot: snapshot
         """A hook with which the program adds its own figures to each snapshot."""
         self._scheduler = scheduler
         self._members = members
@@ -238,7 +238,7 @@ class Job:
             with Path(folder, Path(piece.name).name).open("ab") as file:
                 file.write(piece.data)
         except OSError as error:
-            self.fail(cannot_keep(folder, error))
+            self.fail(result_storage_error(folder, error))
 
     # -- messages, snapshots and the summary -------------------------------------------------
 
@@ -269,7 +269,7 @@ class Job:
         is_watched = monitor is not None and monitor.is_watched
         if on_progress is None and not is_watched:
             return
-        snapshot = self.record()
+        snapshot = self.take_snapshot()
         if on_progress is None or self.failure is not None:
             return
         try:
@@ -277,7 +277,7 @@ class Job:
         except BaseException as error:  # noqa: BLE001 - raised in the job's own task
             self.fail(error)
 
-    def record(self) -> Snapshot:
+    def take_snapshot(self) -> Snapshot:
         """Take a snapshot of the job's progress, and give it to the monitor."""
         members = self._members.slots
         seconds = self.seconds
@@ -298,7 +298,7 @@ class Job:
             all_stages=stages,
             timeline=self.progress.timeline,
         )
-        snapshot = self.present(snapshot)
+        snapshot = self.extend_snapshot(snapshot)
         if self.request.monitor is not None:
             self.request.monitor.record(snapshot)
         return snapshot

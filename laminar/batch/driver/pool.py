@@ -103,7 +103,7 @@ class Pool:
             job = Job(
                 next(self._job_numbers), request, dispatcher.scheduler, members, dispatcher.dispatch
             )
-            dispatcher.begin(job)
+            dispatcher.begin_job(job)
             self._spill_dirs.update(request.settings.spill_dirs)
             self._job = job
             self._has_job.set()
@@ -116,7 +116,7 @@ class Pool:
                 yield job
             except BaseException:
                 self._end_job()
-                job.record()
+                job.take_snapshot()
                 with anyio.CancelScope(shield=True):
                     await self._stop_attempts()
                 raise
@@ -135,7 +135,7 @@ class Pool:
         self._job = None
         self._has_job = anyio.Event()
         if self.failure is None:
-            self._dispatcher.end()
+            self._dispatcher.end_job()
 
     async def _stop_attempts(self) -> None:
         def have_stopped() -> bool:
@@ -201,9 +201,9 @@ class Pool:
             if isinstance(event, Message):
                 self._dispatcher.receive(member, decode_report(event.line))
             elif isinstance(event, Unresponsive):
-                self._dispatcher.stalled(member)
+                self._dispatcher.worker_stalled(member)
             elif isinstance(event, Exited):
-                self._dispatcher.lost(member, event.reason)
+                self._dispatcher.worker_lost(member, event.reason)
                 if self._job is not None:
                     self._job.show()
             self._changed.set()

@@ -57,7 +57,7 @@ class Program(Protocol):
     async def run(self, job: Job, pool: Pool, output: TaskOutput, *, cautious: bool) -> Outcome:
         """Run the job's stages; if ``cautious``, conclude nothing from samples of the inputs."""
 
-    def completed(self, summary: Summary) -> Summary:
+    def adapt_summary(self, summary: Summary) -> Summary:
         """Adapt the final ``summary`` to what this kind of job reports."""
 
 
@@ -129,11 +129,11 @@ async def _run_once(
         try:
             published = await anyio.to_thread.run_sync(output.publish, files, outcome.result.schema)
         finally:
-            job.record()
+            job.take_snapshot()
     summary = job.summary(
         rows=sum(file.rows for file in files),
         bytes_written=sum(file.size_bytes for file in files),
         partitions=outcome.partitions,
         notes=(*outcome.notes, *outcome.result.notes),
     )
-    return published.added_to(program.completed(summary))
+    return published.added_to(program.adapt_summary(summary))

@@ -38,7 +38,7 @@ class _InputVersion:
     @cached_property
     def bare_command(self) -> bytes:
         """The handles without sizes, for tasks that carry the sizes of their own partitions."""
-        handles = tuple(handle._bare() for handle in self.handles)
+        handles = tuple(handle._without_partitions() for handle in self.handles)
         command = Inputs(self.source, is_whole=False, outputs=handles, digest=self.digest)
         return encode_command(command)
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
-from laminar.batch.scheduling.task_sizes import evenly
+from laminar.batch.scheduling.task_sizes import split_evenly
 from laminar.hosting.cores import WorkerSize
 
 UNMERGED_READERS_MAX: Final = 512
@@ -103,8 +103,8 @@ def plan_merge(
     band_count = min(cluster.threads, ranging.ranges)
     return MergePlan(
         ranging,
-        bundles=evenly(tasks, bundle_count),
-        bands=evenly(ranging.ranges, band_count),
+        bundles=split_evenly(tasks, bundle_count),
+        bands=split_evenly(ranging.ranges, band_count),
         window_bytes=window_bytes,
     )
 

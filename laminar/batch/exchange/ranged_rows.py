@@ -22,7 +22,8 @@ from laminar.partition.numbered_partitioner import COLUMN, numbers_of
 class RangedRows:
     """Turns the options of ``write_shuffle`` that place rows by partition into options by range.
 
-    Pass each batch through :meth:`numbered`, and write it with the options in :attr:`placement`.
+    Pass each batch through :meth:`with_partition_column`, and write it with the options in
+    :attr:`placement`.
     """
 
     def __init__(self, ranging: Ranging, placement: dict[str, Any]) -> None:
@@ -36,7 +37,7 @@ class RangedRows:
             "partition": self._ranges_of,
         }
 
-    def numbered(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+    def with_partition_column(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """Return ``batch`` with a last column that holds the partition number of each row."""
         numbers = self._partitions_of(batch).astype(self._dtype)
         return batch.append_column(self._field, array_of(numbers))

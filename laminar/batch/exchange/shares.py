@@ -131,7 +131,7 @@ def handles_of(share: Share, bare: Sequence[ShuffleOutput]) -> list[ShuffleOutpu
         rows_by_output = tile.rows.T
         sizes_by_output = np.ceil(rows_by_output * tile.row_bytes).astype(np.int64)
         for position, rows, sizes in zip(positions, rows_by_output, sizes_by_output, strict=True):
-            handles.append(bare[position]._describing(tile.partitions, rows, sizes))
+            handles.append(bare[position]._with_partitions(tile.partitions, rows, sizes))
     return handles
 
 
@@ -139,9 +139,9 @@ def without_empty_partitions(handle: ShuffleOutput) -> ShuffleOutput:
     """An equal but smaller handle without empty partitions, for a task that reads all rows."""
     if handle._rows.all():
         return handle
-    partitions, rows, sizes = handle._of(None)
+    partitions, rows, sizes = handle._partition_stats(None)
     (nonempty,) = rows.nonzero()
-    return handle._describing(narrowed(partitions[nonempty]), rows[nonempty], sizes[nonempty])
+    return handle._with_partitions(narrowed(partitions[nonempty]), rows[nonempty], sizes[nonempty])
 
 
 def partition_totals(handles: Iterable[ShuffleOutput], partitions: int) -> tuple[Numbers, Numbers]:

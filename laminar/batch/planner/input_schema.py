@@ -36,7 +36,7 @@ from laminar.io.write.derived import with_derived
 from laminar.partition.hash_partitioner import HashPartitioner
 
 
-class Stored(NamedTuple):
+class ExistingOutput(NamedTuple):
     """The existing output that a job adds rows to. The new rows must take its column types."""
 
     table: Table | None = None
@@ -72,7 +72,7 @@ class ResolvedInput(NamedTuple):
 def resolve_schema(
     request: PlanRequest,
     facts: Sequence[FileFacts],
-    existing_output: Stored,
+    existing_output: ExistingOutput,
     skipped: Sequence[SourceFile] = (),
 ) -> ResolvedInput:
     """Find the common schema of the inspected files, or raise if they are incompatible.

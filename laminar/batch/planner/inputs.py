@@ -12,9 +12,9 @@ from dataclasses import replace
 from typing import Final, TypeAlias
 
 from laminar.batch.planner.appending import existing_schema
-from laminar.batch.planner.input_schema import Stored
+from laminar.batch.planner.input_schema import ExistingOutput
 from laminar.batch.planner.overlap import check_no_overlap
-from laminar.batch.planner.planning import Found, find_files, may_group
+from laminar.batch.planner.planning import FileListing, find_files, may_group
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.sampling import evenly_spaced
 from laminar.batch.planner.split_reader import SplitReader
@@ -41,14 +41,14 @@ SAMPLED_SPLITS: Final = 8
 
 def input_files(
     spec: JobSpec, specs: Mapping[str, JobSpec], *, has_conditions: bool = False
-) -> dict[str, Found]:
+) -> dict[str, FileListing]:
     """List the files of each input in ``specs``, and refuse a job that would overwrite one.
 
     The listing of an input with a filter may have groups; see :func:`~.planning.find_files`. Set
     ``has_conditions`` if the job, such as a query, may filter inputs that have no ``where``.
     """
 
-    def list_files(input_spec: JobSpec) -> Found:
+    def list_files(input_spec: JobSpec) -> FileListing:
         may_prune = has_conditions or input_spec.reading.where is not None
         return find_files(PlanRequest(input_spec), grouped=may_prune and may_group(spec))
 
@@ -73,7 +73,7 @@ def input_files(
 
 def output_texts(spec: JobSpec) -> frozenset[str]:
     """The text columns of the table or output that a job appends to."""
-    schema = Stored(open_table(spec.target), existing_schema(spec)).schema
+    schema = ExistingOutput(open_table(spec.target), existing_schema(spec)).schema
     if schema is None:
         return frozenset()
     return frozenset(field.name for field in schema if is_text(field.type))
@@ -88,7 +88,9 @@ def naming_input(name: str) -> Iterator[None]:
         raise type(error)(f"input {name!r}: {error}") from error
 
 
-def partitioning(spec: JobSpec, plan: Plan, files: Sequence[SourceFile]) -> Partitioning | None:
+def detect_partitioning(
+    spec: JobSpec, plan: Plan, files: Sequence[SourceFile]
+) -> Partitioning | None:
     """Detect how an input is already partitioned by ``spec.by``; None if it does not seem to be.
 
     The evidence is the file names and a sample of rows, so workers verify every row before they

@@ -21,8 +21,8 @@ from laminar.batch.planner.appending import check_appendable, existing_schema
 from laminar.batch.planner.category_order import category_order
 from laminar.batch.planner.hot_partitions import spread_hot_partitions
 from laminar.batch.planner.input_schema import (
+    ExistingOutput,
     ResolvedInput,
-    Stored,
     columns_read,
     named_columns,
     resolve_schema,
@@ -114,7 +114,7 @@ def _plan_shuffle(request: PlanRequest, dry_run: bool) -> Plan:
     check_report_path(spec.reading.bad_rows, (*spec.inputs, *file_names))
     check_no_overlap(spec, file_names)
 
-    existing_output = Stored(open_table(spec.target), existing_schema(spec))
+    existing_output = ExistingOutput(open_table(spec.target), existing_schema(spec))
     plan, _ = InputPlanner(request, listing, existing_output).plan(write_bad_rows=not dry_run)
 
     plan = replace(plan, notes=(*plan.notes, *replacement_notes(spec, file_names)))
@@ -127,14 +127,14 @@ def _plan_shuffle(request: PlanRequest, dry_run: bool) -> Plan:
     return plan
 
 
-class Found(NamedTuple):
+class FileListing(NamedTuple):
     """The listing of an input: its files, and notes on the files that were left out."""
 
     files: list[SourceFile]
     notes: tuple[str, ...]
 
 
-def find_files(request: PlanRequest, *, grouped: bool = False) -> Found:
+def find_files(request: PlanRequest, *, grouped: bool = False) -> FileListing:
     """List the input files of a job.
 
     With ``grouped``, one entry may stand for a *group* of files, which are listed only if the
@@ -146,7 +146,7 @@ def find_files(request: PlanRequest, *, grouped: bool = False) -> Found:
     files = find_sources(
         spec.inputs, kinds, rules=request.rules, earlier=resumed_files, grouped=grouped
     )
-    return Found(files, kinds.notes)
+    return FileListing(files, kinds.notes)
 
 
 def may_group(spec: JobSpec) -> bool:
@@ -163,8 +163,8 @@ class InputPlanner:
     def __init__(
         self,
         request: PlanRequest,
-        listing: Found,
-        existing_output: Stored,
+        listing: FileListing,
+        existing_output: ExistingOutput,
         *,
         keep_footers: bool = False,
     ) -> None:

@@ -14,8 +14,8 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.batch.planner.input_schema import (
+    ExistingOutput,
     ResolvedInput,
-    Stored,
 )
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
@@ -42,7 +42,9 @@ SPLITS_TOGETHER: Final = 8
 may exceed ``SPLIT_BYTES_MAX``."""
 
 
-def build_plan(request: PlanRequest, resolved: ResolvedInput, existing_output: Stored) -> Plan:
+def build_plan(
+    request: PlanRequest, resolved: ResolvedInput, existing_output: ExistingOutput
+) -> Plan:
     """Divide the files into splits, and check that the workers and the output can take the rows."""
     spec = request.spec
     files = resolved.facts

@@ -57,7 +57,7 @@ def checked_data(inputs: object) -> dict[str, Data]:
     return dict(inputs)
 
 
-def reading_inputs(
+def make_named_inputs(
     sources: Mapping[str, tuple[str, ...]], reading: InputOptions, **options: Any
 ) -> tuple[NamedInput, ...]:
     """Make a named input without a key for each entry of ``sources``.
@@ -165,7 +165,9 @@ def _stage_stream(
         )
     selected_columns = named_input.reading.select or ()
     required_columns = (*named_input.by, *selected_columns)
-    folder = cleanup.enter_context(staged(stream, required_columns, named_input.reading.where))
+    folder = cleanup.enter_context(
+        staged_stream(stream, required_columns, named_input.reading.where)
+    )
     if not is_on_cluster:
         return (str(folder),)
 
@@ -174,7 +176,7 @@ def _stage_stream(
     return cleanup.enter_context(moved_files(folder, placement["staging"]))
 
 
-def staged(
+def staged_stream(
     stream: ArrowStream, columns: Sequence[str], where: str | None
 ) -> AbstractContextManager[Path]:
     """Stage a stream in a temporary folder, which the returned context manager yields.

@@ -3,9 +3,9 @@
 The arguments are the fields of a few dataclasses, the *option groups*. A function accepts
 ``**options``, declares its groups for ``help()``, and builds them from what it receives::
 
-    @takes(ReadOptions, WriteOptions)
+    @accepts_options(ReadOptions, WriteOptions)
     def copy(source, **options):
-        reading, writing = divided("copy", options, ReadOptions, WriteOptions)
+        reading, writing = split_options("copy", options, ReadOptions, WriteOptions)
 """
 
 from __future__ import annotations
@@ -205,19 +205,19 @@ def column_names(columns: Columns) -> tuple[str, ...]:
     return tuple(columns)
 
 
-def taken(group: type[T], options: dict[str, Any]) -> T:
+def pop_options(group: type[T], options: dict[str, Any]) -> T:
     """Build an option ``group`` from its entries in ``options``, and remove those entries."""
     names = inspect.signature(group).parameters.keys() & options.keys()
     return group(**{name: options.pop(name) for name in names})
 
 
-def divided(
+def split_options(
     caller: str, options: Mapping[str, Any], first_group: type[T], second_group: type[U]
 ) -> tuple[T, U]:
     """Split ``options`` into two option groups. Raises ``TypeError`` for an option of neither."""
     remaining = dict(options)
-    first = taken(first_group, remaining)
-    second = taken(second_group, remaining)
+    first = pop_options(first_group, remaining)
+    second = pop_options(second_group, remaining)
     check_all_taken(caller, remaining)
     return first, second
 
@@ -246,7 +246,7 @@ class _WrappedSignature(inspect.Signature):
         return textwrap.fill(text, 88, subsequent_indent=" " * 8)
 
 
-def takes(*groups: type) -> Callable[[F], F]:
+def accepts_options(*groups: type) -> Callable[[F], F]:
     """A decorator that shows the fields of option ``groups`` in place of ``**options``."""
 
     def with_signature(function: F) -> F:

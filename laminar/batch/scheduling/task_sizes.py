@@ -16,7 +16,7 @@ FETCH_BYTES: Final = 512 << 10
 """A task processes about this much in the time that one fetch of its output costs."""
 
 
-def least_bytes(cores: int) -> int:
+def task_bytes_min(cores: int) -> int:
     """The smallest worthwhile size of a task in a cluster with ``cores`` cores.
 
     Every core may fetch the task's output. Below this size, an idle core costs less than that.
@@ -37,19 +37,19 @@ def task_count(size_bytes: float, bytes_max: float, cores: int, bytes_min: float
     return min(PARTITIONS_MAX, max(required, preferred))
 
 
-def evenly(items: int, count: int) -> list[range]:
+def split_evenly(items: int, count: int) -> list[range]:
     """Divide ``range(items)`` into ``count`` ranges of about equal length.
 
-    ``evenly(5, 2)`` is ``[range(0, 2), range(2, 5)]``.
+    ``split_evenly(5, 2)`` is ``[range(0, 2), range(2, 5)]``.
     """
     boundaries = [items * index // count for index in range(count + 1)]
     return _ranges_between(boundaries)
 
 
-def consecutive(sizes: Sequence[float], count: int) -> list[range]:
+def split_by_size(sizes: Sequence[float], count: int) -> list[range]:
     """Divide the indices of ``sizes`` into 1 to ``count`` ranges of about equal total size.
 
-    ``consecutive([6, 2, 2, 2], 2)`` is ``[range(0, 1), range(1, 4)]``.
+    ``split_by_size([6, 2, 2, 2], 2)`` is ``[range(0, 1), range(1, 4)]``.
     """
     if count >= len(sizes):
         single_pieces = _ranges_between(range(len(sizes) + 1))

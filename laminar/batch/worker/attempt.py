@@ -102,7 +102,7 @@ class Resources:
         parent = str(spill_dirs[0]) if spill_dirs else None
         return self.make_folder(parent)
 
-    def kept(self, key: Hashable, make: Callable[[], T]) -> T:
+    def singleton(self, key: Hashable, make: Callable[[], T]) -> T:
         """Return the worker's singleton for ``key``, which ``make`` creates on first use."""
         with self._lock:
             if key not in self._singletons:
@@ -174,7 +174,7 @@ class Attempt:
 
     # Reading inputs
 
-    def started(self, key: Hashable, start: Callable[[], AbstractContextManager[T]]) -> T:
+    def download(self, key: Hashable, start: Callable[[], AbstractContextManager[T]]) -> T:
         """Start the download for ``key``, or return the one that ``prefetch`` has started."""
         if key not in self._downloads:
             self._downloads[key] = self.cleanup.enter_context(start())
@@ -206,7 +206,7 @@ class Attempt:
             self._open_reads[reader] = outputs
             try:
                 self.fail_reads_from_lost_peers()  # a peer may have left before this read
-                yield from filter(len, self.checked(timed("fetching", reader)))
+                yield from filter(len, self.cancellable(timed("fetching", reader)))
             except OutputLostError as error:
                 self._record_loss(OutputLostError(str(error), outputs=error.outputs))
                 raise
@@ -243,14 +243,14 @@ class Attempt:
             if key not in self.job.shared:
                 self.job.shared[key] = RangedRows(self.stage.ranging, placement)
             ranged_rows: RangedRows = self.job.shared[key]
-            batches = map(ranged_rows.numbered, batches)
+            batches = map(ranged_rows.with_partition_column, batches)
             placement = ranged_rows.placement
             hints = hints._replace(neighbours=1)
         name = f"stage {abs(self.task.stage)}"
         options = WriteOptions(memory_limit=self.job.buffers(), hints=hints, **placement)
         with in_phase("writing"):
             self.written_output = self.worker.node._retained.write_blocking(
-                name, self.checked(batches), options
+                name, self.cancellable(batches), options
             )
         return self.written_output
 
@@ -280,7 +280,7 @@ class Attempt:
             in_phase("writing"),
             self.worker.node._retained.writing_blocking(name, options) as writer,
         ):
-            for step in self.checked(steps):
+            for step in self.cancellable(steps):
                 writer.add_run(schema, step)
             partition_numbers = narrowed(np.arange(selected.start, selected.stop))
             self.written_output = writer.finish(schema, layout, selected=partition_numbers)
@@ -365,7 +365,7 @@ class Attempt:
         if self.is_cancelled or self.lost_input:
             raise ClosedError("this attempt of the task was cancelled, or has lost an input")
 
-    def checked(self, batches: Iterable[T]) -> Iterator[T]:
+    def cancellable(self, batches: Iterable[T]) -> Iterator[T]:
         """Pass ``batches`` through, and :meth:`check` for cancellation before each batch."""
         self.check()
         for batch in batches:

@@ -248,7 +248,7 @@ class Executor:
             attempt.cancel()
         self.report(is_last=True)
         self.is_busy.clear()
-        self._output_store.drop_all(self._output_store.named(None))
+        self._output_store.drop_all(self._output_store.list_outputs(None))
         job.release()
 
     def _submit(self, threads: ThreadPoolExecutor, job: _Job, function: Callable[[], None]) -> None:

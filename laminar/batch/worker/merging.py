@@ -54,7 +54,7 @@ class MergeWork:
         """Read a few ranges at a time, and yield their batches with the partition of each row."""
         if not sources:
             return
-        range_numbers, _, _ = sources[0]._of(None)
+        range_numbers, _, _ = sources[0]._partition_stats(None)
         ranges = range_numbers.tolist()
         range_bytes = np.array([source._sizes for source in sources], np.int64).sum(axis=0)
         partition_column = len(concatenator.schema) - 1

@@ -27,7 +27,7 @@ class PartitionRows:
         """Count an output. All outputs of a job have the same number of partitions."""
         if not len(self._rows):
             self._rows = np.zeros(handle.partitions, np.int64)
-        partitions, rows, _ = handle._of(None)
+        partitions, rows, _ = handle._partition_stats(None)
         self._rows[partitions] += rows
         self._is_reported = False
 

@@ -54,7 +54,9 @@ def write_files(
             if writes_directly:
                 attempt.job.shared[folder] = writer
         attempt_id = f"{destination.run_id}{attempt.number:x}"
-        flush = writer.write(partition, attempt_id, attempt.checked(timed("computing", batches)))
+        flush = writer.write(
+            partition, attempt_id, attempt.cancellable(timed("computing", batches))
+        )
         if writes_directly:
             return flush
         task_files = flush()  # before the temporary folder is sent and deleted
@@ -74,16 +76,16 @@ def write_stream(
                 pa.OSFile(f"{folder}/{name}", "wb") as file,
                 pa.ipc.new_stream(file, schema) as writer,
             ):
-                for batch in attempt.checked(timed("computing", batches)):
+                for batch in attempt.cancellable(timed("computing", batches)):
                     writer.write_batch(batch)
                     rows += len(batch)
                 size_bytes = file.tell()
         except OSError as error:
-            raise cannot_keep(folder, error) from error
+            raise result_storage_error(folder, error) from error
     return TaskFiles(files=(File(name, partition, rows, size_bytes, ""),))
 
 
-def cannot_keep(place: Path | str, error: OSError) -> OutputError:
+def result_storage_error(place: Path | str, error: OSError) -> OutputError:
     """The error for a result that does not fit the temporary folder."""
     return OutputError(
         f"cannot keep the result in {place}: {error.strerror or error}; set TMPDIR to a larger "

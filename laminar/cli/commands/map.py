@@ -10,7 +10,7 @@ from typing import Any
 
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.hosts import open_cluster
-from laminar.batch.request.inputs import check_table_names, reading_inputs
+from laminar.batch.request.inputs import check_table_names, make_named_inputs
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
@@ -70,7 +70,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     keys = _columns(arguments.named_by, "--by")
     broadcast = [utf8(name, "--broadcast") for name in arguments.named_broadcast]
     return JobSpec.of_named(
-        with_keys(reading_inputs(sources, reading, **options), keys, broadcast),
+        with_keys(make_named_inputs(sources, reading, **options), keys, broadcast),
         arguments.partitions,
         size,
         sizing=sizing_of(arguments),

@@ -18,7 +18,7 @@ from laminar.batch.output.results import read_result
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.hosts import open_cluster, serve_if_agent
-from laminar.batch.request.inputs import reading_inputs
+from laminar.batch.request.inputs import make_named_inputs
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
@@ -39,7 +39,7 @@ from laminar.query.job import SqlJob
 from laminar.query.planning import explain, plan_query
 from laminar.query.program import WORKER_MODULES, QueryProgram
 from laminar.query.script import Session
-from laminar.query.statements import analyzed_script
+from laminar.query.statements import strip_explain_analyze
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -56,7 +56,7 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
         job = _job(
             arguments, sizing.on_cluster([1]) if arguments.on else sizing.on_this_machine(), kept
         )
-        if analyzed := analyzed_script(job.text, has_out=job.writes_files):
+        if analyzed := strip_explain_analyze(job.text, has_out=job.writes_files):
             job, monitor.is_watched = replace(job, text=analyzed), True
         if arguments.explain:
             return _print(iter([explain(job, cache)]))
@@ -100,7 +100,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
 def _job(arguments: argparse.Namespace, size: WorkerSize, kept: ExitStack) -> SqlJob:
     sources, reading, options = input_arguments(arguments)
     spec = JobSpec.of_named(
-        reading_inputs(sources, reading, **options),
+        make_named_inputs(sources, reading, **options),
         arguments.partitions,
         size,
         out=utf8(arguments.out, "--out")

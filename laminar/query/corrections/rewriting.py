@@ -20,7 +20,7 @@ from laminar.errors import QueryError
 from laminar.query.corrections.algebra import text
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.pruning import pruned
+from laminar.query.corrections.algebra.pruning import prune_columns
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, transformed
 from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
@@ -182,14 +182,14 @@ def rewrite(
     *views, query = _parse_statements(statements)
     try:
         root, entries = bind_statements(views, query, catalog)
-        root = pruned(root)
+        root = prune_columns(root)
         for rule in _RULES:
             root = transformed(root, partial(_apply_rule, rule, catalog))
         for rule in _QUERY_RULES:
             root = rule(root, catalog)
-        root = pruned(root)
+        root = prune_columns(root)
         shared_relations = volatility.find_shared_relations(root, catalog)
-        *shared_texts, result_text = text.queries(root, shared_relations)
+        *shared_texts, result_text = text.write_queries(root, shared_relations)
     except (UncheckedError, RecursionError) as error:
         reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)
         raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error

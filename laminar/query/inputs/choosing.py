@@ -14,9 +14,9 @@ from itertools import compress
 from typing import Final
 
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.planner.input_schema import Stored
+from laminar.batch.planner.input_schema import ExistingOutput
 from laminar.batch.planner.inputs import input_files, naming_input, output_texts
-from laminar.batch.planner.planning import Found, InputPlanner
+from laminar.batch.planner.planning import FileListing, InputPlanner
 from laminar.batch.planner.request import PlanRequest
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.selection import can_prune, groups_in, known_of
@@ -44,9 +44,9 @@ class QueryInput:
         self,
         job: SqlJob,
         name: str,
-        listing: Found,
+        listing: FileListing,
         cache: InputCache,
-        stored: Stored,
+        stored: ExistingOutput,
         *,
         cautious: bool,
     ) -> None:
@@ -132,7 +132,7 @@ class QueryInput:
         return True
 
 
-def listed_inputs(job: SqlJob) -> dict[str, Found]:
+def list_inputs(job: SqlJob) -> dict[str, FileListing]:
     """List the files of each input that the query names, or that its output might overwrite."""
     text = _searchable_text(job)
     specs = dict(job.spec.input_specs)
@@ -142,10 +142,10 @@ def listed_inputs(job: SqlJob) -> dict[str, Found]:
 
 
 def used_inputs(
-    job: SqlJob, listed: dict[str, Found], cache: InputCache, *, cautious: bool
+    job: SqlJob, listed: dict[str, FileListing], cache: InputCache, *, cautious: bool
 ) -> Iterator[QueryInput]:
     """Yield the ``listed`` inputs whose names occur in the query."""
-    stored = Stored(texts=output_texts(job.spec))
+    stored = ExistingOutput(texts=output_texts(job.spec))
     text = _searchable_text(job)
     for name, listing in listed.items():
         if name.lower() in text:

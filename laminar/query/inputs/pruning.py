@@ -93,7 +93,7 @@ def _evaluate(engine: Engine, scan: ops.Operator, predicate: ops.Expression) -> 
     return [outcome is not False for outcome in outcomes]
 
 
-class Narrowing:
+class RowGroupPruner:
     """Prunes row groups, by giving each scan a copy of its table with only those that it needs."""
 
     def __init__(self, engine: Engine, tables: dict[int, Table]) -> None:
@@ -107,7 +107,7 @@ class Narrowing:
         """Return ``scan``, pointing to a pruned table if ``demand`` excludes any piece."""
         table = table_of(scan, self.tables)
         # DataFusion itself skips what it need not read of local Parquet files.
-        if table is None or table.is_in_place:
+        if table is None or table.is_local_parquet:
             return scan
         pieces = self._needed_pieces(scan, table, demand)
         if len(pieces) == len(table.pieces):

@@ -44,7 +44,7 @@ from laminar.io.read.sources import Ranges, local_path
 from laminar.io.schema import conform, selected, unpack_schema
 from laminar.query.engine import Engine
 from laminar.query.inputs.plain_parquet import are_plain, without_encodings
-from laminar.query.memory import divided
+from laminar.query.memory import split_batch
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.fields import Kind
@@ -174,7 +174,7 @@ class Table:
     # -- files, splits and pieces ----------------------------------------------------------------
 
     @property
-    def is_in_place(self) -> bool:
+    def is_local_parquet(self) -> bool:
         """Whether DataFusion scans the original files, because they are plain and local."""
         return self.is_plain and local_path(self.files[0].source) is not None
 
@@ -317,14 +317,14 @@ class Table:
         splits: Sequence[Split],
         columns: Sequence[str],
         path: Path,
-        checked: Callable[[Any], Iterable[Any]] = iter,
+        cancellable: Callable[[Any], Iterable[Any]] = iter,
         rows: int | None = None,
         ahead: ReadAhead | None = None,
     ) -> None:
         """Read ``columns`` of ``splits``, and write them to ``path`` as Arrow IPC.
 
-        ``checked`` wraps the stream of batches, so that the caller can interrupt it. Reading stops
-        after at least ``rows`` rows; None reads all. ``ahead`` comes from :meth:`read_ahead`.
+        ``cancellable`` wraps the stream of batches, so that the caller can interrupt it. Reading
+        stops after at least ``rows`` rows; None reads all. ``ahead`` comes from :meth:`read_ahead`.
         """
         read_schema = self._schema_to_read(columns)
         file_schema = self._converted_schema(read_schema.names)
@@ -349,8 +349,8 @@ class Table:
                             return
 
         def small_batches() -> Iterator[pa.RecordBatch]:
-            for batch in checked(read_batches()):
-                yield from divided(batch, batch_bytes)
+            for batch in cancellable(read_batches()):
+                yield from split_batch(batch, batch_bytes)
 
         write_arrow(path, file_schema, small_batches())
 

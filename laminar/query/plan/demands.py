@@ -48,7 +48,7 @@ class Demand(NamedTuple):
         return sorted(names)
 
 
-def with_demands(
+def map_scans(
     plan: Plan,
     change: Callable[[Operator, Demand], Operator],
     functions: Collection[str] = (),
@@ -64,7 +64,7 @@ def with_demands(
     if plan.kind in ops.FILE_SCANS:
         return change(plan, _collect_demand(plan, above, functions))
     above_inputs = (plan, *above) if plan.kind in _ROW_WISE_KINDS else ()
-    inputs = [with_demands(child, change, functions, above_inputs) for child in plan.inputs]
+    inputs = [map_scans(child, change, functions, above_inputs) for child in plan.inputs]
     return plan.over(*inputs)
 
 

@@ -1,7 +1,7 @@
 """Avoids the shuffle of files that are already partitioned by the key, as in a bucketed join.
 
-:func:`marked` finds such exchanges when the query is planned. The stage planner then drops them,
-unless it prefers a broadcast::
+:func:`mark_stored_keys` finds such exchanges when the query is planned. The stage planner then
+drops them, unless it prefers a broadcast::
 
     Aggregate(final)                        Aggregate(final)
       Exchange(hash k, stored_key=k)   ->     Aggregate(partial)
@@ -50,10 +50,12 @@ def scanned_key(exchange: Exchange) -> tuple[Operator, tuple[str, ...]] | None:
     return None
 
 
-def marked(plan: Plan, is_partitioned: Callable[[Operator, tuple[str, ...]], bool]) -> Plan:
+def mark_stored_keys(
+    plan: Plan, is_partitioned: Callable[[Operator, tuple[str, ...]], bool]
+) -> Plan:
     """Set ``stored_key`` on each exchange for whose scan and key ``is_partitioned`` is true."""
     if isinstance(plan, Operator):
-        inputs = [marked(child, is_partitioned) for child in plan.inputs]
+        inputs = [mark_stored_keys(child, is_partitioned) for child in plan.inputs]
         return plan.over(*inputs)
     if not isinstance(plan, Exchange):
         return plan
@@ -62,7 +64,7 @@ def marked(plan: Plan, is_partitioned: Callable[[Operator, tuple[str, ...]], boo
         scan, key = scan_and_key
         if is_partitioned(scan, key):
             return replace(plan, stored_key=key)
-    return replace(plan, input=marked(plan.input, is_partitioned))
+    return replace(plan, input=mark_stored_keys(plan.input, is_partitioned))
 
 
 def scan_by_partition(plan: Plan, key: tuple[str, ...]) -> Plan:

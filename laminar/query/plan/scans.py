@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from laminar.batch.scheduling.task_sizes import consecutive, evenly
+from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly
 from laminar.query.plan.expressions import column, identity_projection
 from laminar.query.plan.fields import (
     EmptyExec,
@@ -194,9 +194,9 @@ def divide_files(
         if part_count <= 1:
             parts.append(file)
             continue
-        for offsets in evenly(file.size_bytes, part_count):
+        for offsets in split_evenly(file.size_bytes, part_count):
             parts.append(file.with_offsets(offsets))
-    runs = consecutive([part.size_bytes for part in parts], count)
+    runs = split_by_size([part.size_bytes for part in parts], count)
     return [parts[run.start : run.stop] for run in runs]
 
 

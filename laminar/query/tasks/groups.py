@@ -21,7 +21,7 @@ from typing import Final
 
 from laminar.batch.exchange.shares import partition_totals
 from laminar.batch.protocol import Output
-from laminar.batch.scheduling.task_sizes import FETCH_BYTES, consecutive, task_count
+from laminar.batch.scheduling.task_sizes import FETCH_BYTES, split_by_size, task_count
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
 from laminar.query.plan import properties
@@ -246,7 +246,7 @@ def _coalesce(
 ) -> Iterator[Group]:
     """Combine neighbouring units into groups of about ``target_bytes``."""
     group_count = max(1, round(sum(unit_bytes) / (target_bytes or 1)))
-    for run in consecutive(unit_bytes, group_count):
+    for run in split_by_size(unit_bytes, group_count):
         first_unit = units[run[0]]
         last_unit = units[run[-1]]
         size_bytes = sum(unit_bytes[run.start : run.stop])

@@ -1,4 +1,4 @@
-"""Assigns the files of a table to the partitions of its scan, for ``binding``.
+"""Assigns the files of a table to the partitions of its scan, for ``builder``.
 
 How a worker provides the files depends on the table:
 
@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import NamedTuple
 
-from laminar.batch.scheduling.task_sizes import consecutive
+from laminar.batch.scheduling.task_sizes import split_by_size
 from laminar.io.read.dataset import split_of
 from laminar.io.read.file_facts import Piece
 from laminar.io.read.plan import Split
@@ -74,7 +74,7 @@ class TableScan:
         """Divide remote plain Parquet by row groups. ``memory_bytes`` is the share of one task."""
         table = self.table
         if self.fixed_parts is None:
-            runs = consecutive([piece.size_bytes for _, piece in table.pieces], self.task_count)
+            runs = split_by_size([piece.size_bytes for _, piece in table.pieces], self.task_count)
             pieces_by_task = [table.pieces[run.start : run.stop] for run in runs]
         else:
             # A part lacks the file facts that describe its pieces.
@@ -112,7 +112,7 @@ class TableScan:
                 task_count = 1
                 row_limit = scan_limit
             splits = self.table.plan.splits
-            runs = consecutive([split.size_bytes for split in splits], task_count)
+            runs = split_by_size([split.size_bytes for split in splits], task_count)
             parts = [self.table.for_task(splits[run.start : run.stop]) for run in runs]
 
         columns = tuple(scans.scanned_columns(self.scan))

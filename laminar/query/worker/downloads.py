@@ -62,7 +62,7 @@ class Download:
 
     def start(self, attempt: Attempt) -> Future[Path]:
         """Start to copy the files into a temporary folder, unless that is under way."""
-        return attempt.started(id(self), partial(self._copy_in_background, attempt))
+        return attempt.download(id(self), partial(self._copy_in_background, attempt))
 
     def prepare(self, workspace: Workspace) -> None:
         """Wait for the copies, and move them to where the plan expects them."""

@@ -37,7 +37,7 @@ from laminar.io.read.sources import local_path
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query.engine import Engine, with_types
 from laminar.query.inputs.tables import Table, write_arrow
-from laminar.query.memory import divided
+from laminar.query.memory import split_batch
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote
 
@@ -112,7 +112,7 @@ def _resize_batches(batches: Iterable[pa.RecordBatch], size_bytes: int) -> Itera
     sized_batches = sized(chain([first], batches))
     coalesced_bytes = min(size_bytes, COALESCED_BYTES)
     for batch in joined(sized_batches, Concatenator(first.schema), coalesced_bytes):
-        yield from divided(batch, size_bytes)
+        yield from split_batch(batch, size_bytes)
 
 
 def _split_into_rows(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
@@ -203,7 +203,7 @@ class Convert:
 
     def start(self, attempt: Attempt) -> ReadAhead:
         """Start to download the splits, unless that is under way."""
-        return attempt.started(self.name, lambda: closing(self.table.read_ahead(self.columns)))
+        return attempt.download(self.name, lambda: closing(self.table.read_ahead(self.columns)))
 
     def prepare(self, workspace: Workspace) -> None:
         attempt = workspace.attempt
@@ -211,7 +211,7 @@ class Convert:
         splits = self.table.plan.splits
         read_ahead = self.start(attempt) if self.reads_ahead else None
         self.table.convert(
-            workspace.engine, splits, self.columns, path, attempt.checked, self.rows, read_ahead
+            workspace.engine, splits, self.columns, path, attempt.cancellable, self.rows, read_ahead
         )
 
 
@@ -248,5 +248,5 @@ class VerifyKeys:
         keys = verified_keys(
             table.name, table.spec, table.plan.layout, table.plan.splits, partitioner
         )
-        for _ in workspace.attempt.checked(keys):
+        for _ in workspace.attempt.cancellable(keys):
             pass  # reading a misplaced key raises

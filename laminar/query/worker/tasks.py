@@ -132,7 +132,7 @@ class StageWork:
         self, attempt: Attempt, task: Task, partition: int, cleanup: ExitStack, spills: list[int]
     ) -> Iterator[pa.RecordBatch]:
         create_state = partial(_WorkerState, attempt.worker, self.memory)
-        state = attempt.worker.kept(_WorkerState, create_state)
+        state = attempt.worker.singleton(_WorkerState, create_state)
         engine = state.engine(self.batch_rows, self.time_zone)
         if state.plans.close_idle not in attempt.job.on_end:
             attempt.job.on_end.append(state.plans.close_idle)

@@ -63,7 +63,7 @@ class Read:
         self._progress: anyio.Event | None = None
 
     @property
-    def is_sound(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether the read has neither failed nor found a lost output."""
         return self.failure is None and not self.plan.lost
 
@@ -214,7 +214,7 @@ class Fetcher:
     def take_nowait(self, read: Read) -> list[Delivery] | None:
         """Return the next rows like :meth:`take`, or ``None`` where that would wait or raise."""
         plan = read.plan
-        while read.is_sound:
+        while read.is_healthy:
             deliveries = plan.take()
             if plan.done:
                 self._reads.discard(read)

@@ -162,8 +162,8 @@ class ShuffleOutput:
     def select(self, partitions: Partitions) -> ShuffleOutput:
         """Return a smaller handle, with all that a task needs to read just ``partitions``."""
         wanted = np.sort(validate_partitions(partitions, self.partitions))
-        selected, rows, sizes = self._of(wanted)
-        return self._describing(narrowed(selected), rows, sizes)
+        selected, rows, sizes = self._partition_stats(wanted)
+        return self._with_partitions(narrowed(selected), rows, sizes)
 
     def check_copartitioned(self, other: ShuffleOutput) -> None:
         """Raise ``PartitionerMismatchError`` unless both outputs put a key in the same partition.
@@ -188,15 +188,17 @@ class ShuffleOutput:
         """Whether the output is the result of a merge, or a copy of such a result."""
         return not isinstance(self._origin, bytes)
 
-    def _describing(self, selected: Numbers | None, rows: Numbers, sizes: Numbers) -> ShuffleOutput:
+    def _with_partitions(
+        self, selected: Numbers | None, rows: Numbers, sizes: Numbers
+    ) -> ShuffleOutput:
         """Return a handle of the same output that describes the ``selected`` partitions."""
         return ShuffleOutput(
             self._layout, self._location, self._origin, selected, rows, sizes, self._owner
         )
 
-    def _bare(self) -> ShuffleOutput:
+    def _without_partitions(self) -> ShuffleOutput:
         """Return a handle of the same output that describes no partition."""
-        return self._describing(NO_PARTITIONS, NO_PARTITIONS, NO_PARTITIONS)
+        return self._with_partitions(NO_PARTITIONS, NO_PARTITIONS, NO_PARTITIONS)
 
     def _by_partition(self, values: Numbers) -> Counter[int]:
         """Map the number of each non-empty partition to its entry in ``values``."""
@@ -205,7 +207,7 @@ class ShuffleOutput:
         pairs = zip(partitions.tolist(), values[non_empty].tolist(), strict=True)
         return Counter(dict(pairs))
 
-    def _of(self, wanted: Numbers | None) -> tuple[Numbers, Numbers, Numbers]:
+    def _partition_stats(self, wanted: Numbers | None) -> tuple[Numbers, Numbers, Numbers]:
         """Return three parallel arrays: the ``wanted`` partitions, their row counts and sizes.
 
         ``None`` means all partitions of this handle. Raises ``ConfigError`` if the handle was
@@ -353,7 +355,7 @@ def require_handle(argument: object) -> ShuffleOutput:
     return argument
 
 
-def listed_handles(outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> list[ShuffleOutput]:
+def as_handle_list(outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> list[ShuffleOutput]:
     """Convert one handle or several to a list. Raises ``ConfigError`` for anything else."""
     if isinstance(outputs, Iterable):
         return list(map(require_handle, outputs))
@@ -390,7 +392,7 @@ def check_readable(outputs: Sequence[ShuffleOutput], wanted: Numbers | None) -> 
                 "handle that write_shuffle returned"
             )
         if output._selected is not None:
-            output._of(wanted)  # raises if a partition is missing
+            output._partition_stats(wanted)  # raises if a partition is missing
 
 
 def check_no_duplicate_rows(outputs: Sequence[ShuffleOutput], wanted: Numbers | None) -> None:
@@ -406,7 +408,7 @@ def check_no_duplicate_rows(outputs: Sequence[ShuffleOutput], wanted: Numbers | 
     for handles in handles_by_source.values():
         if len(handles) == 1:
             continue
-        partitions = np.concatenate([handle._of(wanted)[0] for handle in handles])
+        partitions = np.concatenate([handle._partition_stats(wanted)[0] for handle in handles])
         if len(np.unique(partitions)) < len(partitions):
             raise ConfigError(
                 f"{handles[0]} and {handles[1]} have the same rows, which would be duplicated: "

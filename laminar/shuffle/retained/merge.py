@@ -37,9 +37,9 @@ def common_selection(sources: Sequence[ShuffleOutput]) -> Numbers | None:
     if all(source._selected is None for source in sources):
         return None
     first = sources[0]
-    first_partitions, _, _ = first._of(None)
+    first_partitions, _, _ = first._partition_stats(None)
     for source in sources:
-        partitions, _, _ = source._of(None)
+        partitions, _, _ = source._partition_stats(None)
         if not np.array_equal(partitions, first_partitions):
             raise ConfigError(
                 f"{first} and {source} describe different partitions: select the same ones of all "

@@ -21,10 +21,10 @@ from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.shuffle.retained.handle import (
     Partitions,
     ShuffleOutput,
+    as_handle_list,
     check_compatible,
     check_no_duplicate_rows,
     check_readable,
-    listed_handles,
     validate_partitions,
 )
 from laminar.shuffle.retained.read_plan import ALL_ROWS
@@ -92,7 +92,7 @@ class ReadOptions(NamedTuple):
 
         Raises ``ConfigError``, ``PartitionerMismatchError`` and ``SchemaError``.
         """
-        handles = listed_handles(outputs)
+        handles = as_handle_list(outputs)
         check_schema_argument(schema)
         if schema is not None:
             schema = stored(schema)

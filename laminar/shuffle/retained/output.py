@@ -122,7 +122,7 @@ class Output:
         )
         buffer._check_open()  # after a concurrent drop, the handle would wrongly have no rows
         self._selected = selected
-        self._bare_handle = handle._bare()
+        self._bare_handle = handle._without_partitions()
         return handle
 
     def _index_runs(self, runs: list[Run]) -> None:
@@ -163,7 +163,7 @@ class Output:
         if runs is None or self._bare_handle is None:
             return None
         rows, sizes = _partition_totals(runs, self._bare_handle.partitions, self._selected)
-        return self._bare_handle._describing(self._selected, rows, sizes)
+        return self._bare_handle._with_partitions(self._selected, rows, sizes)
 
     def select(self, part: PartRequest) -> Selection | None:
         """Answer ``part``, or return ``None`` if the output is unfinished or dropped."""

@@ -102,7 +102,7 @@ def split_into_parts(
 def _group_partitions(
     output: ShuffleOutput, wanted: Numbers | None, target_bytes: int
 ) -> Iterator[_PartitionGroup]:
-    partitions, row_counts, sizes = output._of(wanted)
+    partitions, row_counts, sizes = output._partition_stats(wanted)
     (non_empty,) = row_counts.nonzero()
     group = _PartitionGroup([])
     for partition, rows, size in zip(

@@ -30,7 +30,7 @@ from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import (
     ShuffleOutput,
-    listed_handles,
+    as_handle_list,
     require_handle,
 )
 from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
@@ -164,7 +164,7 @@ class RetainedOutputs:
                 output.finish, schema, source._layout, source._origin, source._selected
             )
             copy = await in_thread(finish, None)
-        return copy._describing(source._selected, source._rows, source._sizes)
+        return copy._with_partitions(source._selected, source._rows, source._sizes)
 
     async def _fetch_into(
         self,
@@ -178,7 +178,7 @@ class RetainedOutputs:
         If the source is lost, the error names every lost output among ``all_sources``.
         """
         # Rows arrive by partition, so the handle's row counts give the partition of each row.
-        partitions, row_counts, _ = source._of(None)
+        partitions, row_counts, _ = source._partition_stats(None)
         partition_ends = np.cumsum(row_counts, dtype=np.int64)
         buffer = output.open(schema)
 
@@ -199,7 +199,7 @@ class RetainedOutputs:
 
     async def merge(self, outputs: Iterable[ShuffleOutput], options: WriteOptions) -> ShuffleOutput:
         """Merge ``outputs`` into one on this node; see :meth:`laminar.Node.merge_outputs`."""
-        sources = listed_handles(outputs)
+        sources = as_handle_list(outputs)
         if not sources:
             raise ConfigError("merge_outputs needs at least one output")
         schema = ReadOptions.of(sources).schema  # also checks that they can be read together
@@ -236,7 +236,7 @@ class RetainedOutputs:
             raise ConfigError(
                 f"list_outputs takes the name of a shuffle, got {type(name).__name__}"
             )
-        return await in_thread(partial(_readable_handles, self.store.named(name)), None)
+        return await in_thread(partial(_readable_handles, self.store.list_outputs(name)), None)
 
     def member_changed(self, member: NodeId, incarnation: int, *, gone: bool) -> None:
         """Apply a membership change to the reads, and to the outputs that ``member`` owns."""
@@ -280,7 +280,7 @@ class RetainedOutputs:
                 f"drop_shuffle takes the name of a shuffle, got {type(name).__name__}; to drop one "
                 "output, call drop_output"
             )
-        await self._free(self.store.named(name))
+        await self._free(self.store.list_outputs(name))
 
     async def drop_output(self, output: ShuffleOutput) -> None:
         """Free one output of this node; see :meth:`laminar.Node.drop_output`."""

@@ -121,7 +121,7 @@ class OutputStore:
             return "it was dropped"
         return f"{self.node} has restarted"
 
-    def named(self, name: str | None) -> list[Output]:
+    def list_outputs(self, name: str | None) -> list[Output]:
         """List the outputs of the shuffle ``name``, finished or not; ``None`` lists all."""
         with self._lock:
             if name is None:
@@ -159,7 +159,7 @@ class OutputStore:
         """Free all outputs, and refuse new outputs."""
         with self._lock:
             self._closed = True
-        self.drop_all(self.named(None))
+        self.drop_all(self.list_outputs(None))
 
     def sizes(self) -> StoreSizes:
         """Return the number and size of the outputs."""

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.batch.planner.input_schema import Stored, resolve_schema
+from laminar.batch.planner.input_schema import ExistingOutput, resolve_schema
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.splits import SPLIT_BYTES_MAX, SPLITS_TOGETHER, build_plan, make_splits
@@ -25,7 +25,7 @@ SCHEMA = pa.schema([("id", pa.int64()), ("text", pa.string())])
 
 def divide(job, files):
     request = PlanRequest(job)
-    return build_plan(request, resolve_schema(request, files, Stored()), Stored())
+    return build_plan(request, resolve_schema(request, files, ExistingOutput()), ExistingOutput())
 
 
 def facts(sizes, name="a.parquet", schema=SCHEMA, low=()):

@@ -2,7 +2,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.batch.request.sizing import PARTITIONS_MAX
-from laminar.batch.scheduling.task_sizes import consecutive, task_count
+from laminar.batch.scheduling.task_sizes import split_by_size, task_count
 
 MIB = 1 << 20
 
@@ -23,7 +23,7 @@ def test_bytes_decide_the_number_of_tasks():
 
 @given(st.lists(st.integers(0, 1000)), st.integers(1, 20))
 def test_runs_cover_every_piece_once_and_are_balanced(sizes, count):
-    runs = consecutive(sizes, count)
+    runs = split_by_size(sizes, count)
     assert [piece for run in runs for piece in run] == list(range(len(sizes)))
     assert 1 <= len(runs) <= count
     largest = max(sum(sizes[piece] for piece in run) for run in runs)

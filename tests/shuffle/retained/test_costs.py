@@ -115,7 +115,7 @@ def test_no_call_does_more_when_the_node_holds_more(nodes):
                 pool.shrink(pool.memory_bytes - 1)
                 assert node.read_shuffle(output).read_all() == rows
                 assert store.sizes()[0] > outputs
-                store.drop_all(store.named("used"))
+                store.drop_all(store.list_outputs("used"))
 
             return min(executed_lines(use) for _ in range(3))
 

@@ -111,7 +111,7 @@ class Call:
             template += f" OVER ({partition_by}{order_by} {ex.escaped(self.frame)})"
         return Expr(self.name, template, operands)
 
-    def named(self) -> tuple[Column, Call]:
+    def with_result_column(self) -> tuple[Column, Call]:
         """Pair the call with a new column for its result."""
         origin = self
         if self.frame is not None:

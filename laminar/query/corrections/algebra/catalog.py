@@ -146,11 +146,11 @@ class Catalog:
                 return number(result)
         return value
 
-    def name_of(self, data_type: pa.DataType) -> str:
+    def type_name(self, data_type: pa.DataType) -> str:
         """Return the name by which ``arrow_cast`` knows a type, such as ``Int64``."""
         if data_type not in self._type_names:
-            type_name = leaf("TYPE", f"arrow_typeof(({self._select_probe_column(data_type)}))")
-            self._type_names[data_type] = self.value_of(type_name)
+            name_query = leaf("TYPE", f"arrow_typeof(({self._select_probe_column(data_type)}))")
+            self._type_names[data_type] = self.value_of(name_query)
         return self._type_names[data_type]
 
     def is_volatile(self, call: Expr) -> bool:

@@ -48,7 +48,7 @@ class Expr:
     def __repr__(self) -> str:
         return self.key
 
-    def over(self, args: Iterable[Expr]) -> Expr:
+    def with_args(self, args: Iterable[Expr]) -> Expr:
         """Return a copy of this node with other arguments."""
         return Expr(self.op, self.template, args)
 
@@ -65,7 +65,7 @@ class Expr:
         if not self.args:
             return change(self)
         args = [arg.mapped(change) for arg in self.args]
-        return change(self.over(args))
+        return change(self.with_args(args))
 
     def replaced(self, replacements: Mapping[Expr, Expr] | Mapping[Column, Column]) -> Expr:
         """Substitute the largest subexpressions that are keys of ``replacements``."""
@@ -74,7 +74,7 @@ class Expr:
             return replacement
         if not self.args:
             return self
-        return self.over([arg.replaced(replacements) for arg in self.args])
+        return self.with_args([arg.replaced(replacements) for arg in self.args])
 
     def has(self, *ops: str) -> bool:
         """Whether any node of the tree has one of the operators ``ops``."""
@@ -88,7 +88,7 @@ class Expr:
             if isinstance(node, Column):
                 columns.add(node)
             elif isinstance(node, Subquery):
-                columns |= node.relation.free
+                columns |= node.relation.outer_references
         return columns
 
     @property
@@ -138,11 +138,11 @@ class Subquery(Expr):
         super().__init__("SUBQUERY", "", args)
         self.key = f"{kind}{comparison}{self.args}@{id(relation)}"
 
-    def over(self, args: Iterable[Expr]) -> Expr:
+    def with_args(self, args: Iterable[Expr]) -> Expr:
         return Subquery(self.kind, self.relation, args, self.comparison)
 
 
-def defined(value: Expr) -> Expr:
+def definition_of(value: Expr) -> Expr:
     """Follow a column back, through any renames, to the expression that defines it."""
     while isinstance(value, Column) and isinstance(value.origin, Expr):
         value = value.origin
@@ -293,7 +293,7 @@ def all_of(conditions: Iterable[Expr]) -> Expr:
     return chain("AND", parts)
 
 
-def same(left: Iterable[Expr], right: Iterable[Expr]) -> Expr:
+def null_safe_equal(left: Iterable[Expr], right: Iterable[Expr]) -> Expr:
     """Build the null-safe equality of two rows, in which a null equals a null."""
     pairs = zip(left, right, strict=True)
     return all_of(infix("IS NOT DISTINCT FROM", *pair) for pair in pairs)

@@ -17,7 +17,7 @@ from laminar.query.corrections.algebra.expressions import Column
 from laminar.query.corrections.algebra.relations import Join, Project, Relation, Source, Union
 
 
-def pruned(root: Relation) -> Relation:
+def prune_columns(root: Relation) -> Relation:
     """Drop the unused columns of a plan's sources, projections and unions.
 
     A computed column stays even if it is unused, so that DataFusion reports an invalid expression.
@@ -90,5 +90,7 @@ def _required_input_columns(relation: Relation, used: set[Column]) -> set[Column
     for value in relation.expressions:
         required |= value.columns
     if isinstance(relation, Join):
-        required |= relation.right.free  # a lateral right side reads columns of the left side
+        required |= (
+            relation.right.outer_references
+        )  # a lateral right side reads columns of the left side
     return required

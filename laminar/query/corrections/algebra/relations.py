@@ -46,7 +46,7 @@ class Relation:
         """The expressions that the operator evaluates on the columns of its inputs."""
         return []
 
-    def over(self, *inputs: Relation) -> Self:
+    def with_inputs(self, *inputs: Relation) -> Self:
         """Return a copy of this operator with other inputs."""
         if not inputs:
             return self
@@ -57,13 +57,13 @@ class Relation:
         return self
 
     @cached_property
-    def free(self) -> frozenset[Column]:
+    def outer_references(self) -> frozenset[Column]:
         """The outer references: columns of enclosing queries that are read here or below."""
         used: set[Column] = set()
         for value in self.expressions:
             used.update(value.columns)
         for child in self.inputs:
-            used.update(child.free)
+            used.update(child.outer_references)
         # Subtract last, because the right side of a lateral join reads columns of the left side.
         for child in self.inputs:
             used.difference_update(child.columns)
@@ -161,7 +161,7 @@ class Filter(Unary):
 
 
 @dataclass(frozen=True, eq=False)
-class Computing(Unary):
+class CallOperator(Unary):
     """The base class of :class:`Aggregate` and :class:`Window`, the operators that have calls.
 
     Invariant: every expression within a call is a constant or a column of the input.
@@ -184,7 +184,7 @@ class Computing(Unary):
 
 
 @dataclass(frozen=True, eq=False)
-class Aggregate(Computing):
+class Aggregate(CallOperator):
     """An aggregation, whose output is the grouping keys and then a column for each call."""
 
     keys: tuple[Column, ...] = ()
@@ -202,7 +202,7 @@ class Aggregate(Computing):
 
 
 @dataclass(frozen=True, eq=False)
-class Window(Computing):
+class Window(CallOperator):
     """An operator that appends a column to its input for each call of a window function."""
 
     @cached_property
@@ -252,7 +252,7 @@ class Join(Relation):
     def expressions(self) -> list[Expr]:
         return [self.condition]
 
-    def over(self, *inputs: Relation) -> Self:
+    def with_inputs(self, *inputs: Relation) -> Self:
         return replace(self, left=inputs[0], right=inputs[1])
 
     def mapped(self, change: Change) -> Self:
@@ -285,14 +285,14 @@ class Union(Relation):
             branch_columns += branch.columns
         return branch_columns
 
-    def over(self, *inputs: Relation) -> Self:
+    def with_inputs(self, *inputs: Relation) -> Self:
         return replace(self, branches=inputs)
 
 
 # --- Building plans ---
 
 
-def kept(columns: Iterable[Column]) -> tuple[tuple[Column, Expr], ...]:
+def passthrough_items(columns: Iterable[Column]) -> tuple[tuple[Column, Expr], ...]:
     """Return the items of a projection that passes ``columns`` through unchanged."""
     return tuple((column, column) for column in columns)
 
@@ -301,7 +301,7 @@ def selected(rows: Relation, columns: Sequence[Column]) -> Relation:
     """Project ``rows`` to ``columns``, unless these are its output already."""
     if rows.columns == tuple(columns):
         return rows
-    return Project(rows, kept(columns))
+    return Project(rows, passthrough_items(columns))
 
 
 def renamed(rows: Relation, values: Iterable[Expr] | None = None) -> Project:
@@ -323,7 +323,7 @@ def column_for(value: Expr) -> Column:
     return Column("value", value)
 
 
-def extended(rows: Relation, values: Iterable[Expr]) -> tuple[Relation, list[Column]]:
+def append_columns(rows: Relation, values: Iterable[Expr]) -> tuple[Relation, list[Column]]:
     """Append a column to ``rows`` for each value that is not yet one of its columns.
 
     Returns the relation, and the column of each value. Equal values share a column.
@@ -349,7 +349,7 @@ def filtered(rows: Relation, conditions: Iterable[Expr]) -> Relation:
 
 
 def with_arguments(rows: Relation, calls: Iterable[tuple[Column, Call]]) -> tuple[Relation, Calls]:
-    """Move the expressions within calls to a projection, as :class:`Computing` requires.
+    """Move the expressions within calls to a projection, as :class:`CallOperator` requires.
 
     For ``sum(a * b)``, returns ``rows`` with a new column ``a * b AS x``, and the call ``sum(x)``.
     """
@@ -359,7 +359,7 @@ def with_arguments(rows: Relation, calls: Iterable[tuple[Column, Call]]) -> tupl
         for operand in call.expression.args:
             if not operand.is_constant:
                 operands.append(operand)
-    rows, columns = extended(rows, operands)
+    rows, columns = append_columns(rows, operands)
     column_by_operand = dict(zip(operands, columns, strict=True))
 
     def to_column(operand: Expr) -> Expr:
@@ -396,7 +396,7 @@ def regrouped(rows: Aggregate, below: Relation, keys: Mapping[Column, Column]) -
 
 def resorted(rows: Sort, values: Iterable[Expr]) -> Relation:
     """Copy a sort with another value for each key. The directions and output columns stay."""
-    sort_input, columns = extended(rows.input, values)
+    sort_input, columns = append_columns(rows.input, values)
     keys = []
     for key, column in zip(rows.keys, columns, strict=True):
         keys.append(key._replace(value=column))
@@ -409,13 +409,13 @@ def distinct(rows: Relation) -> Aggregate:
     return Aggregate(rows, calls=(), keys=rows.columns)
 
 
-def numbered(
+def append_row_number(
     rows: Relation, partition: Iterable[Expr], order: Iterable[Key] = ()
 ) -> tuple[Relation, Column]:
     """Append ``row_number()`` over a window, and return the relation and the new column."""
     frame = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"  # RANGE refuses some types of key
     call = Call("row_number", order=tuple(order), partition=tuple(partition), frame=frame)
-    row_number, _ = call.named()
+    row_number, _ = call.with_result_column()
     rows, calls = with_arguments(rows, [(row_number, call)])
     return Window(rows, calls), row_number
 
@@ -474,7 +474,7 @@ def rebuilt(root: Relation, change: Callable[[Relation, Relation], Relation]) ->
         rows = original
         if any(rewritten[child] is not child for child in original.below):
             new_inputs = [rewritten[child] for child in original.inputs]
-            rows = original.over(*new_inputs)
+            rows = original.with_inputs(*new_inputs)
             has_subqueries = len(original.below) > len(new_inputs)
             if has_subqueries:
                 rows = rows.mapped(update_subqueries)

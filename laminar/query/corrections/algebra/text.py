@@ -19,7 +19,7 @@ from typing import Final, TypeAlias
 from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr, Subquery, leaf, quoted
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
-    Computing,
+    CallOperator,
     Filter,
     Join,
     Project,
@@ -27,7 +27,7 @@ from laminar.query.corrections.algebra.relations import (
     Sort,
     Source,
     Union,
-    kept,
+    passthrough_items,
 )
 from laminar.query.script import shared_name
 
@@ -44,7 +44,7 @@ _JOIN_KEYWORDS: Final = {
 }
 
 
-def queries(root: Relation, shared: Sequence[Relation]) -> list[str]:
+def write_queries(root: Relation, shared: Sequence[Relation]) -> list[str]:
     """Write a query for each shared relation, and a last one for ``root``.
 
     Each query reads the results of the queries before it as tables.
@@ -124,7 +124,7 @@ class _QueryWriter:
                 return self._recursive_union(relation, relation.work_table)
             branches = [self._union_branch(branch, relation) for branch in relation.branches]
             return " UNION ALL ".join(branches)
-        if isinstance(relation, Computing):
+        if isinstance(relation, CallOperator):
             select_list = self._select_list(_call_items(relation))
             group_by = self._group_by(relation)
             return f"SELECT {select_list}{self._from_and_where(relation.input)}{group_by}"
@@ -134,7 +134,7 @@ class _QueryWriter:
             items = relation.items
             rows = relation.input
         else:
-            items = kept(relation.columns)
+            items = passthrough_items(relation.columns)
             rows = relation
         if all(isinstance(value, Column) for _, value in items):
             # DataFusion drops the ORDER BY of a CTE, so the last one must be in the query itself.
@@ -196,7 +196,7 @@ class _QueryWriter:
             select += f" OFFSET {sort.offset}"
         return select
 
-    def _group_by(self, operator: Computing) -> str:
+    def _group_by(self, operator: CallOperator) -> str:
         if not isinstance(operator, Aggregate):
             return ""
         if operator.sets:
@@ -241,7 +241,7 @@ class _QueryWriter:
         return value.template.format(*map(self._expression, value.args))
 
 
-def _call_items(operator: Computing) -> list[_Item]:
+def _call_items(operator: CallOperator) -> list[_Item]:
     """Return the select list of an aggregation or window: its input columns and its calls."""
     calls = {column: call.expression for column, call in operator.calls}
     return [(column, calls.get(column, column)) for column in operator.columns]

@@ -39,4 +39,4 @@ def disambiguate(value: Expr, column_contexts: Collection[Expr] | None) -> Expr:
         return column if column_contexts is None else alias
     if not value.args:
         return value
-    return value.over([disambiguate(argument, column_contexts) for argument in value.args])
+    return value.with_args([disambiguate(argument, column_contexts) for argument in value.args])

@@ -77,7 +77,7 @@ def bind_call(name: str, body: Node, scope: Scope, bind: ExpressionBinder) -> Ex
         owner = _find_aggregating_scope(call, scope)
     if owner.calls is None:
         raise UncheckedError(f"{name} in a clause that allows no aggregate or window")
-    new_column, _ = call.named()
+    new_column, _ = call.with_result_column()
     return owner.calls.setdefault(call, new_column)  # equal calls share a column
 
 

@@ -116,14 +116,14 @@ def _adapt_user_function(call: Expr, catalog: Catalog) -> Expr:
         catalog.type_of(call)
     except UncheckedError:
         # The function may declare a rank as unsigned, which is the type that DataFusion gives it.
-        call = call.over(map(_restore_unsigned, call.args))
+        call = call.with_args(map(_restore_unsigned, call.args))
     if catalog.is_volatile(call):
         return ex.volatile(call)
     return call
 
 
 def _restore_unsigned(value: Expr) -> Expr:
-    if ex.defined(value).op == "SIGNED":
+    if ex.definition_of(value).op == "SIGNED":
         return ex.cast(value, "UInt64")
     return value
 

@@ -155,7 +155,7 @@ def build_aggregation(
     Returns the aggregation, and a map from the expression of each key to the column that holds it.
     """
     keys = distinct_keys(grouping_sets)
-    rows, key_columns = rel.extended(rows, keys)
+    rows, key_columns = rel.append_columns(rows, keys)
     column_by_key: dict[Expr, Expr] = dict(zip(keys, key_columns, strict=True))
 
     def to_key_column(value: Expr) -> Expr:
@@ -170,7 +170,9 @@ def build_aggregation(
         else:
             aggregates.append((column, call))
     if not keys and not aggregates:
-        aggregates.append(Call("count").named())  # otherwise the SQL would not aggregate
+        aggregates.append(
+            Call("count").with_result_column()
+        )  # otherwise the SQL would not aggregate
 
     aggregation = rel.aggregated(rows, aggregates, key_columns)
     if len(grouping_sets) == 1:

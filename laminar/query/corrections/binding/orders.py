@@ -20,7 +20,7 @@ from laminar.query.corrections.algebra.calls import Call, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column
 from laminar.query.corrections.algebra.relations import (
-    Computing,
+    CallOperator,
     Filter,
     Project,
     Relation,
@@ -91,7 +91,7 @@ def _find_inner_order(consumer: Relation) -> _InnerOrder | None:
 
 
 def _depends_on_order(rows: Relation) -> bool:
-    if isinstance(rows, Computing):
+    if isinstance(rows, CallOperator):
         return any(_lacks_order(call) for _, call in rows.calls)
     return isinstance(rows, Sort) and not rows.keys
 
@@ -115,10 +115,10 @@ def _apply_keys(rows: Relation, keys: tuple[Key, ...]) -> Relation:
         for key in keys:
             if isinstance(key.value, Column) and key.value not in rows.columns:
                 missing_columns.append(key.value)
-        return replace(rows, items=rows.items + rel.kept(missing_columns))
+        return replace(rows, items=rows.items + rel.passthrough_items(missing_columns))
     if isinstance(rows, Sort):
         return replace(rows, keys=keys)
-    if isinstance(rows, Computing):
+    if isinstance(rows, CallOperator):
         calls = tuple((column, _order_call(call, keys)) for column, call in rows.calls)
         return replace(rows, calls=calls)
     return rows

@@ -255,13 +255,13 @@ def _intersect_or_except(
     result_columns = left.columns
     if is_all:
         scope.catalog.faults.add(Fault.SET_DUPLICATES)
-        left, _ = rel.numbered(left, left.columns)
-        right, _ = rel.numbered(right, right.columns)
+        left, _ = rel.append_row_number(left, left.columns)
+        right, _ = rel.append_row_number(right, right.columns)
     else:
         left = rel.distinct(left)
     join_kind: rel.JoinKind = "semi" if op == "Intersect" else "anti"
-    join = rel.Join(join_kind, left, right, ex.same(left.columns, right.columns))
-    return rel.Project(join, rel.kept(result_columns))
+    join = rel.Join(join_kind, left, right, ex.null_safe_equal(left.columns, right.columns))
+    return rel.Project(join, rel.passthrough_items(result_columns))
 
 
 # --- VALUES ---
@@ -349,7 +349,7 @@ def _evaluate_optional(node: Node | None, scope: Scope) -> Any:
 def _merge_limit_into_sort(rows: Relation, limit: int | None, offset: int) -> Relation:
     """Make a limit part of the query's sort, above which there are only projections."""
     if not isinstance(rows, Sort):
-        return rows.over(_merge_limit_into_sort(rows.inputs[0], limit, offset))
+        return rows.with_inputs(_merge_limit_into_sort(rows.inputs[0], limit, offset))
     if rows.limit is not None:  # as in (… ORDER BY a LIMIT 10) LIMIT 5 OFFSET 8
         remaining_rows = max(0, rows.limit - offset)
         if limit is None or remaining_rows < limit:

@@ -89,7 +89,7 @@ def order_result(result: BoundRelation, order_by: Sequence[Node], outer: Scope) 
     """Apply ``ORDER BY`` to a set operation or other finished result, using only its columns."""
     scope = replace(outer.child(result.entries), select_items=result.entries)
     values = [bind_key(node["expr"], scope) for node in order_by]
-    rows, columns = rel.extended(result.relation, values)
+    rows, columns = rel.append_columns(result.relation, values)
     keys = [sort_key(node, column) for node, column in zip(order_by, columns, strict=True)]
     rows = rel.selected(_sort(rows, keys), result.relation.columns)
     return BoundRelation(rows, result.entries)
@@ -241,13 +241,13 @@ def _compute_values(
         rows, calls_on_columns = rel.with_arguments(rows, window_calls)
         rows = rel.Window(rows, calls_on_columns)
     rows = rel.filtered(rows, map(use_key_columns, clauses.qualify))
-    return rel.extended(rows, map(use_key_columns, values))
+    return rel.append_columns(rows, map(use_key_columns, values))
 
 
 def _keep_first_rows(rows: Relation, partition: Sequence[Column], order: Sequence[Key]) -> Relation:
     """Keep the first row of each partition, as ``DISTINCT ON`` does."""
     order_within_partition = [key for key in order if key.value not in partition]
-    rows, row_number = rel.numbered(rows, partition, order_within_partition)
+    rows, row_number = rel.append_row_number(rows, partition, order_within_partition)
     return rel.Filter(rows, ex.infix("=", row_number, ex.number(1)))
 
 
@@ -263,7 +263,7 @@ def _sort(rows: Relation, keys: Sequence[Key]) -> Relation:
 def _check_ungrouped_columns(rows: Relation, source: Relation, clauses: _Clauses) -> None:
     """Reject a column of this ``SELECT`` that is read where no operator below provides it."""
     own_columns = {*source.columns, *clauses.calls.values()}
-    ungrouped = rows.free & own_columns
+    ungrouped = rows.outer_references & own_columns
     if ungrouped:
         name = min(column.name for column in ungrouped)
         raise UncheckedError(f'the column "{name}" must appear in GROUP BY, or in an aggregate')

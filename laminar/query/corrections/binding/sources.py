@@ -155,7 +155,7 @@ def _merge_join_keys(
             merged_value = right_key
         else:
             merged_value = left_key
-        rows, [merged_column] = rel.extended(rows, [merged_value])
+        rows, [merged_column] = rel.append_columns(rows, [merged_value])
 
         key_indexes = []
         for index, entry in enumerate(entries):
@@ -284,7 +284,7 @@ def apply_alias(
         if column_alias["data_type"]:
             scope.catalog.faults.add(Fault.SYNTAX)
             cast = cast_to(entries[index].value, column_alias["data_type"], scope)
-            rows, [cast_column] = rel.extended(rows, [cast])
+            rows, [cast_column] = rel.append_columns(rows, [cast])
             entries[index] = entries[index]._replace(value=cast_column)
     for entry in bound.entries:
         if entry.is_hidden:
@@ -330,7 +330,7 @@ def _apply_sample(rows: Relation, sample: Node, scope: Scope) -> Relation:
     size = bind(quantity["value"], scope)
     random = ex.call("random")
     if quantity["unit"] == "Rows":
-        rows, [random_column] = rel.extended(rows, [ex.volatile(random)])
+        rows, [random_column] = rel.append_columns(rows, [ex.volatile(random)])
         limit = scope.catalog.value_of(size)
         if not isinstance(limit, int):
             refuse(sample, "the number of rows of a sample must be an integer")

@@ -43,7 +43,7 @@ def behind_fence(rows: Relation, operands: Sequence[Column]) -> Relation:
     null_tests = [ex.postfix("IS NULL", unknown(column)) for column in operands]
     never_evaluated = ex.case(ex.all_of(null_tests), ex.number(0))
     always_one = Expr("UNKNOWN", "(CASE WHEN random() < 2 THEN 1 ELSE {0} END)", [never_evaluated])
-    flagged_rows, [flag] = rel.extended(rows, [always_one])
+    flagged_rows, [flag] = rel.append_columns(rows, [always_one])
     return Filter(flagged_rows, ex.infix("=", flag, ex.number(1)))
 
 

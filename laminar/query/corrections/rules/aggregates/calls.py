@@ -16,7 +16,7 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Compute, without_repetitions
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import Aggregate, Computing, Project, Relation
+from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Project, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.aggregates.min_max import correct_min_max
 from laminar.query.corrections.rules.equality.canonical import canonical
@@ -27,12 +27,12 @@ from laminar.query.corrections.rules.windows.sliding import correct_sliding_aggr
 
 def correct_calls(rows: Relation, catalog: Catalog) -> Relation:
     """Correct each call of an aggregation or a window operator."""
-    if not isinstance(rows, Computing):
+    if not isinstance(rows, CallOperator):
         return rows
     column_by_call: dict[Call, Column] = {}
 
     def compute(call: Call) -> Expr:
-        column, _ = call.named()
+        column, _ = call.with_result_column()
         return column_by_call.setdefault(call, column)
 
     is_grouped = isinstance(rows, Aggregate) and bool(rows.keys)

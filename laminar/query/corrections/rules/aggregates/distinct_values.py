@@ -67,7 +67,7 @@ def grouping_set_markers(aggregate: Aggregate) -> Calls:
     """Return the calls of ``grouping(key)`` that tell the grouping sets apart, if there are any."""
     if not aggregate.sets:
         return ()
-    return tuple(Call("grouping", (key,)).named() for key in aggregate.keys)
+    return tuple(Call("grouping", (key,)).with_result_column() for key in aggregate.keys)
 
 
 def aggregate_in_one_pass(
@@ -90,7 +90,7 @@ def aggregate_in_one_pass(
 
     slot_values = _slot_values(inputs, tag_column)
     key_values = [_tag_unless_filtered(inputs, tag_column), *slot_values.values()]
-    repeated_rows, added_keys = rel.extended(Join("inner", tags, aggregate.input), key_values)
+    repeated_rows, added_keys = rel.append_columns(Join("inner", tags, aggregate.input), key_values)
     tag_key, *slot_keys = added_keys
     key_by_slot = dict(zip(slot_values, slot_keys, strict=True))
 
@@ -98,7 +98,7 @@ def aggregate_in_one_pass(
     inner_calls = []
     for _, call in plain_calls:
         condition = ex.all_of([_has_tag(tag_column, _PLAIN_TAG), call.condition])
-        inner_calls.append(replace(call, condition=condition).named())
+        inner_calls.append(replace(call, condition=condition).with_result_column())
     inner = rel.aggregated(repeated_rows, [*markers, *inner_calls], [*aggregate.keys, *added_keys])
     unique_sets = dict.fromkeys(aggregate.sets)
     inner = replace(inner, sets=tuple((*keys, *added_keys) for keys in unique_sets))
@@ -110,7 +110,9 @@ def aggregate_in_one_pass(
         # A group has one row with this tag, so max only picks that row's value.
         outer_calls.append(Call("max", (plain_result,), condition=_has_tag(tag_key, _PLAIN_TAG)))
     marker_columns = [column for column, _ in markers]
-    return rel.aggregated(inner, map(Call.named, outer_calls), [*aggregate.keys, *marker_columns])
+    return rel.aggregated(
+        inner, map(Call.with_result_column, outer_calls), [*aggregate.keys, *marker_columns]
+    )
 
 
 def _tag_table(tags: range) -> Project:

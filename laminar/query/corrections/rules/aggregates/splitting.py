@@ -151,7 +151,7 @@ def _aggregate_separately(aggregate: Aggregate, groups: _CallGroups, catalog: Ca
     markers = grouping_set_markers(aggregate)
     left_calls = groups.plain + markers
     if not left_calls:
-        left_calls = (Call("count").named(),)
+        left_calls = (Call("count").with_result_column(),)
     joined: Relation = replace(aggregate, calls=left_calls)
     left_keys = list(aggregate.keys) + [column for column, _ in markers]
 
@@ -160,7 +160,7 @@ def _aggregate_separately(aggregate: Aggregate, groups: _CallGroups, catalog: Ca
         unique_sets = tuple(dict.fromkeys(part.sets))  # a repeated set would match twice
         right = rel.renamed(replace(part, sets=unique_sets))
         right_keys = right.columns[: len(left_keys)]
-        joined = Join("left", joined, right, ex.same(left_keys, right_keys))
+        joined = Join("left", joined, right, ex.null_safe_equal(left_keys, right_keys))
         results |= _call_results(calls, right)
     return _project_results(aggregate, joined, results)
 
@@ -171,7 +171,7 @@ def _store_input(aggregate: Aggregate) -> Aggregate:
     for expression in aggregate.expressions:
         used_columns |= expression.columns
     stored_columns = [column for column in aggregate.input.columns if column in used_columns]
-    return aggregate.over(rel.Stored(aggregate.input, rel.kept(stored_columns)))
+    return aggregate.with_inputs(rel.Stored(aggregate.input, rel.passthrough_items(stored_columns)))
 
 
 def _call_results(calls: Calls, computed: Relation) -> dict[Column, Expr]:

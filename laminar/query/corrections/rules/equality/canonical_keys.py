@@ -14,7 +14,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
-    Computing,
+    CallOperator,
     Project,
     Relation,
     Sort,
@@ -40,7 +40,7 @@ def canonicalize_keys(rows: Relation, catalog: Catalog) -> Relation:
     """
     if isinstance(rows, Sort):
         return rel.resorted(rows, [canonical(key.value, catalog) for key in rows.keys])
-    if not isinstance(rows, Computing):
+    if not isinstance(rows, CallOperator):
         return rows
     canonical_calls = [(output, _canonicalize_call(call, catalog)) for output, call in rows.calls]
     input_rows, calls = rel.with_arguments(rows.input, canonical_calls)
@@ -79,7 +79,7 @@ def _canonical_if_float(value: Expr, catalog: Catalog) -> Expr:
 
 def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation:
     canonical_values = [canonical(key, catalog) for key in aggregate.keys]
-    input_rows, canonical_columns = rel.extended(aggregate.input, canonical_values)
+    input_rows, canonical_columns = rel.append_columns(aggregate.input, canonical_values)
     new_keys = dict(zip(aggregate.keys, canonical_columns, strict=True))
     if all(key is new_key for key, new_key in new_keys.items()):
         return aggregate
@@ -91,7 +91,7 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
         if catalog.type_of(new_keys[key]) != catalog.type_of(key):
             # The result needs the original type, so any member represents the group. The CASE
             # keeps the key null in the grouping sets that omit it.
-            member, member_call = Call("first_value", (key,)).named()
+            member, member_call = Call("first_value", (key,)).with_result_column()
             calls.append((member, member_call))
             results[key] = ex.case(ex.postfix("IS NOT NULL", new_keys[key]), member)
     items = tuple((output, results.get(output, output)) for output in aggregate.columns)

@@ -53,13 +53,13 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
     if any(map(pat.is_interval, operand_types)):
         if is_choice:
             return _expand_greatest_or_least(node, catalog)
-        return node.over(length_in_nanoseconds(operand, catalog) for operand in node.args)
+        return node.with_args(length_in_nanoseconds(operand, catalog) for operand in node.args)
     if not any(_may_be_nan_or_negative_zero(operand, catalog) for operand in node.args):
         return node
 
-    corrected = node.over(_comparable_floats(node.args, catalog))
+    corrected = node.with_args(_comparable_floats(node.args, catalog))
     if is_choice and catalog.type_of(corrected) != catalog.type_of(node):
-        return ex.cast(corrected, catalog.name_of(catalog.type_of(node)))
+        return ex.cast(corrected, catalog.type_name(catalog.type_of(node)))
     has_literal_upper_bound = node.op in ("<", "<=", "=") and node.args[1].op == "NUMBER"
     if has_literal_upper_bound and pat.is_float64(operand_types[0]):
         # Statistics skip row groups only by the original condition. Keeping it is safe here,

@@ -75,7 +75,7 @@ def _null_placeholder(data_type: pa.DataType, catalog: Catalog) -> Expr | None:
     zero = ex.number(0)
     if pat.is_time32(data_type):
         zero = ex.cast(zero, "Int32")
-    return ex.cast(zero, catalog.name_of(data_type))
+    return ex.cast(zero, catalog.type_name(data_type))
 
 
 def _is_binary(data_type: pa.DataType) -> bool:

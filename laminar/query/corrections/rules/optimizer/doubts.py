@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
-from laminar.query.corrections.algebra.expressions import Column, Expr, defined
+from laminar.query.corrections.algebra.expressions import Column, Expr, definition_of
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
     Filter,
@@ -117,7 +117,7 @@ def _doubtful_constants(rows: Relation) -> tuple[Column, ...]:
         return rows.keys
     if not isinstance(rows, Join):
         return ()
-    columns = tuple(column for column in rows.columns if defined(column).is_constant)
+    columns = tuple(column for column in rows.columns if definition_of(column).is_constant)
     if rows.kind in ("right", "full"):
         columns += rows.left.columns
     if rows.kind in ("left", "full"):

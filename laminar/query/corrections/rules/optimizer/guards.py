@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr
-from laminar.query.corrections.algebra.pruning import pruned
+from laminar.query.corrections.algebra.pruning import prune_columns
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import behind_fence, unknown, unsimplified
@@ -133,7 +133,7 @@ def _hide_equalities(rows: Filter | Join, risky: set[Column], catalog: Catalog) 
         if not (isinstance(left, Column) and isinstance(right, Column)):
             return node
         catalog.faults.add(Fault.GUARD)
-        return node.over([unsimplified(left), right])
+        return node.with_args([unsimplified(left), right])
 
     return rows.mapped(lambda condition: condition.mapped(hide_equality))
 
@@ -169,11 +169,11 @@ def guard_projections(root: Relation, catalog: Catalog) -> Relation:
             guard_columns |= reachable_guard_columns[child]
         if isinstance(rows, Project) and _may_move_and_fail(rows, guard_columns, catalog):
             catalog.faults.add(Fault.GUARD)
-            return rows.over(behind_fence(rows.input, _operand_columns(rows)))
+            return rows.with_inputs(behind_fence(rows.input, _operand_columns(rows)))
         reachable_guard_columns[original] = guard_columns
         return rows
 
-    return rel.rebuilt(pruned(root), add_fence)
+    return rel.rebuilt(prune_columns(root), add_fence)
 
 
 def _guard_columns(rows: Relation) -> set[Expr]:

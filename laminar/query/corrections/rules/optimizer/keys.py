@@ -13,10 +13,10 @@ from dataclasses import replace
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Key
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr, defined
+from laminar.query.corrections.algebra.expressions import Column, Expr, definition_of
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
-    Computing,
+    CallOperator,
     Filter,
     Join,
     Project,
@@ -89,7 +89,7 @@ class _KeyHider:
     def correct_operator(self, rows: Relation) -> Relation:
         if isinstance(rows, Project) and rows.unnests:
             return self._hide_unnest_input(rows)
-        if not isinstance(rows, Sort | Computing):
+        if not isinstance(rows, Sort | CallOperator):
             return rows
         doubts = self._analysis.doubts_about(rows.input)
         if isinstance(rows, Sort):
@@ -128,7 +128,7 @@ class _KeyHider:
         for position, key in enumerate(aggregate.keys):
             if key in doubtful:
                 key_values[position] = self._hide(key, position)
-        input_rows, key_columns = rel.extended(aggregate.input, key_values)
+        input_rows, key_columns = rel.append_columns(aggregate.input, key_values)
         new_keys = dict(zip(aggregate.keys, key_columns, strict=True))
         regrouped = rel.regrouped(aggregate, input_rows, new_keys)
         if regrouped.columns == aggregate.columns:
@@ -137,7 +137,7 @@ class _KeyHider:
         return Project(regrouped, items)
 
     def _hide_call_keys(
-        self, rows: Computing, doubtful: frozenset[Column]
+        self, rows: CallOperator, doubtful: frozenset[Column]
     ) -> list[tuple[Column, Call]]:
         """Hide the doubtful keys in the ``ORDER BY`` and ``PARTITION BY`` of each call."""
         first_variants = _first_variant_by_order(rows)
@@ -167,7 +167,7 @@ class _KeyHider:
         self._catalog.faults.add(Fault.KEYS)
         hidden = rel.renamed(input_rows, map(unknown, input_rows.columns))
         hidden_columns = dict(zip(input_rows.columns, hidden.columns, strict=True))
-        return projection.mapped(lambda value: value.replaced(hidden_columns)).over(hidden)
+        return projection.mapped(lambda value: value.replaced(hidden_columns)).with_inputs(hidden)
 
 
 def _is_grouping(rows: Relation) -> bool:
@@ -179,14 +179,14 @@ def _count_orders(rows: Relation) -> int:
     if isinstance(rows, Sort) and rows.keys:
         return 1
     orders = set()
-    if isinstance(rows, Computing):
+    if isinstance(rows, CallOperator):
         for _, call in rows.calls:
             if call.partition or call.order:
                 orders.add((call.partition, call.order))
     return len(orders)
 
 
-def _first_variant_by_order(rows: Computing) -> dict[tuple[Key, ...], int]:
+def _first_variant_by_order(rows: CallOperator) -> dict[tuple[Key, ...], int]:
     """Number the keys of all different orders consecutively; return each order's first number."""
     first_variants: dict[tuple[Key, ...], int] = {}
     key_count = 0
@@ -197,7 +197,7 @@ def _first_variant_by_order(rows: Computing) -> dict[tuple[Key, ...], int]:
     return first_variants
 
 
-def _may_run_backwards(rows: Computing, order_count: int) -> bool:
+def _may_run_backwards(rows: CallOperator, order_count: int) -> bool:
     """Whether DataFusion may evaluate a window backwards, as its input has the opposite order.
 
     That reverses the lists of ``array_agg``, for example.
@@ -216,7 +216,7 @@ def _may_have_equal_set_keys(aggregate: Aggregate) -> bool:
     """
     if not aggregate.sets or len(aggregate.keys) < 2:
         return False
-    definitions = set(map(defined, aggregate.keys))
+    definitions = set(map(definition_of, aggregate.keys))
     if len(definitions) < len(aggregate.keys):
         return True
     if not all(isinstance(definition, Column) for definition in definitions):
@@ -237,7 +237,7 @@ def _outputs_of_limited_groupings(root: Relation) -> set[tuple[Column, ...]]:
     outputs = set()
     for grouping in limited_groupings:
         below = rel.walk(grouping.inputs[0])
-        if any(isinstance(rows, Computing) and _count_orders(rows) > 0 for rows in below):
+        if any(isinstance(rows, CallOperator) and _count_orders(rows) > 0 for rows in below):
             outputs.add(grouping.columns)
     return outputs
 
@@ -245,4 +245,4 @@ def _outputs_of_limited_groupings(root: Relation) -> set[tuple[Column, ...]]:
 def _is_unordered_limit(rows: Relation) -> bool:
     if not isinstance(rows, Sort) or rows.limit is None:
         return False
-    return all(defined(key.value).is_constant for key in rows.keys)
+    return all(definition_of(key.value).is_constant for key in rows.keys)

@@ -34,7 +34,7 @@ def replace_offsets(root: Relation, catalog: Catalog) -> Relation:
         if isinstance(top, Sort) and rows.columns == top.columns and rows.keys == top.keys:
             return rows  # DataFusion never drops the sort of the query's result
         catalog.faults.add(Fault.OFFSET)
-        numbered_rows, row_number = rel.numbered(rows.input, (), rows.keys)
+        numbered_rows, row_number = rel.append_row_number(rows.input, (), rows.keys)
         remaining_rows = Filter(numbered_rows, ex.infix(">", row_number, ex.number(rows.offset)))
         return rel.selected(Sort(remaining_rows, (Key(row_number),)), rows.columns)
 

@@ -32,7 +32,7 @@ def hide_inner_statistics(rows: Relation, catalog: Catalog) -> Relation:
     if not has_filter or not any(map(_is_total, rel.walk(rows.input))):
         return rows
     catalog.faults.add(Fault.AGGREGATE)
-    return rows.over(behind_join(rows.input))
+    return rows.with_inputs(behind_join(rows.input))
 
 
 def guard_totals(root: Relation, catalog: Catalog) -> Relation:

@@ -13,7 +13,7 @@ from laminar.query.corrections.algebra.calls import SUMS, Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import (
-    Computing,
+    CallOperator,
     Filter,
     Project,
     Relation,
@@ -49,10 +49,10 @@ def compute_random_values_once(rows: Relation, catalog: Catalog) -> Relation:
         return rows
 
     catalog.faults.add(Fault.VOLATILE)
-    input_rows, columns = rel.extended(rows.input, random_calls)
+    input_rows, columns = rel.append_columns(rows.input, random_calls)
     column_by_call: dict[Expr, Expr] = dict(zip(random_calls, columns, strict=True))
     corrected = rows.mapped(lambda expression: expression.replaced(column_by_call))
-    return rel.selected(corrected.over(input_rows), rows.columns)
+    return rel.selected(corrected.with_inputs(input_rows), rows.columns)
 
 
 def _count_random_evaluations(expressions: Iterable[Expr]) -> Counter[Expr]:
@@ -116,7 +116,7 @@ def _is_volatile(rows: Relation, catalog: Catalog) -> bool:
     """Whether an operator can give different results for the same input rows."""
     if any(expression.has("RANDOM") for expression in rows.expressions):
         return True
-    if isinstance(rows, Computing):
+    if isinstance(rows, CallOperator):
         return not all(_is_repeatable(call, catalog) for _, call in rows.calls)
     return isinstance(rows, Sort) and rows.drops_rows
 

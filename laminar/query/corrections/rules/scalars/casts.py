@@ -48,7 +48,7 @@ def hide_unsafe_cast(node: Expr, catalog: Catalog) -> Expr:
 
     if pat.is_dictionary(catalog.type_of(node)):
         # A barrier around the cast would decode the dictionary, so the operand gets it.
-        return node.over([unsimplified(node.args[0]), *node.args[1:]])
+        return node.with_args([unsimplified(node.args[0]), *node.args[1:]])
     return unsimplified(node)
 
 

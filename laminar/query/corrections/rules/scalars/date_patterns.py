@@ -81,7 +81,7 @@ def _check_parser(node: Expr, catalog: Catalog) -> Expr:
         return node
     catalog.faults.add(Fault.PATTERN)
     corrected_patterns = map(_correct_fraction_field, patterns, pattern_texts)
-    return node.over([value, *corrected_patterns])
+    return node.with_args([value, *corrected_patterns])
 
 
 def _correct_fraction_field(pattern: Expr, pattern_text: str) -> Expr:

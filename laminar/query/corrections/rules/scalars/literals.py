@@ -71,7 +71,7 @@ def compare_as_decimals(node: Expr, catalog: Catalog) -> Expr:
     operands = list(node.args)
     for position, literal in literals.items():
         operands[position] = ex.cast(ex.string(f"{literal:f}"), common_type)
-    return node.over(operands)
+    return node.with_args(operands)
 
 
 def _common_decimal_type(decimal_types: Sequence[Any], literals: Sequence[Decimal]) -> str | None:

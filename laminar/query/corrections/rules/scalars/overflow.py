@@ -16,7 +16,7 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr, defined
+from laminar.query.corrections.algebra.expressions import Column, Expr, definition_of
 from laminar.query.corrections.algebra.relations import Relation, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import fail_if, unsimplified
@@ -44,14 +44,14 @@ def check_arithmetic(value: Expr, catalog: Catalog) -> Expr:
     if not value.args:
         return value
     if not _is_integer_arithmetic(value, catalog) or _always_fits(value, catalog):
-        return value.over([check_arithmetic(operand, catalog) for operand in value.args])
+        return value.with_args([check_arithmetic(operand, catalog) for operand in value.args])
     catalog.faults.add(Fault.OVERFLOW)
     result_type = catalog.type_of(value)
     wide_type = "Int64" if _magnitude_bits(value, catalog) <= _BIGINT_BITS else _WIDE_INTEGER
 
     def widen(node: Expr) -> Expr:
         if _is_integer_arithmetic(node, catalog):
-            return node.over(map(widen, node.args))
+            return node.with_args(map(widen, node.args))
         return ex.cast(check_arithmetic(node, catalog), wide_type)
 
     return _cast_back(widen(value), _integer_type_name(result_type))
@@ -134,7 +134,7 @@ def check_recursion_fractions(rows: Relation, catalog: Catalog) -> Relation:
 
     start, step = rows.branches
     checked_step = rel.renamed(step, map(check_column, step.columns, rows.columns))
-    return rows.over(start, checked_step)
+    return rows.with_inputs(start, checked_step)
 
 
 def _cast_back(wide_value: Expr, type_name: str) -> Expr:
@@ -196,7 +196,7 @@ def _shallow_definition(value: Expr) -> Expr:
 
     One step is enough for the argument of an aggregate.
     """
-    definition = defined(value)
+    definition = definition_of(value)
     if definition is value or definition.op in ("NUMBER", *_COUNTS):
         return definition
     if all(map(is_source_column, definition.columns)):

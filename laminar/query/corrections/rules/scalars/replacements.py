@@ -53,7 +53,7 @@ def delimit_group_references(node: Expr, catalog: Catalog) -> Expr:
     if corrected_text == replacement_text:
         return node
     catalog.faults.add(Fault.PATTERN)
-    return node.over([value, pattern, ex.string(corrected_text), *flags])
+    return node.with_args([value, pattern, ex.string(corrected_text), *flags])
 
 
 def _may_have_group(pattern_text: str, group: str) -> bool:

@@ -10,7 +10,7 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr, defined
+from laminar.query.corrections.algebra.expressions import Expr, definition_of
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
 
@@ -44,7 +44,7 @@ def prevent_wrong_simplification(node: Expr, catalog: Catalog) -> Expr:
         operands = list(node.args)
         for position in misread_positions:
             operands[position] = unsimplified(operands[position])
-        return node.over(operands)
+        return node.with_args(operands)
     if _is_in_list_with_possible_null(node) or _is_date_difference(node, catalog):
         catalog.faults.add(Fault.SIMPLIFICATION)
         return unsimplified(node)
@@ -72,7 +72,7 @@ def _misread_positions(node: Expr, catalog: Catalog) -> list[int]:
         return _positions_computed_by(node.args, ("NEGATIVE",))
     if node.op in _XOR_OPERATORS:
         return [0]
-    if node.op in _MEMBERSHIP_FUNCTIONS and defined(node.args[0]).op == "make_array":
+    if node.op in _MEMBERSHIP_FUNCTIONS and definition_of(node.args[0]).op == "make_array":
         return [0]
     if node.op == "%" and node.args[1].is_constant and pat.is_decimal(catalog.type_of(node)):
         return [0]
@@ -80,7 +80,9 @@ def _misread_positions(node: Expr, catalog: Catalog) -> list[int]:
 
 
 def _positions_computed_by(operands: Sequence[Expr], ops: tuple[str, ...]) -> list[int]:
-    return [position for position, operand in enumerate(operands) if defined(operand).op in ops]
+    return [
+        position for position, operand in enumerate(operands) if definition_of(operand).op in ops
+    ]
 
 
 def _positions_of_mergeable_lists(conditions: Sequence[Expr]) -> list[int]:

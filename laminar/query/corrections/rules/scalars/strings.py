@@ -113,4 +113,4 @@ def unify_text_types(node: Expr, catalog: Catalog) -> Expr:
     if argument_types != [pa.string(), pa.large_string()]:
         return node
     catalog.faults.add(Fault.TEXT_TYPES)
-    return node.over([ex.cast(argument, "LargeUtf8") for argument in node.args])
+    return node.with_args([ex.cast(argument, "LargeUtf8") for argument in node.args])

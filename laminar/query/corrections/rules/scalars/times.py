@@ -14,7 +14,7 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr, defined
+from laminar.query.corrections.algebra.expressions import Expr, definition_of
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
@@ -49,7 +49,7 @@ def keep_hours_added_to_date(node: Expr, catalog: Catalog) -> Expr:
             operands.append(ex.cast(operand, _NAIVE_TIMESTAMP))
         else:
             operands.append(operand)
-    return node.over(operands)
+    return node.with_args(operands)
 
 
 def _may_have_time_part(value: Expr, catalog: Catalog) -> bool:
@@ -57,7 +57,7 @@ def _may_have_time_part(value: Expr, catalog: Catalog) -> bool:
     data_type = catalog.type_of(value)
     if not (pat.is_interval(data_type) or pat.is_duration(data_type)):
         return False
-    definition = defined(value)
+    definition = definition_of(value)
     if definition.is_constant:
         interval = catalog.value_of(ex.cast(definition, "Interval(MonthDayNano)"))
         return interval is not None and interval.nanoseconds != 0
@@ -103,7 +103,7 @@ def cast_to_local_time(node: Expr, catalog: Catalog) -> Expr:
     if not pat.is_timestamp(target_type) or target_type.tz:
         return node
     catalog.faults.add(Fault.TIME)
-    return node.over([ex.call("to_local_time", operand)])
+    return node.with_args([ex.call("to_local_time", operand)])
 
 
 def unify_time_zones(node: Expr, catalog: Catalog) -> Expr:
@@ -127,16 +127,16 @@ def unify_time_zones(node: Expr, catalog: Catalog) -> Expr:
         data_type = catalog.type_of(operand)
         if pat.is_date(data_type) and zone is not None:
             midnight = ex.cast(operand, _NAIVE_TIMESTAMP)
-            return unsimplified(ex.cast(midnight, catalog.name_of(pa.timestamp("us", zone))))
+            return unsimplified(ex.cast(midnight, catalog.type_name(pa.timestamp("us", zone))))
         if not pat.is_timestamp(data_type) or data_type.tz:
             return operand
         if _is_instant(operand):
-            return ex.cast(operand, catalog.name_of(pa.timestamp(data_type.unit, "UTC")))
+            return ex.cast(operand, catalog.type_name(pa.timestamp(data_type.unit, "UTC")))
         if zone is not None and node.op not in _COMPARISONS:  # comparisons read it correctly
-            return ex.cast(operand, catalog.name_of(pa.timestamp(data_type.unit, zone)))
+            return ex.cast(operand, catalog.type_name(pa.timestamp(data_type.unit, zone)))
         return operand
 
-    corrected = node.over(map(add_zone, node.args))
+    corrected = node.with_args(map(add_zone, node.args))
     if corrected == node:
         return node
     catalog.faults.add(Fault.TIME)
@@ -160,8 +160,8 @@ def compare_dates_in_microseconds(node: Expr, catalog: Catalog) -> Expr:
             continue
         if timestamp_type.unit != "ns" or timestamp.op in _NOW_FUNCTIONS:
             catalog.faults.add(Fault.TIME)
-            common_type = catalog.name_of(pa.timestamp("us", timestamp_type.tz))
-            return node.over(ex.cast(operand, common_type) for operand in node.args)
+            common_type = catalog.type_name(pa.timestamp("us", timestamp_type.tz))
+            return node.with_args(ex.cast(operand, common_type) for operand in node.args)
     return node
 
 
@@ -195,10 +195,10 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
     common_type = pa.timestamp(
         "ns" if loses_digits else data_type.unit, data_type.tz or constant_zone
     )
-    converted = unsimplified(ex.cast(variable, catalog.name_of(common_type)))
+    converted = unsimplified(ex.cast(variable, catalog.type_name(common_type)))
     operands = list(node.args)
     operands[operands.index(variable)] = converted
-    return node.over(operands)
+    return node.with_args(operands)
 
 
 def _is_finer_than(constant: Expr, unit: str, catalog: Catalog) -> bool:
@@ -222,7 +222,7 @@ def _first_local_zone(values: Sequence[Expr], catalog: Catalog) -> str | None:
 
 def _is_instant(value: Expr) -> bool:
     """Whether ``value`` is ``now()`` or a TIMESTAMPTZ, possibly shifted by an interval."""
-    definition = defined(value)
+    definition = definition_of(value)
     if definition.op in ("+", "-"):
         instants = list(filter(_is_instant, definition.args))
         return len(instants) == 1 and "INTERVAL" in definition.key

@@ -9,7 +9,7 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr, Subquery, defined
+from laminar.query.corrections.algebra.expressions import Expr, Subquery, definition_of
 from laminar.query.corrections.faults import Fault
 
 _INTEGER_PRESERVING: Final = (
@@ -42,7 +42,7 @@ def truncate_integer_division(node: Expr, catalog: Catalog) -> Expr:
         return node
     catalog.faults.add(Fault.UNSIGNED)
     if catalog.type_of(dividend) == pa.uint64() and divisor.key.isdecimal():
-        return node.over([dividend, ex.cast(divisor, "UInt64")])
+        return node.with_args([dividend, ex.cast(divisor, "UInt64")])
     remainder = ex.infix("%", dividend, divisor)
     exact_multiple = ex.infix("-", dividend, remainder)
     quotient = ex.cast(ex.infix("/", exact_multiple, divisor), "Decimal128(38, 0)")
@@ -52,7 +52,7 @@ def truncate_integer_division(node: Expr, catalog: Catalog) -> Expr:
 def _is_true_decimal(value: Expr, catalog: Catalog) -> bool:
     """Whether ``value`` is a decimal for another reason than a mix of integer types."""
     data_type = catalog.type_of(value)
-    definition = defined(value)
+    definition = definition_of(value)
     if not pat.is_decimal(data_type) or definition.op == _QUOTIENT:
         return False
     if isinstance(definition, Subquery):

@@ -37,7 +37,7 @@ class _PulledUp(NamedTuple):
 def decorrelate(join: Join, catalog: Catalog) -> Relation:
     """Return a relation with the rows and columns of ``join``, but without a lateral join."""
     left, right = join.inputs
-    if right.free.isdisjoint(left.columns):
+    if right.outer_references.isdisjoint(left.columns):
         return join
     if join.kind in ("right", "full"):
         raise QueryError(f"invalid query: a {join.kind} join cannot be LATERAL: use LEFT JOIN")
@@ -59,13 +59,13 @@ def join_laterally(left: Relation, right: Relation, catalog: Catalog) -> Relatio
     """Return ``left CROSS JOIN LATERAL right``, decorrelated and possibly with extra columns."""
     if right is rel.ONE_ROW:
         return left
-    if right.free.isdisjoint(left.columns):
+    if right.outer_references.isdisjoint(left.columns):
         return Join("inner", left, right)
     if isinstance(right, Project):
         joined = join_laterally(left, right.input, catalog)
-        return Project(joined, rel.kept(left.columns) + right.items)
+        return Project(joined, rel.passthrough_items(left.columns) + right.items)
     if isinstance(right, Filter):
-        return right.over(join_laterally(left, right.input, catalog))
+        return right.with_inputs(join_laterally(left, right.input, catalog))
 
     domain = Domain(left, right, catalog)
     if isinstance(right, Aggregate) and not right.keys:
@@ -76,9 +76,9 @@ def join_laterally(left: Relation, right: Relation, catalog: Catalog) -> Relatio
 
 def _pull_up_correlation(rows: Relation, outer_columns: set[Column]) -> _PulledUp | None:
     """Separate the uses of outer columns from ``rows``; None if an operator prevents that."""
-    if rows.free.isdisjoint(outer_columns):
+    if rows.outer_references.isdisjoint(outer_columns):
         return _copy_uncorrelated(rows, [])
-    if isinstance(rows, Filter) and rows.input.free.isdisjoint(outer_columns):
+    if isinstance(rows, Filter) and rows.input.outer_references.isdisjoint(outer_columns):
         local_conditions = []
         correlated_conditions = []
         for condition in ex.conjuncts(rows.condition):

@@ -55,7 +55,7 @@ class Domain:
     """The values of those columns of ``left`` that the correlated relation ``right`` uses."""
 
     def __init__(self, left: Relation, right: Relation, catalog: Catalog) -> None:
-        self.outer_columns = [column for column in left.columns if column in right.free]
+        self.outer_columns = [column for column in left.columns if column in right.outer_references]
         self._left = left
         self._catalog = catalog
         self._distinct_values: Relation | None = None
@@ -79,7 +79,7 @@ class Domain:
         """
         input_rows, keys = self._push_down(total.input)
         calls = []
-        items = list(rel.kept(left.columns))
+        items = list(rel.passthrough_items(left.columns))
         for output, call in self._replace_outer_columns(total, keys).calls:
             group_result = output.renamed()
             calls.append((group_result, call))
@@ -91,7 +91,7 @@ class Domain:
     def _match_keys(self, left_keys: Iterable[Column], right_keys: Iterable[Column]) -> Expr:
         """Return the join condition. Null is a value of the domain, but satisfies no equality."""
         if self._distinct_values is not None:
-            return ex.same(left_keys, right_keys)
+            return ex.null_safe_equal(left_keys, right_keys)
         pairs = zip(left_keys, right_keys, strict=True)
         return ex.all_of(ex.infix("=", left_key, right_key) for left_key, right_key in pairs)
 
@@ -103,7 +103,7 @@ class Domain:
         return rel.renamed(self._distinct_values)
 
     def _is_correlated(self, rows: Relation) -> bool:
-        return not rows.free.isdisjoint(self.outer_columns)
+        return not rows.outer_references.isdisjoint(self.outer_columns)
 
     def _uses_outer_columns(self, value: Expr) -> bool:
         return not value.columns.isdisjoint(self.outer_columns)
@@ -135,7 +135,7 @@ class Domain:
             return _Decorrelated(self.join_total(domain, domain.columns, rows), domain.columns)
 
         input_rows, keys = self._push_down(rows.inputs[0])
-        operator = self._replace_outer_columns(rows, keys).over(input_rows)
+        operator = self._replace_outer_columns(rows, keys).with_inputs(input_rows)
         if isinstance(operator, Project):
             output_keys = [key.renamed() for key in keys]
             key_items = tuple(zip(output_keys, keys, strict=True))
@@ -162,7 +162,7 @@ class Domain:
         for value in substitutes.values():
             conditions.append(ex.postfix("IS NOT NULL", value))  # as the equality implied
         keys = []
-        items = list(rel.kept(rows.columns))
+        items = list(rel.passthrough_items(rows.columns))
         for outer_column in self.outer_columns:
             key = outer_column.renamed()
             keys.append(key)
@@ -191,21 +191,21 @@ class Domain:
         """Push the domain into each side that is correlated, or whose unmatched rows are kept."""
         if not self._is_correlated(join.right) and join.kind not in ("right", "full"):
             left, keys = self._push_down(join.left)
-            joined = self._replace_outer_columns(join, keys).over(left, join.right)
+            joined = self._replace_outer_columns(join, keys).with_inputs(left, join.right)
             return _Decorrelated(joined, keys)
         if not self._is_correlated(join.left) and join.kind in ("inner", "right"):
             right, keys = self._push_down(join.right)
-            joined = self._replace_outer_columns(join, keys).over(join.left, right)
+            joined = self._replace_outer_columns(join, keys).with_inputs(join.left, right)
             return _Decorrelated(joined, keys)
 
         left, left_keys = self._push_down(join.left)
         right, right_keys = self._push_down(join.right)
-        keys_match = ex.same(left_keys, right_keys)
+        keys_match = ex.null_safe_equal(left_keys, right_keys)
         condition = self._replace_outer_columns(join, left_keys).condition
         joined = Join(join.kind, left, right, ex.all_of([keys_match, condition]))
         if join.kind == "full":
             pairs = zip(left_keys, right_keys, strict=True)
-            rows, keys = rel.extended(joined, [ex.call("coalesce", *pair) for pair in pairs])
+            rows, keys = rel.append_columns(joined, [ex.call("coalesce", *pair) for pair in pairs])
             return _Decorrelated(rows, keys)
         if join.kind == "right":
             return _Decorrelated(joined, right_keys)
@@ -249,7 +249,7 @@ def _limit_per_key(sort: Sort, keys: Sequence[Column]) -> Relation:
     """Replace ``LIMIT`` and ``OFFSET`` with bounds on ``row_number() OVER (PARTITION BY keys)``."""
     if not sort.drops_rows:
         return sort.input
-    numbered_rows, row_number = rel.numbered(sort.input, keys, sort.keys)
+    numbered_rows, row_number = rel.append_row_number(sort.input, keys, sort.keys)
     bounds = [ex.infix(">", row_number, ex.number(sort.offset))]
     if sort.limit is not None:
         bounds.append(ex.infix("<=", row_number, ex.number(sort.offset + sort.limit)))

@@ -52,7 +52,7 @@ def lower_subqueries(rows: Relation, catalog: Catalog) -> Relation:
     if isinstance(rows, Project):
         lowering = _Lowering(rows.input, catalog)
         projection = rows.mapped(lowering.lower_expression)
-        return projection.over(lowering.rows)
+        return projection.with_inputs(lowering.rows)
 
     plain_conditions, subquery_conditions = _split_conditions(rows.condition)
     # The plain conditions come first: they have the keys of joins that are written with commas.
@@ -76,7 +76,7 @@ def _split_conditions(condition: Expr) -> tuple[list[Expr], list[Expr]]:
 
 def _lower_join(join: Join, catalog: Catalog) -> Relation:
     """Decorrelate a join, and replace the subqueries in its condition."""
-    is_lateral = not join.right.free.isdisjoint(join.left.columns)
+    is_lateral = not join.right.outer_references.isdisjoint(join.left.columns)
     if is_lateral:
         catalog.faults.add(Fault.SUBQUERY)
     plain_conditions, subquery_conditions = _split_conditions(join.condition)
@@ -183,7 +183,7 @@ class _Lowering:
         """Compute ``operand`` as a column, because the lowered form uses it several times."""
         if not isinstance(operand, Column):
             self._catalog.faults.add(Fault.SUBQUERY)
-        self.rows, [column] = rel.extended(self.rows, [operand])
+        self.rows, [column] = rel.append_columns(self.rows, [operand])
         return column
 
     def _lower_scalar(self, subquery: Relation) -> Expr:
@@ -202,9 +202,12 @@ class _Lowering:
         if _has_exactly_one_row(subquery):
             return self._value_of_single_row(subquery)
         self._catalog.faults.add(Fault.SUBQUERY)
-        if not subquery.free:
+        if not subquery.outer_references:
             return Subquery("scalar", rel.renamed(subquery, [unknown(subquery.columns[0])]))
-        calls = [Call("count").named(), Call("first_value", subquery.columns).named()]
+        calls = [
+            Call("count").with_result_column(),
+            Call("first_value", subquery.columns).with_result_column(),
+        ]
         summary = rel.aggregated(subquery, calls)
         row_count, first_value = summary.columns
         self.rows = join_laterally(self.rows, summary, self._catalog)
@@ -213,7 +216,7 @@ class _Lowering:
         return fail_if(has_several_rows, message, first_value)
 
     def _value_of_single_row(self, subquery: Relation) -> Expr:
-        if not subquery.free:
+        if not subquery.outer_references:
             return Subquery("scalar", subquery)
         copy = rel.renamed(subquery)
         self.rows = join_laterally(self.rows, copy, self._catalog)
@@ -221,11 +224,11 @@ class _Lowering:
 
     def _aggregate(self, subquery: Relation, call: Call) -> Expr:
         """Return the value of ``(SELECT call FROM subquery)``."""
-        return self._value_of_single_row(rel.aggregated(subquery, [call.named()]))
+        return self._value_of_single_row(rel.aggregated(subquery, [call.with_result_column()]))
 
     def _lower_exists(self, subquery: Relation) -> Expr:
         """Return the value of ``EXISTS``, as ``(SELECT count(*) FROM subquery) > 0``."""
-        if not subquery.free:
+        if not subquery.outer_references:
             subquery = Sort(subquery, limit=1)
         row_count = self._aggregate(subquery, Call("count"))
         return ex.infix(">", row_count, ex.number(0))

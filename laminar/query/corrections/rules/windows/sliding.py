@@ -58,7 +58,7 @@ def correct_sliding_aggregate(call: Call, compute: Compute, catalog: Catalog) ->
     is_moment = call.name.startswith(moments.MOMENT_PREFIXES) and call.name != "regr_count"
     if not (is_float_sum or is_moment):
         return compute(call)
-    result_column, _ = call.named()
+    result_column, _ = call.with_result_column()
     catalog.type_of(result_column)  # raises for the wrong number of arguments
     catalog.faults.add(Fault.FLOATS)
 

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input
-from laminar.batch.scheduling.task_sizes import consecutive, evenly, task_count
+from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly, task_count
 from laminar.errors import QueryError
 from laminar.io.read.plan import estimated_bytes
 from laminar.query.inputs.tables import Table, shared_number, table_of
@@ -63,7 +63,7 @@ class _Partition(NamedTuple):
 
 
 @dataclass(slots=True)
-class Binding:
+class TaskBuilder:
     """Creates the tasks of ``stage``, once the stages that it reads are complete."""
 
     query: QueryPlan
@@ -108,7 +108,7 @@ class Binding:
 
             tasks_per_plan = max(PLAN_TASKS, broadcast_bytes // PLAN_TASK_BROADCAST_BYTES)
             plan_count = max(1, len(partitions) // tasks_per_plan)
-            runs = evenly(len(partitions), plan_count)
+            runs = split_evenly(len(partitions), plan_count)
             slices = slice_plan(bound, runs) if plan_count > 1 else [Slice(bound, 0)]
             for run, plan_slice in zip(runs, slices, strict=True):
                 run_partitions = partitions[run.start : run.stop]
@@ -279,10 +279,10 @@ class Binding:
     def _divide_writers(self, read: Read, output_bytes: Sequence[int]) -> list[range]:
         """Return the runs of an earlier stage's tasks whose outputs are read together."""
         if read.distribution == "merge":
-            return consecutive(output_bytes, len(output_bytes))
+            return split_by_size(output_bytes, len(output_bytes))
         if read.distribution == "spread":
             readers = self._task_count(sum(output_bytes), self.memory.task_bytes)
-            return consecutive(output_bytes, readers)
+            return split_by_size(output_bytes, readers)
         return [range(len(output_bytes))]
 
     def _bind_leaf(
@@ -327,7 +327,7 @@ class Binding:
         self, leaf: Operator, table: Table, readers: int, fixed_parts: Sequence[Table] | None
     ) -> BoundScan:
         table_scan = TableScan(leaf, table, readers, fixed_parts, self._new_file_name)
-        if table.is_in_place:
+        if table.is_local_parquet:
             return table_scan.bind_links()
         if table.is_plain:
             return table_scan.bind_downloads(self.memory.limit_bytes // self.memory.threads)
