@@ -11,9 +11,8 @@ import math
 import random
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import Final, TypeAlias
+from typing import Final, Protocol, TypeAlias
 
-from laminar.batch.protocol import RunningCall
 from laminar.batch.scheduling.stages import TaskId
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.support.backoff import backoff_s
@@ -44,6 +43,16 @@ interpreter lock. A late report might show that the call has only waited for its
 def excessive_bytes(memory_limit_bytes: int) -> int:
     """The resident size of a worker above which its running calls are logged."""
     return MEMORY_FACTOR * memory_limit_bytes + FIXED_PART_BYTES
+
+
+class ReportedCall(Protocol):
+    """What the policy reads of ``protocol.RunningCall``, whose module a pure core cannot import."""
+
+    @property
+    def partition(self) -> int | None: ...
+
+    @property
+    def seconds(self) -> float: ...
 
 
 class CallPolicy:
@@ -77,12 +86,12 @@ class CallPolicy:
         """Record the mean duration of the calls of a finished task."""
         bisect.insort(self._durations_s[task.stage], mean_call_s)
 
-    def has_timed_out(self, call: RunningCall, silent_s: float) -> bool:
+    def has_timed_out(self, call: ReportedCall, silent_s: float) -> bool:
         """Whether ``call``, as reported ``silent_s`` seconds ago, has reached the timeout."""
         unreported_s = max(0.0, silent_s - SILENT_GRACE_S)
         return call.seconds + unreported_s >= self.timeout_s
 
-    def warnings(self, task: TaskId, call: RunningCall, rss_bytes: int) -> Iterator[str]:
+    def warnings(self, task: TaskId, call: ReportedCall, rss_bytes: int) -> Iterator[str]:
         """Yield the new warnings about a running call, each to follow its name: "is slow: …"."""
         median_s = None
         slow_s = SLOW_WITHOUT_PEERS_S
@@ -99,14 +108,14 @@ class CallPolicy:
                 f"{size(limit_bytes)}: raise partitions or the limit"
             )
 
-    def _describe_slow_call(self, call: RunningCall, median_s: float | None) -> str:
+    def _describe_slow_call(self, call: ReportedCall, median_s: float | None) -> str:
         others = "none has finished" if median_s is None else f"most take {duration(median_s)}"
         text = f"is slow: it has run for {duration(call.seconds)}, and of the other calls {others}"
         if self.timeout_s == math.inf:
             text += "; task_timeout_s would end it"
         return text
 
-    def _admit_warning(self, task: TaskId, call: RunningCall, cause: str) -> bool:
+    def _admit_warning(self, task: TaskId, call: ReportedCall, cause: str) -> bool:
         """Count a warning; return False if it is a repetition, or the stage has had enough."""
         logged_calls = self._logged_calls[task.stage, cause]
         call_id = (task, call.partition)
