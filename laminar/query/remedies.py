@@ -71,8 +71,8 @@ _ERROR_REMEDIES: Final = {
         "use BOOLEAN, INT, BIGINT, DOUBLE, DECIMAL(p, s), VARCHAR, BYTEA, DATE, TIME, TIMESTAMP or "
         "INTERVAL"
     ),
-    "only support Literal": "pass a constant as this argument",
-    "This feature is not implemented": ("write it in another way, or as a Python function in udfs"),
+    "only support Literal|must be a string literal": "pass a constant as this argument",
+    "This feature is not implemented": "write it in another way, or as a Python function in udfs",
 }
 _SIMILARITY_MIN: Final = 0.8
 
