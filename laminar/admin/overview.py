@@ -84,7 +84,7 @@ class TaskBar:
 
 @dataclass(frozen=True, slots=True)
 class StageView:
-    """A stage of a batch job. The fields are those of ``laminar.StageProgress``."""
+    """A stage of a batch job. The fields are those of the summary's ``StageProgress``."""
 
     number: int
     description: str

@@ -104,7 +104,7 @@ class JobSettings:
     samples_keys: bool = False
     call_timeout_s: float | None = None
     excessive_bytes: float = math.inf
-    """A worker whose resident memory reaches this size reports even its short calls."""
+    """A worker whose resident memory exceeds this size reports even its short calls."""
 
 
 @dataclass(frozen=True, slots=True)

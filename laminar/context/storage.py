@@ -55,7 +55,10 @@ class Storage:
         staging: Name | None,
         out: Name | None = None,
     ) -> tuple[NamedInput, ...]:
-        """Write the ``data`` that is not in files, and return ``inputs`` with the new files."""
+        """Write the ``data`` that is not in files, and return ``inputs`` with the new files.
+
+        Without ``staging``, the data of Ray and Dask is written beside the job's output, ``out``.
+        """
         with ExitStack() as cleanup:
             if out is None and has_distributed_data(data):
                 out = cleanup.enter_context(temporary_folder()) / "out"

@@ -67,6 +67,7 @@ class WorkerPool(Generic[Member]):
     async def next_event(self) -> tuple[Member, WorkerEvent]:
         """Wait for an event, and return it with the member in its slot.
 
+        Only ``WaitExpired``, which concerns all workers, can come from a replaced process.
         Raises :class:`~laminar.errors.WorkerError` if workers keep failing to start.
         """
         event = await self.supervisor.next_event()

@@ -2,7 +2,7 @@
 
 It reports what happens to them as one stream of events. The recovery policy is the job's: a batch
 job rereads its input in a replacement, and a streaming job rolls back to a checkpoint. A
-worker that its peers cannot reach is replaced as :mod:`.link_policy` decides.
+worker that its peers cannot reach is replaced as :mod:`.links.policy` decides.
 """
 
 from __future__ import annotations

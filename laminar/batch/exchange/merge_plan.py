@@ -43,7 +43,7 @@ BUNDLE_WORKERS_MAX: Final = 4
 """A bundle spans at most this many workers, unless it needs more to reach ``BUNDLE_TASKS_MIN``."""
 
 PARALLEL_BUNDLES: Final = 16
-"""With up to this many workers, each gets a bundle however small the pieces become, because the
+"""Small pieces are no reason to have fewer bundles than workers, up to this many, because the
 fixed cost of a reading task exceeds the cost of so few pieces."""
 
 RANGES_MAX: Final = 512

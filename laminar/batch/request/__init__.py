@@ -5,5 +5,5 @@
 - ``distributed_input``: writes Ray Datasets and Dask DataFrames to files.
 - ``sizing``: the defaults and limits for workers, threads and memory.
 - ``hosts``: requests room for the workers on a cluster.
-- ``spec``: ``JobSpec``, which the planner, the driver and the workers read.
+- ``spec``: ``JobSpec``, the validated request. The driver derives the workers' settings from it.
 """

@@ -1,4 +1,6 @@
-"""The keyword arguments of the batch functions and of ``Context``, each defined once.
+"""The keyword arguments of the batch functions and of ``Context``.
+
+"Typical changes" in ``docs/architecture.md`` lists the other places that a new option needs.
 
 The arguments are the fields of a few dataclasses, the *option groups*. A function accepts
 ``**options``, declares its groups for ``help()``, and builds them from what it receives::

@@ -1,4 +1,7 @@
-"""Straggler detection: how long a task should take, and when it gets a second attempt."""
+"""Straggler detection: how long a task should take, and whether an attempt is slow.
+
+With these estimates, :mod:`.scheduler` decides which task gets a second attempt.
+"""
 
 from __future__ import annotations
 

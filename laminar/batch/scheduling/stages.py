@@ -56,7 +56,8 @@ class StageSpec:
     runs_alone: bool = False
     """Whether each task needs a whole worker."""
     bundle_starts: Sequence[int] = ()
-    """The first task of each *bundle*: consecutive tasks that should run on one worker."""
+    """The first task of each *bundle*: consecutive tasks that should run on one worker, to
+    merge their outputs there or to share a loaded SQL plan."""
     replaces_inputs: bool = False
     """Whether the tasks only rearrange their inputs, as merges do. Such tasks run on the worker
     that holds the inputs, which are freed afterwards."""

@@ -1,4 +1,4 @@
-"""Limits, folder checks and the exit routine, for the workers of tasks and of a shuffle alike."""
+"""Limits and folder checks, for the workers of tasks and of a shuffle alike."""
 
 from __future__ import annotations
 

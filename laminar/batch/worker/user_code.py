@@ -1,4 +1,8 @@
-"""Copies the driver's Python environment to a worker, so that a user's function runs alike."""
+"""Prepares a worker to run the user's functions as the driver would.
+
+Every worker gets the driver's ``sys.path`` and log levels. A remote worker also gets the user's
+modules that are not installed.
+"""
 
 from __future__ import annotations
 

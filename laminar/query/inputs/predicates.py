@@ -26,7 +26,8 @@ from laminar.query.plan.fields import Node
 from laminar.query.plan.operators import Expression
 
 LIST_VALUES_MAX: Final = 256
-"""Longer ``IN`` lists prune nothing, because DataFusion evaluates a chain of ``OR`` recursively."""
+"""An ``IN`` list of this length or more is not compared with statistics, because DataFusion
+evaluates a chain of ``OR`` recursively."""
 
 STATISTICS: Final = ("low", "high", "nulls")
 """The columns that the table of statistics has for each column of the input, in order."""

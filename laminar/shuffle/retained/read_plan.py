@@ -31,7 +31,7 @@ ALL_ROWS: Final = range(sys.maxsize)
 
 
 class ReadPlan:
-    """A read of the ``wanted`` partitions of ``outputs``, at most ``prefetch_bytes`` ahead.
+    """A read of the ``wanted`` partitions of ``outputs``, about ``prefetch_bytes`` ahead.
 
     ``rows`` restricts the read to the rows at these positions.
     """

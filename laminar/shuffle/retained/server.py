@@ -132,7 +132,7 @@ class BlockServer:
                     frame = await in_thread(encode, self._threads)
             else:
                 frame = self._encode_frame(response, schema, next_frame_bytes())
-            if channel.over is not None:
+            if channel.over is not None:  # the error that has terminated the channel
                 raise channel.over
             channel.push_bytes(frame.buffers, frame.size, frame.compressible)
             schedule(link, channel)

@@ -4,6 +4,10 @@ The expressions of all clauses are bound first, because an aggregate or window f
 as late as in ``ORDER BY``. The operators are then stacked in SQL's order of evaluation::
 
     FROM → WHERE → GROUP BY → HAVING → windows → QUALIFY → select list → DISTINCT → ORDER BY
+
+The ``_flag_*`` functions rewrite nothing. They record a fault, so that the SQL which is generated
+from the algebra runs instead of the user's. An ``UncheckedError`` only stops the rewrite:
+:mod:`laminar.query.compiling` then decides whether DataFusion gets the user's SQL.
 """
 
 from __future__ import annotations
@@ -261,7 +265,7 @@ def _sort(rows: Relation, keys: Sequence[Key]) -> Relation:
 
 
 def _check_ungrouped_columns(rows: Relation, source: Relation, clauses: _Clauses) -> None:
-    """Reject a column of this ``SELECT`` that is read where no operator below provides it."""
+    """Stop the rewrite if a column of this ``SELECT`` is read where no operator provides it."""
     own_columns = {*source.columns, *clauses.calls.values()}
     ungrouped = rows.outer_references & own_columns
     if ungrouped:
@@ -270,7 +274,7 @@ def _check_ungrouped_columns(rows: Relation, source: Relation, clauses: _Clauses
 
 
 def _check_distinct_order(sort_values: Sequence[Expr], item_values: Sequence[Expr]) -> None:
-    """Reject a sort key of ``SELECT DISTINCT`` that is not a function of the select list.
+    """Stop the rewrite if a sort key of ``SELECT DISTINCT`` is not a function of the select list.
 
     The keys are made distinct together with the items, so any other key could add rows.
     """

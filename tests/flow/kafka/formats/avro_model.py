@@ -1,4 +1,4 @@
-"""Avro's binary encoding of the values of :mod:`.model`, written from the specification."""
+"""Avro's binary encoding of the values of :mod:`..model`, written from the specification."""
 
 import json
 import struct

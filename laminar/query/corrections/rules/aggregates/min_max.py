@@ -21,6 +21,8 @@ from laminar.query.corrections.rules.scalars.casts import CASTS
 def correct_min_max(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) -> Expr:
     """Return an expression for the correct result of a ``min`` or ``max`` with one argument.
 
+    ``is_grouped`` is true in an aggregation with keys, and false in a window.
+
     Without ``GROUP BY``, DataFusion takes the result from a file's statistics if it can. Those omit
     NaN, so the maximum of 4 and NaN is 4::
 

@@ -1,4 +1,7 @@
-"""Makes sorts, groups and windows use the :mod:`.canonical` forms of their keys."""
+"""Makes sorts, groups and windows use the :mod:`.canonical` forms of their keys.
+
+This affects floats and intervals, and also lists and structs that contain floats.
+"""
 
 from __future__ import annotations
 

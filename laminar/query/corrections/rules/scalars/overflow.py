@@ -24,6 +24,7 @@ from laminar.query.corrections.rules.lineage import is_source_column, lineage
 
 _ARITHMETIC: Final = ("+", "-", "*", "NEGATIVE")
 _COUNTS: Final = ("count", "SIGNED")
+"""``SIGNED`` is a rank, a count or a length that was cast to ``BIGINT``."""
 _WIDE_INTEGER: Final = "Decimal128(20, 0)"
 _BIGINT_BITS: Final = 63
 """The bits of a BIGINT without its sign."""

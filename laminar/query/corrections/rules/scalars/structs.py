@@ -19,6 +19,7 @@ def propagate_null_struct(node: Expr, catalog: Catalog) -> Expr:
         before: r['x']
         after:  CASE WHEN r IS NOT NULL THEN r['x'] END
     """
+    # The binder turns r['x'] into ACCESS, and r.x into get_field.
     is_access_by_name = node.op == "ACCESS" and node.args[-1].op == "STRING"
     if node.op != "get_field" and not is_access_by_name:
         return node

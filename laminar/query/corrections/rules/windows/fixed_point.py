@@ -1,5 +1,7 @@
 """Represents doubles as 256-bit integers, whose sums are exact in any order.
 
+A row that leaves a sliding frame then leaves no rounding error in :mod:`.sums` or :mod:`.moments`.
+
 A double is multiplied by a power of two, the *scale*, and cast to :data:`INT256`. That works only
 for a limited range of magnitudes. Any other value fails the query with ``EXTREME_VALUE``, and the
 query restarts with ``expects_extreme_values``, which avoids fixed point.
