@@ -1,5 +1,6 @@
 """Whole jobs on remote workers."""
 
+import io
 import os
 import signal
 import time
@@ -18,6 +19,7 @@ from laminar.hosting import supervisor
 from laminar.hosting.agents.capacity import Patience, Review
 from laminar.hosting.agents.remote import RemoteHost
 from laminar.hosting.agents.remote_process import RemoteProcess
+from laminar.hosting.pipes import read_frame
 from laminar.repartition import protocol, scheduler
 from laminar.repartition.coordinator.job import run_job
 from tests.hosting.processes import POD, ProcessCluster
@@ -27,6 +29,10 @@ from tests.wiring import limited
 @pytest.fixture
 def anyio_backend():
     return "asyncio"
+
+
+def command_in(frame):
+    return protocol.decode(read_frame(io.BytesIO(frame)))
 
 
 class LateCluster(ProcessCluster):
@@ -75,7 +81,7 @@ async def test_reclaimed_machines_do_not_count_against_a_shuffle(job, monkeypatc
     cluster, write, victims = ProcessCluster(1, POD), RemoteProcess.write, []
 
     async def reclaim_at_first_read(process, data):
-        if len(victims) < 2 and isinstance(protocol.decode(data), protocol.Work):
+        if len(victims) < 2 and isinstance(command_in(data), protocol.Work):
             if process not in victims:
                 (agent, *_) = cluster.agents.values()
                 os.kill(process.pid if victims else agent.pid, signal.SIGTERM)
@@ -96,7 +102,7 @@ async def test_only_crashes_count_against_a_shuffle_while_it_plans(job, number, 
     write, victims = RemoteProcess.write, []
 
     async def end_the_first_planner(process, data):
-        if not victims and isinstance(protocol.decode(data), PlanRequest):
+        if not victims and isinstance(command_in(data), PlanRequest):
             os.kill(process.pid, number)
             victims.append(process)
         elif process not in victims:
