@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -72,6 +73,7 @@ def test_links_to_pages_resolve(page):
             assert (page.parent / target).exists(), f"{page.name} points at {target}"
 
 
+@cache
 def sources():
     folders = ("laminar", "tests", "fuzz", "benchmarks", "examples")
     return {f"/{path.relative_to(ROOT)}" for name in folders for path in (ROOT / name).rglob("*")}

@@ -121,6 +121,7 @@ def output_of(name: str) -> str:
     "name",
     [pytest.param(name, marks=[pytest.mark.nightly] if name in LONG else []) for name in PRINTS],
 )
+@pytest.mark.slow
 def test_an_example_prints_the_expected_output(name):
     assert re.fullmatch(PRINTS[name].lstrip("\n"), output_of(name))
 

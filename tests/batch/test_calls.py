@@ -58,6 +58,7 @@ def as_udf(function):
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_only_the_call_that_raised_is_repeated_and_its_partial_result_is_dropped(
     context, calls, seed, caplog
 ):
@@ -143,6 +144,7 @@ def test_an_aggregate_function_is_retried(context, marks):
 
 
 @pytest.mark.parametrize("kind", ["map", "sql"])
+@pytest.mark.slow
 def test_a_call_that_hangs_is_ended_with_its_stack(context, kind):
     def hanging(t):
         time.sleep(600)

@@ -153,6 +153,7 @@ def test_a_slow_call_runs_once_unless_it_is_idempotent(numbers, tmp_path, marks)
     assert ids_in(tmp_path / "out") == IDS
 
 
+@pytest.mark.slow
 def test_the_attempt_that_loses_publishes_nothing(numbers, tmp_path, marks):
     def slow_first(t):
         rows, is_slow = t.read_all(), marks.take("slow")

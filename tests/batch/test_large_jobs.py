@@ -128,6 +128,7 @@ def test_a_job_spills_to_all_usable_folders_and_leaves_nothing(numbers, tmp_path
 @pytest.mark.parametrize(
     "command", [["shuffle", "{t}", "--by", "id"], ["sql", "select * from t", "--input", "t={t}"]]
 )
+@pytest.mark.slow
 def test_a_command_fails_if_no_spill_folder_is_usable(command, numbers, tmp_path):
     (tmp_path / "file").touch()
     options = ["--out", tmp_path / "out", "--workers", "1", "--spill-dir", tmp_path / "file"]

@@ -9,6 +9,7 @@ from benchmarks.settings import Settings
 
 
 @pytest.mark.parametrize("kind", [COLLECTIVE, RETAINED])
+@pytest.mark.slow
 def test_rows_reach_light_peers_and_come_back(kind, tmp_path):
     with peers.trials(Settings(tmp_path, tmp_path, 1, quick=True), kind, 3) as trial:
         for sample in (trial(), trial()):

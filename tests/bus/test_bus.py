@@ -287,6 +287,7 @@ class Traffic:
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
 def test_at_most_once_and_in_order_whatever_the_network_does(seed):
     async def scenario(simulation):
         names = "abcd"

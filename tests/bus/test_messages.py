@@ -20,6 +20,7 @@ def decode(frame: bytes) -> tuple[str, bytes]:
 
 
 @given(st.text(min_size=1, max_size=TOPIC_BYTES_MAX // 4), st.binary())
+@pytest.mark.slow
 def test_message_round_trip(topic, payload):
     assert decode(encode_message(topic, payload)) == (topic, payload)
 

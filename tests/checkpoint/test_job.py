@@ -26,6 +26,7 @@ NAMES = ["a", "b", "c"]
 
 
 @pytest.mark.parametrize("voters", [(), ("a",)], ids=["store", "voters"])
+@pytest.mark.slow
 async def test_a_bounded_job_counts_every_row_and_finishes(tmp_path, voters):
     """With its log in the store or on the voters."""
     store, outcome = FolderStore(tmp_path / "store"), Outcome()
@@ -96,6 +97,7 @@ class JobNodes:
 
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
+@pytest.mark.slow
 async def test_a_job_survives_the_loss_and_restart_of_a_node(tmp_path):
     async with anyio.create_task_group() as tasks, Node(config_of("seed")) as seed:
         job_nodes = JobNodes(tasks, FolderStore(tmp_path), seed.local_addr)

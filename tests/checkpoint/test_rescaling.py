@@ -49,6 +49,7 @@ def check(cluster, works, owners):
 
 @pytest.mark.parametrize("every_s", [1, 1000], ids=["saved", "never saved"])
 @pytest.mark.parametrize("steps", [["ab"], ["bc"], ["b"], ["ab", "abc"]], ids="-".join)
+@pytest.mark.slow
 def test_a_removed_node_gives_up_its_state(steps, every_s):
     async def run(cluster):
         works = {name: Keys() for name in NAMES}

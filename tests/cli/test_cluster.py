@@ -332,6 +332,7 @@ def test_join_leave_restart_and_death_are_logged(a, start):
     assert abs(shown - died) < timedelta(seconds=2)
 
 
+@pytest.mark.slow
 def test_a_node_logs_that_no_seed_responds(pair, start):
     seed = pair[0].addr
     with start("x", "--seed", seed, "--cluster", "other", "--admin", "none") as x:

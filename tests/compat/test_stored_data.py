@@ -114,6 +114,7 @@ def last(folder):
     return json.loads((folder / "last.json").read_text())
 
 
+@pytest.mark.slow
 async def test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot(tmp_path, unpack):
     config = read_config(unpack("node", tmp_path) / "node.toml")
     incarnation = int((tmp_path / "incarnation").read_text())

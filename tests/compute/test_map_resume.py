@@ -105,6 +105,7 @@ everywhere = pytest.mark.parametrize("job", ["folder", "bucket"], indirect=True)
 @pytest.mark.parametrize(
     ("job", "seed"), [("folder", 0), ("folder", 1), ("bucket", 2)], indirect=["job"]
 )
+@pytest.mark.slow
 def test_no_finished_call_is_repeated(job, seed, service, caplog):
     options = {"partitions": 32, **[{"partition_by": "odd"}, {"sort_by": "id"}, {}][seed]}
     for limit in sorted(random.Random(seed).sample(range(32), 3)):
@@ -128,6 +129,7 @@ def test_a_run_without_resume_starts_over(job, caplog):
 
 
 @everywhere
+@pytest.mark.slow
 def test_a_run_that_is_stopped_while_it_publishes_calls_nothing_again(job, monkeypatch):
     def stop(*_):
         raise ZeroDivisionError
@@ -155,6 +157,7 @@ def test_a_partition_whose_file_is_gone_is_computed_again(job, service):
     assert (job.ids, job.calls) == (IDS, 9)
 
 
+@pytest.mark.slow
 def test_other_inputs_keys_and_options_are_refused_and_lose_nothing(job):
     job.stop()
     for option, value in {

@@ -210,6 +210,7 @@ def test_a_query_runs_without_a_temporary_directory(rows, tmp_path, monkeypatch)
     assert ["cannot spill" in note for note in summary.notes] == [True]
 
 
+@pytest.mark.slow
 def test_a_hot_key_above_the_memory_limit_is_joined_with_a_warning(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     batch = pa.record_batch({"k": [7] * 999 + [None], "text": [f"{n:1000}" for n in range(1000)]})

@@ -140,6 +140,7 @@ async def test_a_broadcast_input_above_the_memory_limit_is_refused(compute, rows
         ("iceberg", "int64", 3, 20),
     ],
 )
+@pytest.mark.slow
 async def test_a_partitioning_is_reused_if_it_fits(
     compute, rows, tmp_path, name, kind, partitions, shuffled
 ):

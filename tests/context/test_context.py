@@ -45,6 +45,7 @@ def pids(context):
     return seen[-1].pids
 
 
+@pytest.mark.slow
 def test_queries_and_functions_run_on_the_same_workers(context):
     before = pids(context)
     assert context.sql(JOIN).read_all().to_pydict() == {"year": [2025, 2026], "n": [500, 500]}
@@ -148,6 +149,7 @@ def test_a_forked_child_cannot_call_it(context, monkeypatch):
         context.sql("select 1")
 
 
+@pytest.mark.slow
 def test_every_call_sees_the_files_as_they_are(context, tmp_path):
     def sums():
         inputs = {"t": tmp_path}

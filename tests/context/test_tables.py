@@ -95,6 +95,7 @@ VALUES = {
 
 @pytest.mark.parametrize("items", VALUES.values(), ids=VALUES)
 @pytest.mark.parametrize("condition", ["id > 7", "id < 0"])
+@pytest.mark.slow
 def test_a_table_has_the_types_and_values_of_its_query(items, condition, context):
     query = f"select {items} from orders where {condition}"
     expected = context.sql(query).read_all()
@@ -104,6 +105,7 @@ def test_a_table_has_the_types_and_values_of_its_query(items, condition, context
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_random_calls_equal_a_model_and_leave_only_the_files_of_tables(seed, context, staging):
     rng, model = random.Random(seed), {}
     for _ in range(15):
@@ -140,6 +142,7 @@ def test_an_interrupted_statement_keeps_the_earlier_table(context):
     assert rows(context, "select * from kept") == [(1,)]
 
 
+@pytest.mark.slow
 def test_a_function_reads_tables_and_views_and_writes_a_table(context, staging):
     def total(recent, rates):
         table, [rate] = recent.read_all(), rates.read_all()["rate"].to_pylist()

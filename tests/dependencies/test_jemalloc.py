@@ -44,6 +44,7 @@ def returned_mib(user_options=""):
     return int(subprocess.check_output([sys.executable, "-c", FREE_64_MIB], env=environment))
 
 
+@pytest.mark.slow
 def test_a_worker_keeps_freed_pages_unless_the_user_overrides_that():
     assert returned_mib() < 8
     assert returned_mib(",dirty_decay_ms:0") > 48

@@ -73,6 +73,7 @@ def test_a_worker_whose_function_holds_the_gil_is_not_replaced(tmp_path, monkeyp
     assert any("has been unresponsive" in event for event in events)
 
 
+@pytest.mark.slow
 def test_a_slow_worker_holds_back_the_sources_and_is_not_replaced(tmp_path):
     rows, opened, read = 1_000_000, tmp_path / "opened", []
 

@@ -38,6 +38,7 @@ def bound(size, fanout):
 @pytest.mark.parametrize("fanout", [1, 3])
 @pytest.mark.parametrize("size", [2, 10, 60])
 @pytest.mark.parametrize("loss", [0.0, 0.3])
+@pytest.mark.slow
 def test_a_change_spreads_in_few_rounds(size, fanout, loss):
     for seed in range(max(1, 20 // size)):
         rounds = rounds_to_converge(size, fanout, loss, seed)

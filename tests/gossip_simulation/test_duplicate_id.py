@@ -14,6 +14,7 @@ SEED = "10.0.0.1:1"
 @pytest.mark.parametrize("clock_s", [0.0, 3600.0, -3600.0], ids=["right", "ahead", "behind"])
 @pytest.mark.parametrize("age_s", [3, 60], ids=["young", "settled"])
 @pytest.mark.parametrize("others", [1, 4])
+@pytest.mark.slow
 def test_later_node_wins_a_duplicate_id(others, age_s, clock_s):
     world = GossipWorld(seed=others, config=CONFIG)
     known = [world.start(f"o{number}", seeds=[SEED]) for number in range(others)]

@@ -72,6 +72,7 @@ def test_a_streaming_job_shows_output_and_logs(rows, noisy_function, tmp_path, c
 
 
 @pytest.mark.parametrize("on", [None, "ray"])
+@pytest.mark.slow
 def test_the_last_lines_before_a_failure_are_shown(rows, tmp_path, capsys, monkeypatch, on):
     def flood(rows):
         sys.stdout.write("line\n" * 100_000 + "x" * 1_000_000 + "\nno newline")

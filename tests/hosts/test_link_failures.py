@@ -123,6 +123,7 @@ def test_a_busy_peer_with_a_full_socket_keeps_its_connection(stack, lan):
         pytest.param("a", "udp length > 900", "datagram_bytes_max", marks=pytest.mark.nightly),
     ],
 )
+@pytest.mark.slow
 def test_a_node_that_cannot_gossip_names_the_link(stack, lan, host, match, text):
     lan.drop(host, match)
     start(stack, lan, "a").wait_reported("listening")

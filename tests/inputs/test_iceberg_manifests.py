@@ -93,6 +93,7 @@ def test_pruning_manifests_changes_no_row(read, request, tmp_path, seed):
                 assert found == [number for (number,) in expected], (reader, where)
 
 
+@pytest.mark.slow
 def test_manifests_of_other_days_are_not_needed(read, request, tmp_path):
     table = tables.create("iceberg", request, SCHEMA)
     table.table.update_spec().add_field("ts", "day", "part").commit()

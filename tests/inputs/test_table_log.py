@@ -58,6 +58,7 @@ def test_every_state_of_a_table_is_an_input(read, table, seed):
 
 
 @seeds(3, 100)
+@pytest.mark.slow
 def test_appended_rows_are_emitted_once_through_compactions_and_restarts(table, tmp_path, seed):
     random, ids, emitted = Random(seed), count(4), []
     table.append(rows(0, 1))

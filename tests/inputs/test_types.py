@@ -144,6 +144,7 @@ def test_text_gets_the_types_that_it_is_appended_to(tmp_path, target, extension)
 
 
 @seeds(4, 100)
+@pytest.mark.slow
 def test_bad_rows_are_the_odd_ones_wherever_they_stand(read, tmp_path, seed):
     random = Random(seed)
     usual, odd = random.sample([1.5, True, [1], {"a": 1}], 2)

@@ -15,6 +15,7 @@ def test_exactly_once_holds_on_the_seeds_that_find_planted_bugs(seed):
     run_seed(seed)
 
 
+@pytest.mark.slow
 def test_a_seed_runs_the_same_way_every_time():
     assert run_seed(1).digest == run_seed(1).digest
 

@@ -37,6 +37,7 @@ def store(server, **settings):
     return EtcdMetadata(config, MetadataConfig(), random.Random(1))
 
 
+@pytest.mark.slow
 async def test_contract(server):
     numbers = iter(range(100))
 

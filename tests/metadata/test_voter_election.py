@@ -120,6 +120,7 @@ def test_a_lease_that_waited_for_a_leader_is_kept(wait_s):
 
 
 @seeds(2, 60)
+@pytest.mark.slow
 def test_mutual_exclusion_and_token_order_under_faults(seed):
     assert run_seed(seed).violations == []
 

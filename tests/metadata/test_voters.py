@@ -20,6 +20,7 @@ async def joined(node):
 
 
 @limited
+@pytest.mark.slow
 async def test_voters_are_added_and_removed(tmp_path, caplog):
     async with running(tmp_path, "abc", "x") as nodes:
         other = next(node for node in nodes if node.id == "x")

@@ -23,6 +23,7 @@ print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
 @pytest.mark.parametrize(("hard", "refused", "warned"), [(150, 1, 1), (250, 0, 1), (600, 0, 0)])
+@pytest.mark.slow
 def test_the_soft_limit_is_raised_and_a_low_hard_one_is_reported(hard, refused, warned):
     command = [sys.executable, "-c", PROGRAM, str(hard)]
     done = subprocess.run(command, capture_output=True, text=True, check=True)

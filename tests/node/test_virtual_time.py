@@ -149,6 +149,7 @@ def test_keepalive_alone_keeps_a_node_alive(seed, interval_s):
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_unresponsive_process_is_kept_alive_by_its_host(seed):
     """As one does whose process holds the interpreter's lock for long."""
     watch = partial(watch_while_cut, cut=Hosts.cut_datagrams, connected=False)
@@ -158,6 +159,7 @@ def test_unresponsive_process_is_kept_alive_by_its_host(seed):
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_a_host_that_vanishes_is_dead_in_seconds(seed):
     changes = simulate(seed, partial(watch_while_cut, cut=Hosts.cut, connected=False)).result
     assert [state for state, _ in changes] == [
@@ -169,12 +171,14 @@ def test_a_host_that_vanishes_is_dead_in_seconds(seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_a_host_that_vanishes_with_its_connections_is_dead_soon(seed):
     changes = simulate(seed, partial(watch_while_cut, cut=Hosts.cut)).result
     assert dict(reversed(changes))[MemberState.DEAD] < 20.0
 
 
 @pytest.mark.parametrize("seed", range(5))
+@pytest.mark.slow
 def test_a_host_with_busy_connections_is_dead_as_soon_as_one_without(seed):
     watch = partial(watch_while_cut, cut=Hosts.cut, busy="always", limit_s=20)
     changes = simulate(seed, watch).result
@@ -220,6 +224,7 @@ def test_a_busy_connection_keeps_a_node_alive_that_answers_no_datagrams(busy):
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_undialable_peer_is_suspect_despite_gossip(seed):
     """The keepalive closes the connection; then dialling lasts for the reconnect timeout."""
     changes = simulate(seed, partial(watch_while_cut, cut=Hosts.cut_streams)).result

@@ -43,6 +43,7 @@ def exact_sum(values):
 
 @pytest.mark.parametrize("unit", ["rows", "range"])
 @pytest.mark.parametrize(("before", "after"), [(0, 0), (2, 1), (5, -2), (89, 0), (1000, 0)])
+@pytest.mark.slow
 def test_a_sliding_sum_is_that_of_its_own_frame(unit, before, after, tmp_path):
     rng = random.Random(before)
     values = []

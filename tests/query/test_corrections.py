@@ -417,6 +417,7 @@ def test_nan_beside_one_other_value_is_read(text, tables):
         "select k, count(*) over (partition by b order by k) from wide",
     ],
 )
+@pytest.mark.slow
 def test_a_query_that_needs_no_correction_is_not_changed(text, tables):
     outcome = run(text, tables, workers=2)
     assert_same(outcome.table, duckdb_alone(text, tables), ordered=is_ordered(text))

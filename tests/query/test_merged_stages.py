@@ -65,6 +65,7 @@ def test_a_small_query_merges_nothing(inputs):
 @pytest.mark.parametrize(
     ("text", "mechanism"), [(JOIN, "split"), ("select id from t order by k desc, id", "ranges")]
 )
+@pytest.mark.slow
 def test_merged_partitions_are_split_and_sorted(text, mechanism, threads, inputs, monkeypatch):
     without_memory(monkeypatch)
     host, commands = recording_host(2)

@@ -65,6 +65,7 @@ def test_the_result_is_a_stream_in_the_order_of_the_query(inputs):
     assert all(stage.is_finished and stage.seconds > 0 for stage in snapshots[-1].stages)
 
 
+@pytest.mark.slow
 def test_a_sort_beyond_memory_spills_and_its_files_are_in_order(hot, tmp_path):
     text = "select id, text from hot order by text desc"
     summary = laminar.sql(text, hot, out=tmp_path / "out", file_bytes=2 << 20, **SMALL)
@@ -75,6 +76,7 @@ def test_a_sort_beyond_memory_spills_and_its_files_are_in_order(hot, tmp_path):
     assert summary.bytes_spilled > 64 << 20
 
 
+@pytest.mark.slow
 def test_a_large_offset_spills(hot):
     text = "select id, text from hot order by text limit 1 offset 700000"
     assert laminar.sql(text, hot, **SMALL).read_all()["id"].to_pylist() == [700_000]
@@ -216,6 +218,7 @@ def test_explain_shows_the_stages(inputs, no_workers):
     assert "DataSourceExec: t, projection=[k]" in text
 
 
+@pytest.mark.slow
 def test_a_late_value_changes_the_type_of_a_csv_column(tmp_path):
     (tmp_path / "t.csv").write_text("k\n" + "1\n" * 3_000_000 + "x\n")
     result = laminar.sql("select max(k) from t", {"t": tmp_path / "t.csv"}, workers=1).read_all()

@@ -83,6 +83,7 @@ def skewed(tmp_path_factory):
 
 
 @pytest.mark.parametrize("kind", JOINS)
+@pytest.mark.slow
 def test_no_task_builds_a_hot_key_of_either_side(kind, skewed, monkeypatch):
     """A hash table of the hot key's rows alone would exhaust DataFusion's memory pool."""
     monkeypatch.setattr(Memory, "engine_bytes", 300_000)

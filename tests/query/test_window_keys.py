@@ -24,6 +24,7 @@ QUERIES = {
 
 @pytest.mark.parametrize("key", KEYS.values(), ids=KEYS)
 @pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)
+@pytest.mark.slow
 def test_results_equal_duckdb(query, key, typed_tables):
     text = f"with t as (select b, v, {key} as x from wide) {query}"
     result = run(text, typed_tables, workers=2).table

@@ -146,6 +146,7 @@ async def test_a_delta_table_is_written_to_a_bucket(lake, orders, multiset, monk
     ],
     ids=["writing", "publishing"],
 )
+@pytest.mark.slow
 async def test_a_killed_run_leaves_no_output_and_the_next_run_cleans_up(
     service, lake, orders, multiset, moment
 ):
@@ -197,6 +198,7 @@ async def test_a_stopped_run_is_resumed(service, lake, orders, multiset):
 
 
 @azurite.missing
+@pytest.mark.slow
 async def test_from_azure_to_azure(orders, multiset, write, tmp_path, monkeypatch):
     file = write(orders, tmp_path / "a.parquet", row_group_size=100)
     with azurite.Azurite() as azure, anyio.fail_after(TEST_LIMIT_S):
@@ -226,6 +228,7 @@ def test_run_shuffle_writes_to_a_bucket(service, lake, orders, multiset):
     check(lake, orders, multiset)
 
 
+@pytest.mark.slow
 async def test_invalid_locations_are_refused(service, lake, monkeypatch):
     with pytest.raises(OutputError, match=r"^cannot write to s3://no/x: there is no such bucket$"):
         await run_job(spec(lake, out="s3://no/x"))

@@ -96,6 +96,7 @@ async def check(killer, orders, source, out, multiset, **changes):
 
 
 @pytest.mark.parametrize("workers", [1, 3])
+@pytest.mark.slow
 async def test_concurrent_reads_are_recovered(orders, source, multiset, tmp_path, workers):
     killer = Killer((after(300), 0), (after(900), workers - 1))
     await check(killer, orders, source, tmp_path / "out", multiset, workers=workers, threads=3)

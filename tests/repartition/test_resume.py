@@ -76,6 +76,7 @@ async def test_a_run_with_default_workers_resumes_on_another_machine(
     assert multiset((tmp_path / "out").iterdir()) == multiset(rows)
 
 
+@pytest.mark.slow
 async def test_sorted_files_in_folders_are_resumed(rows, write, multiset, tmp_path):
     writing = OutputOptions(partition_by=("status",), sort_by=("day",), split_hot_keys=True)
     await stop_a_run(rows, write, tmp_path, writing=writing, by=("status",))

@@ -56,6 +56,7 @@ def texts(folder):
 
 
 @limited
+@pytest.mark.slow
 async def test_an_exchange_over_the_shards_of_two_nodes(tmp_path):
     at, total = free_addr(), 2 * SHARDS
     work = partial(functions.shuffle, str(tmp_path), total)
@@ -154,6 +155,7 @@ async def test_a_failing_function_stops_all_shards_with_its_error():
     [(signal.SIGKILL, -9), pytest.param(signal.SIGTERM, 0, marks=pytest.mark.nightly)],
 )
 @limited
+@pytest.mark.slow
 async def test_no_shard_outlives_the_command(number, code, tmp_path):
     """Whether it is asked to leave or is killed."""
     (tmp_path / "engine.py").write_text(

@@ -42,6 +42,7 @@ async def open_link(stack, network, config):
 @pytest.mark.parametrize("timeout_s", [20, 30, 50])
 @pytest.mark.parametrize("idle_s", [0, 1.7, 100])
 @pytest.mark.parametrize("also", ["nothing", "slow consumer", "handshake dropped"])
+@pytest.mark.slow
 def test_stalled_data_fails_within_the_reconnect_timeout(timeout_s, idle_s, also):
     config = ShuffleConfig(reconnect_timeout_s=timeout_s, control_frames_max=4)
 

@@ -69,6 +69,7 @@ async def test_a_stalled_peer_does_not_keep_the_batches_of_which_it_gets_few_row
 @pytest.mark.parametrize("rows", [1, 1000, 6000])
 @pytest.mark.parametrize("source", ["built", "decoded", "broadcast"])
 @simulated
+@pytest.mark.slow
 async def test_queued_slices_do_not_keep_their_parents(source, rows, text, world):
     peers = await world.start(2)
     world.pause(peers)
@@ -169,6 +170,7 @@ async def test_a_holder_stays_within_its_budget_with_stalled_readers(world):
 
 
 @simulated
+@pytest.mark.slow
 async def test_reads_prefetch_within_the_budget_in_few_requests(world):
     (peer,), reader = await world.start(1), await world.retained("hub")
     holder = await world.retained(peer)

@@ -29,6 +29,7 @@ print(*(run_seed(seed).digest for seed in (0, 1, 0, 1)))
 """
 
 
+@pytest.mark.slow
 def test_seed_is_deterministic_across_runs_and_processes():
     digests = set()
     for hash_seed in ("0", "1"):

@@ -34,6 +34,7 @@ def test_budgets(seed):
 
 
 @pytest.mark.parametrize("seed", range(10))
+@pytest.mark.slow
 def test_fetches(seed):
     fetches.run_seed(seed)
 

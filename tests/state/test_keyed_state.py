@@ -161,6 +161,7 @@ class Program:
 @pytest.mark.parametrize(
     "seeds", [range(30), pytest.param(range(30, 300), marks=[pytest.mark.nightly])], ids=str
 )
+@pytest.mark.slow
 def test_the_state_matches_a_dict_model(seeds, monkeypatch):
     rollbacks = 0
     for seed in seeds:

@@ -101,6 +101,7 @@ def does_not_wake_waiters(close):
         (with_planted_bug("close", does_not_wake_waiters), "closing_wakes_who_waits"),
     ],
 )
+@pytest.mark.slow
 async def test_a_contract_violation_names_its_check(network, check):
     with pytest.raises(AssertionError) as caught:
         await check_stream(network, timeout_seconds=2.0)

@@ -78,6 +78,7 @@ def slow_udf(seconds_per_row):
 
 
 @pytest.mark.parametrize("kind", ["map", "sql"])
+@pytest.mark.slow
 def test_a_slow_function_is_named(context, report, kind):
     def lookup(t):
         time.sleep(0.5)

@@ -29,6 +29,7 @@ def folder(tmp_path, monkeypatch):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_without_out_it_prints_a_table(folder):
     printed, _ = laminar(folder, "sql", QUERY, INPUT, "--workers=2", "--csv-null=")
     assert printed.splitlines() == [
@@ -54,6 +55,7 @@ def test_explain_and_an_invalid_query_start_no_worker(folder, capsys):
     assert "invalid query: line 1, column 8: No field named town" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_characters_that_the_output_cannot_encode_are_escaped(folder, monkeypatch):
     monkeypatch.setenv("PYTHONIOENCODING", "ascii")
     printed, _ = laminar(folder, "sql", "select chr(235) e", INPUT, "--workers=1")

@@ -280,6 +280,7 @@ async def test_a_key_without_a_lease_is_never_written(server):
 
 
 @limited
+@pytest.mark.slow
 async def test_calls_time_out_while_etcd_is_down(server):
     async with EtcdKv("a", settings(server)) as a:
         server.kill()

@@ -68,6 +68,7 @@ class Crash(BaseException):
 @pytest.mark.parametrize(
     ("kind", "seed"), [*(("parquet", seed) for seed in range(6)), ("delta", 1), ("iceberg", 1)]
 )
+@pytest.mark.slow
 def test_exactly_once_through_crashes_and_rescaling(kind, seed, tmp_path, request, monkeypatch):
     rng, numbers, clock = random.Random(seed), count(), count()
     job = Job(kind, tmp_path, request, file_age_s=8)

@@ -28,6 +28,7 @@ STREAMS = {
 
 
 @pytest.mark.parametrize("name", STREAMS)
+@pytest.mark.slow
 def test_the_layout_of_text_does_not_change_results(name):
     def results(layouts):
         rng = random.Random(name)

@@ -110,6 +110,7 @@ def stream_of(kind, files, request):
 
 @seeds(2, 60)
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
 def test_no_row_of_a_backlog_is_late(kind, seed, request, tmp_path, monkeypatch):
     random = Random(f"{kind} {seed}")
     monkeypatch.setattr(backlog, "HELD_BYTES_MAX", (0, 1 << 30)[seed % 2])

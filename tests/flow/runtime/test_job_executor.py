@@ -64,6 +64,7 @@ def test_windows_over_a_join_match_duckdb_after_a_worker_is_killed(tmp_path):
     assert rows(f"from '{tmp_path}/out/*.parquet'") == rows(PAIRS.format(tmp_path))
 
 
+@pytest.mark.slow
 def test_each_row_is_in_its_window_or_late_though_a_worker_is_killed(tmp_path):
     views = events(tmp_path / "views.parquet", np.random.default_rng(2), 30_000)
     windows = views.key_by("user").window(10, late=flow.parquet(tmp_path / "late"))

@@ -62,6 +62,7 @@ def test_sinks_that_share_a_folder_keep_each_others_pending_rows(tmp_path):
     assert pq.read_table(tmp_path / "late").to_pylist() == [{"k": 1, "at": None}] * 2
 
 
+@pytest.mark.slow
 def test_a_late_sink_can_be_removed_unless_it_has_pending_rows(tmp_path):
     empty, pending = tmp_path / "empty", tmp_path / "pending"
     for folder, times in ((empty, [1, 2]), (pending, [1, None])):

@@ -65,6 +65,7 @@ def job(tmp_path):
 
 
 @limited
+@pytest.mark.slow
 async def test_a_late_worker_gets_its_partitions(job, monkeypatch):
     monkeypatch.setattr(supervisor, "LATE_WORKERS_WAIT_S", 0.01)
     summary = await run_job(job, host=RemoteHost(LateCluster(job.out)))

@@ -49,6 +49,7 @@ def written(output, *names, content=b"rows"):
     return [File(name, 0, 1, len(content), receipts[name]) for name in names]
 
 
+@pytest.mark.slow
 def test_files_become_visible_when_published(service, out):
     content = bytes(range(256)) * (PART_BYTES // 256 + 1)
     with output(out) as new:
@@ -156,6 +157,7 @@ def test_a_checkpointed_run_is_resumed(service, out):
         part_files(again.place).check(files)
 
 
+@pytest.mark.slow
 def test_many_open_files_take_little_memory(service, out):
     """Partial upload parts are buffered on disk: for a thousand files they take gigabytes."""
     with output(out) as new:

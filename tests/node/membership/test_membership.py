@@ -154,6 +154,7 @@ def server(tmp_path_factory):
 
 @etcd_server.missing
 @contract
+@pytest.mark.slow
 def test_membership_with_etcd(server, check):
     cluster = Cluster(
         "etcd",

@@ -311,6 +311,7 @@ def flights():
     return pacsv.read_csv(io.BytesIO(data), convert_options=nulls).slice(0, 40_000)
 
 
+@pytest.mark.slow
 async def test_flights_by_text_keys_with_nulls(flights, write, multiset, tmp_path):
     assert flights["tailnum"].null_count > 0
     source = write(flights, tmp_path / "in.parquet", row_group_size=5_000)

@@ -79,6 +79,7 @@ with laminar.connect(laminar.NodeConfig("b", seeds=(sys.argv[1],), gossip=gossip
 """
 
 
+@pytest.mark.slow
 def test_a_holder_that_is_killed_during_a_read_fails_it_and_leaves_no_file(tmp_path):
     shuffle = laminar.ShuffleConfig(network_memory_bytes=8 << 20, **PATIENT)
     gossip = laminar.GossipConfig(interval_s=0.05, suspicion_intervals_max=60)

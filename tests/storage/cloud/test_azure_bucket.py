@@ -23,6 +23,7 @@ def lake(service, monkeypatch):
 
 
 @azurite.missing
+@pytest.mark.slow
 def test_an_upload_becomes_visible_when_another_client_completes_it(lake):
     bucket = open_bucket(f"{lake}/a")
     upload = bucket.begin("whole")

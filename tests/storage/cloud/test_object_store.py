@@ -91,6 +91,7 @@ def test_a_conflicting_put_is_retried(server, clock):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("check", STORE_CHECKS, ids=lambda check: check.__name__)
+@pytest.mark.slow
 def test_reset_connections_do_not_change_results(check, seed, server, clock):
     server.resets = random.Random(seed).choices(["before", "after", None, None], k=30)
     store = ObjectStore(bucket_of(server, retry_config=NO_BACKOFF))

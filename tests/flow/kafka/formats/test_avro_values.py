@@ -38,6 +38,7 @@ UNREAD = [
 
 
 @seeds(20, 400)
+@pytest.mark.slow
 def test_generated_messages_of_several_writers_are_read_unchanged_or_refused(registry, seed):
     rng, messages = random.Random(seed), []
     shape = model.random_shape(rng, model.VALUES)
@@ -112,6 +113,7 @@ BOTH_WAYS = [
 
 
 @pytest.mark.parametrize(("kind", "body", "column"), BOTH_WAYS)
+@pytest.mark.slow
 def test_types_of_different_families_convert_both_ways(registry, kind, body, column):
     message = register(registry, record("Row", x=kind)) + body
     form, batch = kafka.avro(registry.url, {"x": column.type}), pa.record_batch({"x": column})
