@@ -131,3 +131,18 @@ def test_samples_of_tasks_of_any_size_give_even_ranges():
     places = Ranges.from_samples(order, samples, 5).numbers(pa.record_batch({"k": range(100_000)}))
     assert (np.diff(places) >= 0).all()
     assert np.bincount(places) == pytest.approx([20_000] * 5, rel=0.2)
+
+
+@pytest.mark.parametrize("period", [2, 3, 8, 64, 1024])
+@pytest.mark.parametrize("batch_rows", [1000, 8192])
+def test_ranges_are_even_whatever_the_period_of_the_keys(period, batch_rows):
+    order = [SortKey(0, False, False), SortKey(1, False, False)]
+    ids = np.arange(400_000)
+    rows = pa.record_batch({"k": ids % period, "id": ids})
+    samples = []
+    for task, (start, stop) in enumerate(pairwise([0, 1024, 65_536, 131_072, 400_000])):
+        sampler = Sampler(order, seed=task)
+        list(sampler.observe(pa.table(rows[start:stop]).to_batches(batch_rows)))
+        samples.append(sampler.value)
+    range_rows = np.bincount(Ranges.from_samples(order, samples, 8).numbers(rows))
+    assert range_rows.max() <= 2 * len(rows) / 8

@@ -70,7 +70,7 @@ def write_shuffle_output(
     elif emission.ranges:
         partitioning = {"partition": emission.ranges.numbers, "partitions": emission.ranges.count}
 
-    sampler = Sampler(emission.sampled, emission.sample_rows)
+    sampler = Sampler(emission.sampled, emission.sample_rows, seed=attempt.task.task)
     if not emission.keeps_rows:
         rows = sum(map(len, sampler.observe(batches)))
         return Output(rows, value=sampler.value)

@@ -39,14 +39,23 @@ def sample_rows(tasks: int) -> int:
 
 
 class Sampler:
-    """Keeps the sort key of every n-th row. That stride doubles whenever the sample is full."""
+    """Keeps the sort key of one row in every n. That stride doubles whenever the sample is full.
 
-    def __init__(self, order: Sequence[SortKey], rows: int = SAMPLE_ROWS) -> None:
+    The row is chosen at random. Every n-th row would show only one value of a key such as
+    ``id % 2``, and all other rows would end up in one range.
+    """
+
+    def __init__(self, order: Sequence[SortKey], rows: int = SAMPLE_ROWS, seed: int = 0) -> None:
+        self._seed = seed
         self._key_columns = [key.position for key in order]
         self._rows_max = 2 * rows
         self._stride = 1
         self._rows_seen = 0
         self._sample: list[pa.RecordBatch] = []
+
+    @cached_property
+    def _rng(self) -> np.random.Generator:
+        return np.random.default_rng(self._seed)  # on first use: most tasks sample nothing
 
     def observe(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Sample each batch and yield it unchanged."""
@@ -54,9 +63,9 @@ class Sampler:
             while self._rows_seen + len(batch) > self._rows_max * self._stride:
                 self._stride *= 2
                 if self._sample:
-                    self._sample = [_concatenate(self._sample, step=2)]
+                    self._sample = [_thin(self._sample, 2, self._rng)]
             first_row = -self._rows_seen % self._stride
-            rows = np.arange(first_row, len(batch), self._stride)
+            rows = _random_rows(first_row, len(batch), self._stride, self._rng)
             if len(rows):
                 keys = batch.select(self._key_columns)
                 self._sample.append(_truncate_text(gather_rows(keys, rows)))
@@ -114,11 +123,12 @@ class Ranges:
 def _combine_samples(samples: Sequence[tuple[int, bytes]]) -> pa.RecordBatch:
     """Thin all samples to the largest stride, so that every row has the same weight."""
     largest_stride = max(stride for stride, _ in samples)
+    rng = np.random.default_rng(0)
     thinned = []
     for stride, data in samples:
         if data:
             batches = list(pa.ipc.open_stream(data))
-            thinned.append(_concatenate(batches, step=largest_stride // stride))
+            thinned.append(_thin(batches, largest_stride // stride, rng))
     return _concatenate(thinned)
 
 
@@ -173,10 +183,24 @@ def _truncate_text(keys: pa.RecordBatch) -> pa.RecordBatch:
     return pa.RecordBatch.from_arrays(columns, [str(index) for index in range(len(columns))])
 
 
-def _concatenate(batches: Sequence[pa.RecordBatch], step: int = 1) -> pa.RecordBatch:
-    """Copy every ``step``-th row of the batches into one batch."""
+def _random_rows(start: int, rows: int, stride: int, rng: np.random.Generator) -> Any:
+    """Choose one position in each ``stride`` rows from ``start``; the last may wrap around."""
+    starts = np.arange(start, rows, stride)
+    return (starts + rng.integers(stride, size=len(starts))) % rows
+
+
+def _thin(
+    batches: Sequence[pa.RecordBatch], stride: int, rng: np.random.Generator
+) -> pa.RecordBatch:
+    """Copy one random row of every ``stride`` rows of the batches into one batch."""
     combined = pa.concat_batches(batches)  # type: ignore[attr-defined]
-    return gather_rows(combined, np.arange(0, len(combined), step))
+    return gather_rows(combined, _random_rows(0, len(combined), stride, rng))
+
+
+def _concatenate(batches: Sequence[pa.RecordBatch]) -> pa.RecordBatch:
+    """Copy all rows of the batches into one batch."""
+    combined = pa.concat_batches(batches)  # type: ignore[attr-defined]
+    return gather_rows(combined, np.arange(len(combined)))
 
 
 def _to_ipc(batch: pa.RecordBatch) -> bytes:
