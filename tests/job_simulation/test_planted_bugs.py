@@ -41,11 +41,15 @@ BUGS = {
         0,
     ),
     "a checkpoint is decided before the previous one is committed": (
-        (Participant.whole, "each.checkpoint < checkpoint", "False"),
+        (Participant.whole, "transaction.checkpoint < checkpoint", "False"),
         23,
     ),
     "a checkpoint is decided before restored transactions are committed": (
-        (Participant.whole, "each.checkpoint < checkpoint", "NONE < each.checkpoint < checkpoint"),
+        (
+            Participant.whole,
+            "transaction.checkpoint < checkpoint",
+            "NONE < transaction.checkpoint < checkpoint",
+        ),
         33,
     ),
 }
