@@ -6,7 +6,6 @@ import os
 import re
 import signal
 import subprocess
-import sys
 from collections import Counter, defaultdict
 from contextlib import closing
 from zlib import crc32
@@ -122,14 +121,6 @@ def _fork_processes(request):
             servers = request.getfixturevalue("fork_servers")
             patch.setattr(subprocess, "_fork_exec", servers.fork_exec)
         yield
-
-
-@pytest.fixture(autouse=True)
-def _forget_reached_stores():
-    """A process retries for minutes if a store has ever answered, even in an earlier test."""
-    yield
-    if retries := sys.modules.get("laminar.storage.cloud.retries"):
-        retries._services.clear()
 
 
 @pytest.fixture(autouse=True)
