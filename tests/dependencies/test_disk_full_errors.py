@@ -24,7 +24,7 @@ def write_with_duckdb(path):
 
 
 @pytest.mark.parametrize("write", [write_with_pyarrow, write_with_duckdb])
-def test_a_full_disk_is_told_from_other_write_errors(write, tmp_path):
+def test_a_full_disk_is_distinguished_from_other_write_errors(write, tmp_path):
     (tmp_path / "full").symlink_to("/dev/full")  # an engine may delete the file that it fails on
     with pytest.raises((OSError, duckdb.Error)) as full_disk:
         write(tmp_path / "full")

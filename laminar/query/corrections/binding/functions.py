@@ -1,6 +1,6 @@
 """Binds function calls.
 
-Aggregates and window functions are passed on to :mod:`.calls`, and macros are expanded by
+Aggregates and window functions are bound by :mod:`.calls`, and macros are expanded by
 :mod:`.macros`. A call of any other function keeps its SQL text, and only its arguments are bound.
 """
 
