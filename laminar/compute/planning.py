@@ -18,8 +18,8 @@ from laminar.batch.planner.inputs import (
     naming_input,
     output_texts,
 )
+from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.planning import InputPlanner
-from laminar.batch.planner.replacing import replacement_notes
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.sizing import PARTITIONS_MAX

@@ -11,7 +11,7 @@ import duckdb
 import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
-from laminar.batch.planner.result_layout import check_result_types, result_layout
+from laminar.batch.planner.output.result_layout import check_result_types, result_layout
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query, user_code
 from laminar.compute.map_sql.column_types import restored

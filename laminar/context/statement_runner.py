@@ -15,7 +15,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
-from laminar.batch.planner.result_layout import result_layout
+from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.options import Name
 from laminar.batch.request.spec import JobSpec, NamedInput

@@ -6,7 +6,7 @@ Before any worker starts, the driver plans the query:
 - ``inputs`` chooses the files to read, and registers them as tables.
 - ``compiling`` has DataFusion plan the user's text, or its rewrite by ``corrections``.
 - ``positions`` and ``remedies`` add a location and advice to the error for an invalid query.
-- ``plan`` cuts DataFusion's physical plan into stages.
+- ``plan`` represents DataFusion's physical plan, and ``distribution`` cuts it into stages.
 - ``stored_partitions`` omits the shuffle of an input that is already partitioned by the key.
 
 Then the query runs on :mod:`laminar.batch`:

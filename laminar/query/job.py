@@ -16,13 +16,13 @@ from laminar.errors import ConfigError
 from laminar.io.commit.tables import open_table
 from laminar.io.output_options import OutputOptions
 from laminar.query.corrections.faults import Fault
+from laminar.query.distribution.stages import Stage
 from laminar.query.engine import check_version
 from laminar.query.inputs.tables import Table, shared_number, table_of
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
-from laminar.query.plan.stages import Stage
 from laminar.query.script import Script, Session
 
 

@@ -23,8 +23,8 @@ import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.planner.replacing import replacement_notes
-from laminar.batch.planner.result_layout import result_layout
+from laminar.batch.planner.output.replacing import replacement_notes
+from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.errors import ColumnTypeError, ConfigError, InputError, QueryError
 from laminar.io.schema import physical_schema
@@ -32,6 +32,9 @@ from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
+from laminar.query.distribution.cutting import cut, spread
+from laminar.query.distribution.demands import Demand, map_scans
+from laminar.query.distribution.stages import StagePlanner
 from laminar.query.engine import SPARK_FUNCTIONS, Engine
 from laminar.query.engine_errors import engine_errors, reason_of
 from laminar.query.inputs.choosing import QueryInput, list_inputs, used_inputs, uses_clock
@@ -41,10 +44,7 @@ from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
-from laminar.query.plan.cutting import cut, spread
-from laminar.query.plan.demands import Demand, map_scans
 from laminar.query.plan.operators import NotDistributableError, Operator, Plan
-from laminar.query.plan.stages import StagePlanner
 from laminar.query.stored_partitions import use_stored_partitions
 
 PARTITIONS_MIN: Final = 16

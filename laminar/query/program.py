@@ -1,7 +1,8 @@
 """Runs a planned query on the batch runtime, from the driver.
 
-As in Spark's adaptive execution, stages are planned while the query runs. ``plan.stages`` yields
-stages until it needs the size of one, and each stage is submitted once its inputs are complete.
+As in Spark's adaptive execution, stages are planned while the query runs. ``distribution.stages``
+yields stages until it needs the size of one, and each stage is submitted once its inputs are
+complete.
 
 A stage that needs only some rows, as for ``LIMIT``, may run in *rounds*: it reads one piece of its
 table, and while that gives too few rows, runs again with 8 pieces, 64, and so on. The runtime sees
@@ -32,12 +33,12 @@ from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.batch.worker.user_code import UserCode
 from laminar.io.read.access.input_file import check_unchanged
+from laminar.query.distribution.demands import limited_scan
+from laminar.query.distribution.stage_outputs import Size
+from laminar.query.distribution.stages import Stage, StagePlanner
 from laminar.query.inputs.tables import table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan import scans
-from laminar.query.plan.demands import limited_scan
-from laminar.query.plan.stage_outputs import Size
-from laminar.query.plan.stages import Stage, StagePlanner
 from laminar.query.planning import plan_query
 from laminar.query.stage_builder import StageBuilder, called_functions
 from laminar.query.tasks.builder import SERIAL_ROWS_MAX

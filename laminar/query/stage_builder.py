@@ -21,12 +21,12 @@ from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
 from laminar.io.memory_budget import MIB
 from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query.distribution.stages import Stage
 from laminar.query.engine import Engine
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan import building
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan
-from laminar.query.plan.stages import Stage
 from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.emission import Emission

@@ -2,7 +2,7 @@
 
 This resembles a bucketed table in Spark. If ``orders`` was written in 64 partitions by
 ``customer``, the tasks of ``GROUP BY customer`` read those partitions from the files. This module
-decides whether that pays off, and ``plan.in_place`` changes the plan.
+decides whether that pays off, and ``distribution.in_place`` changes the plan.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from laminar.batch.scheduling.task_sizes import SCAN_TASK_BYTES
 from laminar.io.naming import partition_of
 from laminar.io.read.plan import estimated_bytes
 from laminar.io.read.sources import SourceFile
+from laminar.query.distribution.in_place import mark_stored_keys, scanned_key
 from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.in_place import mark_stored_keys, scanned_key
 from laminar.query.plan.operators import Exchange, Operator, Plan
 
 

@@ -8,10 +8,11 @@ from laminar.batch.exchange import merge_plan
 from laminar.io.naming import part_name
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query import stored_partitions
-from laminar.query.plan import key_filters, properties, stages
+from laminar.query.distribution import key_filters, stages
+from laminar.query.distribution.join_costs import JoinCosts, StageScope
 from laminar.query.plan import operators as ops
+from laminar.query.plan import properties
 from laminar.query.plan.fields import JoinType, Kind
-from laminar.query.plan.join_costs import JoinCosts, StageScope
 from laminar.query.plan.operators import Operator, Read
 from laminar.query.tasks import builder
 from laminar.query.worker.feeds import Fetch

@@ -472,7 +472,7 @@ def test_percentile_cont_still_merges_only_the_first_state_of_a_batch(tables, mo
 def test_a_counted_series_still_loses_its_projection(monkeypatch):
     text = "select count(*) from range(9) where random() < 2"
     assert rows_of(run(text, {}).table) == [(9,)]
-    monkeypatch.setattr("laminar.query.plan.cutting.corrected_leaf", lambda leaf: leaf)
+    monkeypatch.setattr("laminar.query.distribution.cutting.corrected_leaf", lambda leaf: leaf)
     with pytest.raises(QueryError, match="number of columns"):
         run(text, {})
 

@@ -5,7 +5,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.query.plan import operators, stages
+from laminar.query.distribution import stages
+from laminar.query.plan import operators
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.protobuf import Message
 from tests.query.small_tables import write_tables

@@ -6,8 +6,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from laminar.query.distribution import stages
 from laminar.query.memory import Memory
-from laminar.query.plan import stages
 from laminar.query.worker import bloom
 from tests.query.keyed_tables import JOINS, condition, family, keyed_table, seeds, write
 from tests.query.mechanisms import with_filters

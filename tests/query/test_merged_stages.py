@@ -81,7 +81,7 @@ def test_merged_partitions_are_split_and_sorted(text, mechanism, threads, inputs
 @pytest.mark.usefixtures("many_merged_tasks")
 def test_a_task_gets_only_the_sizes_of_its_partitions(inputs, monkeypatch):
     monkeypatch.setattr(Memory, "task_bytes", 0)
-    monkeypatch.setattr("laminar.query.plan.stages.TINY_BYTES", -1)
+    monkeypatch.setattr("laminar.query.distribution.stages.TINY_BYTES", -1)
     host, commands = recording_host(2)
     run("select id, count(*) from t group by id", inputs, 2, host=host, partitions=30)
     sent = [command for command in commands if isinstance(command, protocol.Inputs)]

@@ -9,7 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
-from laminar.query.plan import stages
+from laminar.query.distribution import stages
 from laminar.query.plan.operators import SortKey
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
 from tests.query.keyed_tables import family, keyed_table, seeds, write

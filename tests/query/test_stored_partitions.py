@@ -6,8 +6,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.query.distribution import stages
 from laminar.query.memory import Memory
-from laminar.query.plan import stages
 from tests.query.keyed_tables import JOINS, condition, family, keyed_table, seeds, write
 from tests.query.mechanisms import with_any_stored_partitions, with_filters, write_partitioned
 from tests.query.workers import assert_same, duckdb_alone, run, without_memory

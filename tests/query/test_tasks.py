@@ -9,8 +9,8 @@ import pytest
 
 from laminar.batch import protocol
 from laminar.batch.scheduling import task_sizes
+from laminar.query.distribution import stages
 from laminar.query.memory import Memory
-from laminar.query.plan import stages
 from tests.batch.thread_host import ThreadHost
 from tests.query.keyed_tables import JOINS, condition, family, keyed_table, seeds, write
 from tests.query.mechanisms import with_filters, write_partitioned

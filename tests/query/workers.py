@@ -22,9 +22,9 @@ from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query import program
+from laminar.query.distribution import stages as planner
 from laminar.query.job import SqlJob
 from laminar.query.memory import Memory
-from laminar.query.plan import stages as planner
 from laminar.query.planning import plan_query
 from laminar.query.script import Session
 from tests.batch.thread_host import run_on_threads

@@ -7,14 +7,7 @@ Making a plan:
 - ``input_schema``: finds the common schema of the files.
 - ``splits``: groups the files' row groups into splits, and builds the ``Plan``.
 - ``inputs``, ``input_cache``: plan the named inputs of a query or function, and cache the plans.
-
-Checking the output:
-
-- ``overlap``: the output must not contain an input, nor be inside one.
-- ``appending``: new files must match the existing ones.
-- ``replacing``: a job should have read the rows that it replaces.
-- ``result_layout``: the output must be able to store a computed result.
-- ``spark_table``: the types and the ``CREATE TABLE`` statement for Spark.
+- ``output``: checks the destination against the inputs and the files that it already has.
 
 Looking at rows:
 

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from laminar.batch.planner.appending import with_existing_indices
+from laminar.batch.planner.output.appending import with_existing_indices
+from laminar.batch.planner.output.spark_table import spark_schema
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.planner.spark_table import spark_schema
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError
 from laminar.io.commit.tables import Table, as_stored

@@ -11,9 +11,9 @@ from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
 from typing import Final, TypeAlias
 
-from laminar.batch.planner.appending import existing_schema
 from laminar.batch.planner.input_schema import ExistingOutput
-from laminar.batch.planner.overlap import check_no_overlap
+from laminar.batch.planner.output.appending import existing_schema
+from laminar.batch.planner.output.overlap import check_no_overlap
 from laminar.batch.planner.planning import FileListing, find_files, may_group
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.sampling import evenly_spaced

@@ -17,7 +17,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from laminar.batch.planner.appending import check_appendable, existing_schema
 from laminar.batch.planner.category_order import category_order
 from laminar.batch.planner.hot_partitions import spread_hot_partitions
 from laminar.batch.planner.input_schema import (
@@ -27,10 +26,11 @@ from laminar.batch.planner.input_schema import (
     named_columns,
     resolve_schema,
 )
-from laminar.batch.planner.overlap import check_no_overlap
-from laminar.batch.planner.replacing import replacement_notes
+from laminar.batch.planner.output.appending import check_appendable, existing_schema
+from laminar.batch.planner.output.overlap import check_no_overlap
+from laminar.batch.planner.output.replacing import replacement_notes
+from laminar.batch.planner.output.spark_table import with_create_table
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.planner.spark_table import with_create_table
 from laminar.batch.planner.splits import build_plan
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError

@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from laminar.arrow.codec import size_of
 from laminar.batch.output.results import TaskFiles
-from laminar.batch.planner.result_layout import result_layout
+from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import FunctionError, JobError, OutputError
 from laminar.io.hive import file_schema

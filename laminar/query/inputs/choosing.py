@@ -21,11 +21,11 @@ from laminar.batch.planner.request import PlanRequest
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.selection import can_prune, groups_in, known_of
 from laminar.io.read.sources import SourceFile
+from laminar.query.distribution.demands import Demand
 from laminar.query.engine import Engine
 from laminar.query.inputs.pruning import Pruning, prune
 from laminar.query.inputs.tables import Table
 from laminar.query.job import SqlJob
-from laminar.query.plan.demands import Demand
 
 # A search in the SQL text can only show what a query lacks: a match may be a name or a literal.
 _CLOCK: Final = re.compile(r"\b(now|today|current_\w+|localtime\w*)\b")

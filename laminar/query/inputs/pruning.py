@@ -23,13 +23,13 @@ from laminar.errors import QueryError
 from laminar.io.read.file_facts import Piece
 from laminar.io.read.plan import Split
 from laminar.io.read.where.bounds import Known, bounds_of
+from laminar.query.distribution.demands import Demand
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors
 from laminar.query.inputs.predicates import PredicateBuilder
 from laminar.query.inputs.tables import Table, table_of, write_arrow
 from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.demands import Demand
 from laminar.query.plan.expressions import UNKNOWN
 
 

@@ -1,7 +1,8 @@
 """A query plan as an immutable tree, and its conversion from and to DataFusion's bytes.
 
-A decoded plan has only :class:`Operator` nodes. ``cutting`` adds an :class:`Exchange` at each stage
-boundary. ``stages`` runs the input of each exchange, and leaves a :class:`Read` in its place::
+A decoded plan has only :class:`Operator` nodes. ``distribution.cutting`` adds an :class:`Exchange`
+at each stage boundary. ``distribution.stages`` runs the input of each exchange, and leaves a
+:class:`Read` in its place::
 
     decoded                 cut                     stage 1             stage 2
     Aggregate(final)        Aggregate(final)                            Aggregate(final)

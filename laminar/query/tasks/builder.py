@@ -23,6 +23,7 @@ from laminar.batch.scheduling.stages import Input
 from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly, task_count
 from laminar.errors import QueryError
 from laminar.io.read.plan import estimated_bytes
+from laminar.query.distribution.stages import Stage
 from laminar.query.inputs.tables import Table, shared_number, table_of
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory, hash_table_bytes
@@ -30,7 +31,6 @@ from laminar.query.plan import building, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
-from laminar.query.plan.stages import Stage
 from laminar.query.tasks.groups import Group, Grouping, OutputSizes, partitioned_reads
 from laminar.query.tasks.slicing import Slice, slice_plan
 from laminar.query.tasks.table_scans import BoundScan, TableScan

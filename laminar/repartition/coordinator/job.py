@@ -108,7 +108,7 @@ def _request(
     """The plan request, and the manifest of the resumed run, if any."""
     before = Manifest.decode(output.saved(), output.place) if output.resumed else None
     if spec.is_spark_table and spec.writing.append and (before is None or before.is_sorted):
-        from laminar.batch.planner.appending import with_existing_order  # loads Arrow
+        from laminar.batch.planner.output.appending import with_existing_order  # loads Arrow
 
         spec = with_existing_order(spec)
     if before is None:

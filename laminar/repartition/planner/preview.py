@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from laminar.batch.planner.appending import with_existing_order
+from laminar.batch.planner.output.appending import with_existing_order
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.request.spec import JobSpec
 from laminar.io.commit.output import open_output

@@ -9,7 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.errors import QueryError
-from laminar.query.plan import stages
+from laminar.query.distribution import stages
 from tests.query.generated import dialect, names
 from tests.query.generated.binder import keeps_a_right_answer
 from tests.query.generated.queries import query

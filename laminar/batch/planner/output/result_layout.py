@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.batch.planner.appending import check_appendable, existing_schema
+from laminar.batch.planner.output.appending import check_appendable, existing_schema
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import FunctionError, OutputError
 from laminar.io.commit.table_schema import untyped_notes

@@ -22,7 +22,7 @@ from urllib.parse import unquote
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.batch.planner.appending import order_notes
+from laminar.batch.planner.output.appending import order_notes
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import UnsupportedKeyError
 from laminar.io.dialects.logical_types import is_variant

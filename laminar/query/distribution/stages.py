@@ -25,20 +25,20 @@ from typing import Final, TypeAlias, TypeGuard, TypeVar
 import pyarrow as pa
 
 from laminar.io.schema import physical_schema
-from laminar.query.memory import Memory
-from laminar.query.plan import building, expressions, properties, scans
-from laminar.query.plan import operators as ops
-from laminar.query.plan.fields import Kind
-from laminar.query.plan.in_place import scan_by_partition
-from laminar.query.plan.join_costs import JoinCosts, StageScope
-from laminar.query.plan.key_filters import (
+from laminar.query.distribution.in_place import scan_by_partition
+from laminar.query.distribution.join_costs import JoinCosts, StageScope
+from laminar.query.distribution.key_filters import (
     KeyFilter,
     can_filter,
     filter_exchanges,
     with_bloom_filter,
 )
+from laminar.query.distribution.stage_outputs import Size, StageOutputs
+from laminar.query.memory import Memory
+from laminar.query.plan import building, expressions, properties, scans
+from laminar.query.plan import operators as ops
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Distribution, Exchange, Operator, Plan, Read, SortKey
-from laminar.query.plan.stage_outputs import Size, StageOutputs
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from collections.abc import Container, Iterable
 from pathlib import Path
 from urllib.parse import unquote
 
-from laminar.batch.planner.overlap import canonical_path
+from laminar.batch.planner.output.overlap import canonical_path
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.commit.outputs import parts_in

@@ -25,12 +25,12 @@ import pyarrow as pa
 from laminar.arrow.codec import has_dictionaries
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
+from laminar.query.distribution.estimates import has_smaller_probe_side
+from laminar.query.distribution.leaves import corrected_leaf
 from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.estimates import has_smaller_probe_side
 from laminar.query.plan.expressions import Column
 from laminar.query.plan.fields import JoinType, Kind
-from laminar.query.plan.leaves import corrected_leaf
 from laminar.query.plan.operators import (
     BUILD_SIDE,
     PROBE_SIDE,

@@ -10,13 +10,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeGuard
 
+from laminar.query.distribution.estimates import FILTER_SELECTIVITY
+from laminar.query.distribution.key_filters import has_key_filter
+from laminar.query.distribution.stage_outputs import Size
 from laminar.query.memory import hash_table_bytes
 from laminar.query.plan import operators as ops
-from laminar.query.plan.estimates import FILTER_SELECTIVITY
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.key_filters import has_key_filter
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
-from laminar.query.plan.stage_outputs import Size
 from laminar.query.worker.bloom import word_count
 
 SHUFFLE_COST: Final = 2
