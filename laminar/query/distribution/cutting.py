@@ -130,10 +130,10 @@ class _Cutter:
             return self._cut_repartition(plan, needs)
         if plan.kind is Kind.COALESCE_PARTITIONS:
             keeps_order = needs.order and _has_one_partition(plan.inputs[0])
-            return plan.over(self._cut_and_gather(plan.inputs[0], _Needs(order=keeps_order)))
+            return plan.with_inputs(self._cut_and_gather(plan.inputs[0], _Needs(order=keeps_order)))
         if plan.kind is Kind.SORT_PRESERVING_MERGE:
             rows = self._cut_and_sort_input(plan, _Needs())
-            return plan.over(self._exchange(rows, "merge"))
+            return plan.with_inputs(self._exchange(rows, "merge"))
         if plan.kind is Kind.SORT:
             rows = self.cut(plan.inputs[0], needs._replace(order=False))
             return self._sort_within_memory(plan, rows)
@@ -145,13 +145,13 @@ class _Cutter:
         if plan.kind is Kind.WINDOW:
             properties.check_window(plan)
             if not input_needs.order:
-                return plan.over(self._cut_and_sort_input(plan, input_needs))
+                return plan.with_inputs(self._cut_and_sort_input(plan, input_needs))
         if properties.is_partitioned_join(plan):
             return self._cut_partitioned_join(plan, needs, input_needs)
         if plan.kind in ops.JOINS:
             return self._cut_shared_build_join(plan, input_needs)
         inputs = [self.cut(child, input_needs) for child in plan.inputs]
-        return plan.over(*inputs)
+        return plan.with_inputs(*inputs)
 
     def _cut_repartition(self, repartition: Operator, needs: _Needs) -> Plan:
         child = repartition.inputs[0]
@@ -187,7 +187,7 @@ class _Cutter:
             return None
         if plan.kind is Kind.PROJECTION:
             rows = self.cut_final_sort(plan.inputs[0])
-            return None if rows is None else plan.over(rows)
+            return None if rows is None else plan.with_inputs(rows)
         if plan.kind is not Kind.SORT_PRESERVING_MERGE or properties.stops_early(plan):
             return None
         rows = self.cut(_remove_sort(plan.inputs[0]), _Needs())
@@ -224,7 +224,7 @@ class _Cutter:
         if properties.emits_slices(rows):
             # The sort would be charged the whole batch for each slice.
             rows = building.copy_batches(rows, len(self.schema_of(rows)), self.batch_rows)
-        return building.make_spillable(sort.over(rows), self.batch_rows)
+        return building.make_spillable(sort.with_inputs(rows), self.batch_rows)
 
     def _cut_and_sort_input(self, operator: Operator, needs: _Needs) -> Plan:
         """Cut the input of a merge or a window, and sort it explicitly.
@@ -253,7 +253,7 @@ class _Cutter:
             probe = replace(probe, is_optional=not needs.partitioning)
 
         build_keys = properties.join_keys(join, BUILD_SIDE)
-        exchanges = ops.hash_exchanges(join.over(build, probe))
+        exchanges = ops.hash_exchanges(join.with_inputs(build, probe))
         if all(len(exchange.keys) == len(build_keys) for exchange in exchanges):
             # Both sides are partitioned by the whole key, so a further exchange moves no row. Such
             # an exchange ends a deep stage, or lets the build keys filter the probe side.
@@ -262,21 +262,21 @@ class _Cutter:
                 build = self._hash_exchange(build, build_keys)
             if _is_deep(probe) and not needs.order:
                 probe = self._hash_exchange(probe, properties.join_keys(join, PROBE_SIDE))
-        return join.over(build, probe)
+        return join.with_inputs(build, probe)
 
     def _cut_shared_build_join(self, join: Operator, needs: _Needs) -> Plan:
         """Cut a join in which every partition of the probe side needs the whole build side."""
         build, probe = join.inputs
         if _has_one_partition(probe):
-            return join.over(self._cut_and_gather(build, _Needs()), self.cut(probe, needs))
+            return join.with_inputs(self._cut_and_gather(build, _Needs()), self.cut(probe, needs))
         is_by_probe_row = properties.join_type(join) in BY_PROBE_ROW
         if is_by_probe_row and not properties.is_null_aware(join):
             broadcast = self._exchange(self.cut(build, _Needs()), "broadcast")
-            return join.over(broadcast, self.cut(probe, needs))
+            return join.with_inputs(broadcast, self.cut(probe, needs))
         # One task must see all rows of both sides.
         if needs.partitioning or (needs.order and is_by_probe_row):
             raise NotDistributableError("a join that needs all rows and keeps their partitions")
-        return join.over(
+        return join.with_inputs(
             self._cut_and_gather(build, _Needs()), self._cut_and_gather(probe, _Needs())
         )
 
@@ -346,7 +346,7 @@ def _remove_sort(plan: Plan) -> Plan:
     if not isinstance(plan, Operator):
         return plan
     if plan.kind is Kind.PROJECTION:
-        return plan.over(_remove_sort(plan.inputs[0]))
+        return plan.with_inputs(_remove_sort(plan.inputs[0]))
     if plan.kind is Kind.SORT and not properties.stops_early(plan):
         return plan.inputs[0]
     return plan

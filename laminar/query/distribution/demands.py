@@ -65,7 +65,7 @@ def map_scans(
         return change(plan, _collect_demand(plan, above, functions))
     above_inputs = (plan, *above) if plan.kind in _ROW_WISE_KINDS else ()
     inputs = [map_scans(child, change, functions, above_inputs) for child in plan.inputs]
-    return plan.over(*inputs)
+    return plan.with_inputs(*inputs)
 
 
 def limited_scan(plan: Plan) -> tuple[Operator, int] | None:

@@ -56,7 +56,7 @@ def mark_stored_keys(
     """Set ``stored_key`` on each exchange for whose scan and key ``is_partitioned`` is true."""
     if isinstance(plan, Operator):
         inputs = [mark_stored_keys(child, is_partitioned) for child in plan.inputs]
-        return plan.over(*inputs)
+        return plan.with_inputs(*inputs)
     if not isinstance(plan, Exchange):
         return plan
     scan_and_key = scanned_key(plan)
@@ -75,4 +75,4 @@ def scan_by_partition(plan: Plan, key: tuple[str, ...]) -> Plan:
         return replace(plan, partitioned_by=key)
     # A key filter may have added a semi join, whose last input leads to the scan.
     *filter_inputs, rows = plan.inputs
-    return plan.over(*filter_inputs, scan_by_partition(rows, key))
+    return plan.with_inputs(*filter_inputs, scan_by_partition(rows, key))

@@ -61,7 +61,7 @@ def filter_exchanges(probe: Plan, add_filter: Callable[[Exchange], Exchange]) ->
     """
     if isinstance(probe, Operator):
         inputs = [filter_exchanges(child, add_filter) for child in probe.inputs]
-        return probe.over(*inputs)
+        return probe.with_inputs(*inputs)
     if isinstance(probe, Exchange) and probe.keys:
         return add_filter(probe)
     return probe
@@ -121,7 +121,7 @@ class KeyFilter:
             is_in_build_side = True
         inputs = list(plan.inputs)
         inputs[origin.input_index] = filtered
-        return plan.over(*inputs), is_in_build_side
+        return plan.with_inputs(*inputs), is_in_build_side
 
     def _semi_join(self, plan: Plan, keys: Sequence[Expression]) -> Operator:
         key_pairs = zip(self.build_keys, keys, strict=True)

@@ -144,14 +144,14 @@ class StagePlanner:
             scope.scalars = scalars
             main_query = yield from self._resolve(plan.inputs[0], scope)
             scope.scalars = ()
-            return plan.over(main_query, *scalars)
+            return plan.with_inputs(main_query, *scalars)
         if properties.is_partitioned_join(plan):
             build, probe = plan.inputs
             keeps_partitions = self._costs.keeps_stored_partitions
             if isinstance(build, Exchange) and not keeps_partitions(build, probe, scope):
                 return (yield from self._resolve_join(plan, build, probe, scope))
         inputs = yield from _interleave(self._resolve(child, scope) for child in plan.inputs)
-        return plan.over(*inputs)
+        return plan.with_inputs(*inputs)
 
     def _resolve_exchange(self, exchange: Exchange, scope: StageScope) -> Steps[Plan]:
         """Run the stage below ``exchange``, or inline it into its only reader if it is tiny.
@@ -208,7 +208,7 @@ class StagePlanner:
         size = yield from self._wait_for_size(build_read)
         if size is None:
             probe = yield from self._resolve(probe, scope)
-            return join.over(build_read, probe)
+            return join.with_inputs(build_read, probe)
 
         if costs.is_worth_a_broadcast(size, probe, filters_probe=filters_probe):
             broadcast = replace(build_read, distribution="broadcast")
@@ -220,7 +220,7 @@ class StagePlanner:
         if filters_probe and _is_hashed_by_whole_key(probe, len(build.keys)):
             probe = yield from self._add_runtime_filter(build_read, size, probe, key_filter)
         probe = yield from self._resolve(probe, scope)
-        join = join.over(build_read, probe)
+        join = join.with_inputs(build_read, probe)
         # Only the build side must fit in memory, and DataFusion chose it from estimates.
         if isinstance(probe, Read):
             probe_size = yield from self._wait_for_size(probe)
@@ -244,7 +244,7 @@ class StagePlanner:
                 probe = filtered_probe
         scope.depth += ops.depth(probe.input)
         probe_rows = yield from self._resolve(probe.input, scope)
-        return building.with_shared_build_side(join).over(build, probe_rows)
+        return building.with_shared_build_side(join).with_inputs(build, probe_rows)
 
     def _add_runtime_filter(
         self, build: Read, build_size: Size, probe: Plan, key_filter: KeyFilter | None
@@ -395,7 +395,7 @@ def _is_unlimited_parquet_scan(plan: Plan) -> TypeGuard[Operator]:
 def _replace_leaf(chain: Plan, read: Read) -> Plan:
     """Put ``read`` in place of the exchange at the bottom of a chain of single-input operators."""
     if isinstance(chain, Operator):
-        return chain.over(_replace_leaf(chain.inputs[0], read))
+        return chain.with_inputs(_replace_leaf(chain.inputs[0], read))
     return read
 
 

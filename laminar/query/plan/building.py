@@ -92,7 +92,7 @@ def schema_probe(plan: Plan) -> Operator:
     """
     if isinstance(plan, Operator) and plan.kind is Kind.SCALAR_SUBQUERIES:
         main_query, *subqueries = plan.inputs
-        return plan.over(schema_probe(main_query), *subqueries)
+        return plan.with_inputs(schema_probe(main_query), *subqueries)
     cross_join = Operator(Kind.CROSS_JOIN, Message(), (empty(Message()), plan))
     return Operator(Kind.NESTED_LOOP_JOIN, Message(), (empty(Message()), cross_join))
 
@@ -144,7 +144,7 @@ def without_subqueries(plan: Plan) -> tuple[Plan, tuple[Plan, ...]]:
         return plan.inputs[0], plan.inputs[1:]
     # DataFusion may have put operators above the one that holds the subqueries.
     first_input, subqueries = without_subqueries(plan.inputs[0])
-    return plan.over(first_input, *plan.inputs[1:]), subqueries
+    return plan.with_inputs(first_input, *plan.inputs[1:]), subqueries
 
 
 # -- joins ---------------------------------------------------------------------------------------

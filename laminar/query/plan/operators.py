@@ -91,7 +91,7 @@ class Operator:
     table: int | None = None
     """For a pruned scan: the number of the table that has only the row groups to read."""
 
-    def over(self, *inputs: Plan) -> Operator:
+    def with_inputs(self, *inputs: Plan) -> Operator:
         """Return a copy of this operator that reads ``inputs``."""
         return replace(self, inputs=inputs)
 

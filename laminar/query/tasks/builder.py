@@ -237,7 +237,7 @@ class TaskBuilder:
             bound_child, partitions = self._bind(child, groups, batch_per_row=batch_per_row)
             bound_inputs.append(bound_child)
             partitions_by_input.append(partitions)
-        bound = plan.over(*bound_inputs)
+        bound = plan.with_inputs(*bound_inputs)
         if groups and id(plan) in groups[0].swapped_joins:
             build, probe = plan.inputs
             bound = building.swap_join_sides(bound, self.width(build), self.width(probe))

@@ -56,7 +56,7 @@ def slice_plan(plan: Plan, runs: Sequence[range]) -> list[Slice]:
             layouts.add((input_slice.first_partition, _partition_count(input_slice.plan)))
         if len(layouts) == 1:
             first_partition, _ = layouts.pop()
-            slices.append(Slice(plan.over(*inputs), first_partition))
+            slices.append(Slice(plan.with_inputs(*inputs), first_partition))
         else:
             # No input can be sliced, or the sides of a join would no longer match.
             slices.append(Slice(plan, run.start))
@@ -86,7 +86,7 @@ def _slice_union(union: Operator, runs: Sequence[range]) -> list[Slice]:
 
     slices = []
     for inputs, first_partition in zip(inputs_by_run, first_partitions, strict=True):
-        slices.append(Slice(union.over(*inputs), first_partition))
+        slices.append(Slice(union.with_inputs(*inputs), first_partition))
     return slices
 
 

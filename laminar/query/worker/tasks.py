@@ -243,7 +243,7 @@ def _encode_plan(plan: Plan, engine: Engine, prefix: str) -> bytes:
         # A path with a folder is a link to an input file, which all plans share.
         if node.kind in ops.FILE_SCANS and "/" not in scans.first_path(node):
             return scans.with_prefix(node, prefix)
-        return node.over(*map(with_paths, node.inputs))
+        return node.with_inputs(*map(with_paths, node.inputs))
 
     return ops.encode(with_paths(plan))
 
