@@ -200,7 +200,7 @@ class FunctionInput:
         self, partition: int, batches: Iterable[pa.RecordBatch], rows: int, size: int
     ) -> str | None:
         limit = self._spec.memory_limit_bytes
-        sample = HeavyHitters(self._spec.by, every=rows // SAMPLED_ROWS | 1)
+        sample = HeavyHitters(self._spec.by, every=max(1, rows // SAMPLED_ROWS))
         for batch in batches:
             sample.add(batch)
         for key, count in sample.top().items():

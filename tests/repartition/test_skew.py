@@ -1,3 +1,4 @@
+import numpy as np
 import pyarrow as pa
 import pytest
 
@@ -17,7 +18,17 @@ def test_the_sample_does_not_depend_on_batch_boundaries():
         assert sample.rows == 100
         found.append(sample.top())
     assert found[0] == found[1] == found[2]
-    assert found[0]["a = 7, b = x"] == 66
+    assert found[0]["a = 7, b = x"] == pytest.approx(100 * 2 / 3, abs=3)
+
+
+@pytest.mark.parametrize("stride", [1, 2, 15, 25, 101, SAMPLED_EVERY])
+def test_a_periodic_key_has_its_true_share_of_the_sample(stride):
+    ids = np.arange(2000 * stride)
+    for period in (*range(1, 11), stride, 2 * stride, 3 * stride):
+        sample = HeavyHitters(["k"], every=stride)
+        sample.add(pa.record_batch({"k": ids % period}))
+        largest_share = max(sample.top().values()) / sample.rows
+        assert largest_share == pytest.approx(1 / period, abs=0.01), period
 
 
 def test_heavy_hitters_are_found_among_many_keys():

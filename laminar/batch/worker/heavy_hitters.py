@@ -1,6 +1,6 @@
 """Heavy hitters: keys that have a large share of all rows, found in a sample of them.
 
-Every 509th row is counted with the algorithm of Misra and Gries (1982): when the table is full, all
+One row in 509 is counted with the algorithm of Misra and Gries (1982): when the table is full, all
 counts are decremented and the rarest keys are evicted. An omitted key has under 0.1% of the sample.
 """
 
@@ -13,10 +13,12 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from laminar.partition.gather import gather_rows
+from laminar.partition.gather import Positions, gather_rows
 
 SAMPLED_EVERY: Final = 509
-"""A prime, to avoid aliasing with periodic data."""
+
+_GOLDEN_RATIO: Final = (1 + 5**0.5) / 2
+"""The fractional parts of its multiples are evenly spread between 0 and 1, and have no period."""
 
 KEYS_MAX: Final = 1024
 """At most this many keys remain after an eviction."""
@@ -41,16 +43,15 @@ class HeavyHitters:
         self._columns = columns
         self._names = names or columns
         self._stride = every
-        self._next_offset = 0
-        """The offset of the next sampled row in the next batch."""
+        self._rows_seen = 0
         self._counts: Counter[tuple[Any, ...]] = Counter()
         self.rows = 0
         """The sample size."""
 
     def add(self, batch: pa.RecordBatch) -> None:
         """Sample the next batch."""
-        offsets = np.arange(self._next_offset, batch.num_rows, self._stride)
-        self._next_offset += len(offsets) * self._stride - batch.num_rows
+        offsets = _sampled_offsets(self._rows_seen, batch.num_rows, self._stride)
+        self._rows_seen += batch.num_rows
         if not len(offsets) or not self._columns:
             return
         sample = gather_rows(batch.select(self._columns), offsets)
@@ -79,6 +80,19 @@ class HeavyHitters:
         if len(text) > KEY_CHARACTERS_MAX:
             return f"{text[:KEY_CHARACTERS_MAX]}…"
         return text
+
+
+def _sampled_offsets(first_row: int, rows: int, stride: int) -> Positions:
+    """The offsets to sample in a batch of ``rows`` rows that starts at ``first_row`` of the input.
+
+    Each block of ``stride`` input rows contributes one row, from a varying position. With a fixed
+    position, a key such as ``id % stride`` would seem to have a single value.
+    """
+    blocks = np.arange(first_row // stride, (first_row + rows) // stride + 1)
+    fractions = blocks * _GOLDEN_RATIO % 1
+    positions_in_block = (fractions * stride).astype(np.int64)
+    offsets = blocks * stride + positions_in_block - first_row
+    return offsets[(offsets >= 0) & (offsets < rows)]
 
 
 def _hashable_values(column: Any) -> list[Any]:
