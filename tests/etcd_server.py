@@ -30,8 +30,9 @@ class EtcdServer:
     and a killed process loses nothing either way.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *flags: str) -> None:
         self.folder = folder
+        self._flags = flags
         self._data = tempfile.mkdtemp(dir=MEMORY if MEMORY.is_dir() else folder)
         weakref.finalize(self, shutil.rmtree, self._data, ignore_errors=True)
         self._client, self._peer = (f"http://{free_addr()}" for _ in range(2))
@@ -44,7 +45,7 @@ class EtcdServer:
 
     def start(self) -> None:
         client, peer = self._client, self._peer
-        command = ["etcd", "--data-dir", self._data, "--logger=zap"]
+        command = ["etcd", "--data-dir", self._data, "--logger=zap", *self._flags]
         command += ["--listen-client-urls", client, "--advertise-client-urls", client]
         command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         command += ["--initial-cluster", f"default={peer}"]

@@ -62,7 +62,7 @@ _ERROR_REMEDIES: Final = {
     r"Timestamp.* [-+] Int": "add an interval to a timestamp, or cast it to a date",
     "^pipe operators$": "they cannot be combined with this function: use subqueries",
     r"No field named all\.": "ORDER BY ALL is not supported: list the columns, or their positions",
-    "interval argument|Interval.* [*/] .*Invalid interval": (
+    r"interval argument|Interval.* [*/] .*Invalid interval|\* Interval": (
         "write day + n for days, or (n || ' hours')::interval"
     ),
     "keyword: DIV|DuckIntegerDivide|Operator DIV": "write /, which truncates integers",

@@ -13,9 +13,11 @@ from tests import etcd_server
 pytestmark = etcd_server.missing
 
 
-@pytest.fixture
-def etcd(tmp_path):
-    server = etcd_server.EtcdServer(tmp_path)
+@pytest.fixture(params=["simple", "jwt,sign-method=HS256,priv-key={key}"], ids=["simple", "jwt"])
+def etcd(request, tmp_path):
+    key = tmp_path / "key"
+    key.write_text("secret")
+    server = etcd_server.EtcdServer(tmp_path, "--auth-token", request.param.format(key=key))
     yield server
     server.kill()
 
@@ -30,5 +32,6 @@ async def test_a_client_outlasts_enabling_authentication_and_losing_its_token(et
         await client.call("auth/enable", {})
         await client.call("kv/put", key)  # "user name is empty"
         await client.call("auth/user/changepw", user)
-        response = await client.call("kv/range", key)  # "invalid auth token"
+        # "invalid auth token", or for a JWT "revision of auth store is old"
+        response = await client.call("kv/range", key)
     assert response["count"] == "1"

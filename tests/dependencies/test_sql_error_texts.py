@@ -208,6 +208,7 @@ REMEDIES = {
     "select k from t order by all": "list the columns",
     "select interval k day from t": r"got: Identifier; write day \+ n",
     "select interval '1 day' * k from t": r"write day \+ n",
+    "select k * interval '1 day' from t": r"write day \+ n",
     "select k div 2 from t": "token div; write /",
     "select k // 2 from t": "write /",
     "select * from read_csv('x')": "pass the files as an input",

@@ -68,10 +68,19 @@ with_each_library = pytest.mark.parametrize(
         (503, "ServiceUnavailable", Failure.BUSY),
         (500, "InternalError", Failure.BUSY),
         (400, "RequestTimeout", Failure.BUSY),
+        (400, "IncompleteBody", Failure.BUSY),
+        (400, "BadDigest", Failure.BUSY),
+        (409, "OperationAborted", Failure.BUSY),
+        (503, "Throttling", Failure.BUSY),
+        (502, "BadGateway", Failure.BUSY),
+        (504, "GatewayTimeout", Failure.BUSY),
+        (408, "Timeout", Failure.BUSY),
         (429, "TooManyRequests", Failure.BUSY),
         (403, "AccessDenied", Failure.REFUSED),
         (403, "InvalidAccessKeyId", Failure.REFUSED),
         (400, "ExpiredToken", Failure.REFUSED),
+        (400, "InvalidToken", Failure.REFUSED),
+        (400, "TokenRefreshRequired", Failure.REFUSED),
         (404, "NoSuchBucket", None),
     ],
 )
@@ -79,6 +88,11 @@ def test_a_response_of_s3_is_classified(server, provoke_error, status, code, fai
     refuse_requests(server, status, code)
     error = provoke_error()
     assert by_words(error) is failure, str(error)
+
+
+def test_an_upload_that_is_gone_counts_as_a_lost_response(server):
+    refuse_requests(server, 404, "NoSuchUpload")
+    assert by_words(error_of_pyarrow()) is Failure.UNREACHABLE
 
 
 @with_each_library
@@ -118,7 +132,7 @@ def test_an_error_of_deltalake_becomes_one_plain_line(server):
     assert line.isprintable()
 
 
-@pytest.mark.parametrize("status", [429, 500, 503])
+@pytest.mark.parametrize("status", [408, 429, 500, 502, 503, 504])
 def test_a_transient_error_of_google_is_retried_and_shown_without_details(server, status):
     refuse_requests(server, status, "")
     filesystem = pafs.GcsFileSystem(
@@ -131,3 +145,27 @@ def test_a_transient_error_of_google_is_retried_and_shown_without_details(server
         filesystem.get_file_info("lake")
     assert by_words(caught.value) in (Failure.BUSY, Failure.UNREACHABLE)
     assert "{" not in reason(caught.value)
+
+
+def error_of_azure(address):
+    filesystem = pafs.AzureFileSystem(
+        "account",
+        account_key="a2V5",
+        blob_storage_authority=address,
+        dfs_storage_authority=address,
+        blob_storage_scheme="http",
+        dfs_storage_scheme="http",
+    )
+    with pytest.raises(OSError, match="Azure") as caught:
+        filesystem.get_file_info("lake")
+    return caught.value
+
+
+@pytest.mark.slow  # the client's own retries cannot be turned off
+def test_transient_errors_of_azure_are_classified(server):
+    refuse_requests(server, 503, "ServerBusy")
+    assert by_words(error_of_azure(server.url.removeprefix("http://"))) is Failure.BUSY
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        error = error_of_azure(f"127.0.0.1:{not_listening.getsockname()[1]}")
+    assert by_words(error) is Failure.UNREACHABLE, str(error)

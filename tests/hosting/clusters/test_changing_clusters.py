@@ -3,11 +3,12 @@
 import os
 import signal
 import socket
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 import psutil
 import pyarrow as pa
@@ -211,6 +212,20 @@ def test_a_connection_to_ray_outlasts_its_job_only_for_the_datasets_on_it(server
         ray.shutdown()
     servers.connect().close()
     assert not ray.is_initialized()
+
+
+@on_ray
+def test_a_ray_node_that_cannot_import_laminar_is_told_to_install_it(servers, monkeypatch):
+    from laminar.hosting.clusters import ray_cluster
+
+    module = ModuleType("laminar.only_on_the_driver")
+    module.Agent = type("Agent", (ray_cluster.Agent,), {"__module__": module.__name__})
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    monkeypatch.setattr(ray_cluster, "Agent", module.Agent)
+    with closing(servers.connect()) as cluster:
+        cluster.launch(Ticket("agent-a", "127.0.0.1:1", "00" * 16))
+        (reason,) = wait_for(cluster.ended).values()
+    assert reason == "cannot import Laminar: install the same version on every machine"
 
 
 def test_an_agent_that_is_lost_with_its_machine_has_not_failed_to_start(servers, on):
