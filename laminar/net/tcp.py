@@ -91,9 +91,8 @@ class TcpStream:
     async def receive_into(self, buffer: memoryview) -> int:
         self._calls += 1
         if self._calls >= CALLS_BEFORE_YIELD:
-            await (
-                self._yield_periodically()
-            )  # yield first, so that cancellation cannot lose received data
+            # Yield first, so that cancellation cannot lose received data.
+            await self._yield_periodically()
         while True:
             try:
                 count = self._socket.recv_into(buffer)

@@ -84,9 +84,8 @@ class _Matcher:
 
     def _match(self, nodes: Sequence[Node], olds: Sequence[Node]) -> None:
         found = (self._pair(new, old, len(olds)) for new in nodes for old in olds)
-        pairs = sorted(
-            filter(None, found), key=lambda candidate: candidate.score, reverse=True
-        )  # stable
+        # The sort is stable, so pairs with equal scores keep their order.
+        pairs = sorted(filter(None, found), key=lambda candidate: candidate.score, reverse=True)
         rivals: dict[tuple[bool, Key], list[_Pair]] = defaultdict(list)
         for pair in pairs:
             rivals[True, pair.new.key].append(pair)

@@ -63,9 +63,8 @@ class TopicSink:
     context: SinkContext | None = None
 
     def __getstate__(self) -> dict[str, Any]:
-        return {
-            attribute.name: getattr(self, attribute.name) for attribute in fields(self)
-        }  # clients are not pickled
+        # Clients are not pickled.
+        return {attribute.name: getattr(self, attribute.name) for attribute in fields(self)}
 
     def planned(self, *, resuming: bool) -> Sink:
         """See :class:`.Sink`."""

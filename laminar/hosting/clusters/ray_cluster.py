@@ -168,17 +168,12 @@ class RayCluster:
 
 
 def _datasets() -> dict[int, object]:
-    """All of this process, by id. Ray keeps no list of them."""
-    kind = getattr(sys.modules.get("ray.data"), "Dataset", None)
-    return (
-        {
-            id(instance): instance
-            for instance in gc.get_objects()
-            if issubclass(type(instance), kind)
-        }
-        if kind
-        else {}
-    )
+    """All Ray Datasets of this process, by id. Ray keeps no list of them."""
+    dataset_class = getattr(sys.modules.get("ray.data"), "Dataset", None)
+    if dataset_class is None:
+        return {}
+    objects = gc.get_objects()
+    return {id(value): value for value in objects if issubclass(type(value), dataset_class)}
 
 
 def _nodes() -> list[Mapping[str, float]]:

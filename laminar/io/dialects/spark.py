@@ -132,9 +132,8 @@ def _parts(stated: Mapping[str, Any], key: str) -> dict[str, Any]:
 
 
 def _agreed(field: Field, stated: Mapping[str, Any]) -> Any:
-    known = [(file, spark_type) for file, spark_type in stated.items() if spark_type != "void"] or [
-        ("", None)
-    ]
+    known = [(file, spark_type) for file, spark_type in stated.items() if spark_type != "void"]
+    known = known or [("", None)]
     first, value = known[0]
     for file, other in known:
         if other != value:

@@ -52,12 +52,13 @@ def with_only_entry(footer: bytes, key: bytes, value: bytes) -> bytes:
 def around_rows(footer: bytes) -> tuple[bytes, bytes] | None:
     """A ``FileMetaData`` before its row count, and after its row groups; None if in other order."""
     fields = decode(footer)
-    start = encode([{number: field for number, field in fields.items() if number < _ROWS_FIELD}])[
-        :-1
-    ]
-    rows = encode([{number: field for number, field in fields.items() if number < _ENTRIES_FIELD}])[
-        :-1
-    ]
+
+    def encode_fields_before(limit: int) -> bytes:
+        earlier = {number: field for number, field in fields.items() if number < limit}
+        return encode([earlier])[:-1]  # without the byte that ends a struct
+
+    start = encode_fields_before(_ROWS_FIELD)
+    rows = encode_fields_before(_ENTRIES_FIELD)
     return (start, footer[len(rows) :]) if footer.startswith(rows) else None
 
 

@@ -198,7 +198,7 @@ def _thin(
 
 
 def _concatenate(batches: Sequence[pa.RecordBatch]) -> pa.RecordBatch:
-    """Copy all rows of the batches into one batch."""
+    """Copy all rows of the batches into one batch, whose buffers hold only those rows."""
     combined = pa.concat_batches(batches)  # type: ignore[attr-defined]
     return gather_rows(combined, np.arange(len(combined)))
 

@@ -109,7 +109,9 @@ class Run:
         self.show("starting")
         self._plan = plan = (await self._prepare_beside(open_output)).plan
         self._packs = list(pack(plan.splits, self._request.readers))
-        self._stragglers = Stragglers([sum(split.size_bytes for split in of) for of in self._packs])
+        self._stragglers = Stragglers(
+            [sum(split.size_bytes for split in pack) for pack in self._packs]
+        )
         absent = [member.number for member in self._pool.slots if not member.address]
         schedule = partial(
             Scheduler,
@@ -123,7 +125,12 @@ class Run:
             self._before.check_plan(plan)
             await self._delete_begun(range(self._spec.partitions))
             scheduler = schedule(self._before.received, self._before.rows)
-            due = [split for i, of in enumerate(self._packs) if scheduler.owes(i) for split in of]
+            due = [
+                split
+                for number, pack in enumerate(self._packs)
+                if scheduler.owes(number)
+                for split in pack
+            ]
             self._plan = replace(
                 plan,
                 rows=None if plan.rows is None else sum(split.rows or 0 for split in due),

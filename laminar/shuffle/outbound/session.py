@@ -380,9 +380,8 @@ class OutboundSession:
             window.rewind(*known.get(channel.name, nothing_new))
             channel.settle()
             self.scheduler.add(channel)
-        if all(
-            candidate.name in known for candidate in self._table.public
-        ):  # a flush waits for announcements
+        # A flush waits for announcements.
+        if all(candidate.name in known for candidate in self._table.public):
             self._confirm_consumed()
         self._flush_sent = self.flushed
         self.state = State.OPEN

@@ -111,9 +111,8 @@ def _leaf(array: Any) -> Any:
     if types.is_date(kind):
         return _with_polars(array.cast(pa.date32()))
     if types.is_decimal(kind) and (kind.bit_width > 128 or not 0 <= kind.scale <= kind.precision):
-        return pa.array(
-            [f'"{value:f}"' for value in array.to_pylist()], _TEXT
-        )  # polars lacks these
+        # polars lacks these types.
+        return pa.array([f'"{value:f}"' for value in array.to_pylist()], _TEXT)
     if kind == pa.uuid():
         return _with_polars(convert(array, _TEXT))
     if types.is_time(kind) or types.is_decimal(kind) or is_text(kind):

@@ -90,7 +90,6 @@ def _required_input_columns(relation: Relation, used: set[Column]) -> set[Column
     for value in relation.expressions:
         required |= value.columns
     if isinstance(relation, Join):
-        required |= (
-            relation.right.outer_references
-        )  # a lateral right side reads columns of the left side
+        # A lateral right side reads columns of the left side.
+        required |= relation.right.outer_references
     return required

@@ -170,9 +170,8 @@ def build_aggregation(
         else:
             aggregates.append((column, call))
     if not keys and not aggregates:
-        aggregates.append(
-            Call("count").with_result_column()
-        )  # otherwise the SQL would not aggregate
+        # Otherwise the SQL would not aggregate.
+        aggregates.append(Call("count").with_result_column())
 
     aggregation = rel.aggregated(rows, aggregates, key_columns)
     if len(grouping_sets) == 1:
