@@ -30,7 +30,7 @@ _WORDS: Final = {
         r"AWS Error (SLOW_DOWN|THROTTLING|SERVICE_UNAVAILABLE|INTERNAL_FAILURE|REQUEST_TIMEOUT)"
         rf"|(HTTP status|status code:|Azure Error: \[\w*\]) ({_STATUS})"
         rf"|(<Code>|ExceptionName: |code: )({'|'.join(_BUSY_CODES)})"
-        r"|\b(429 Too|50[0234] (Internal|Bad|Service|Gateway))"
+        r"|\b(408 Request|429 Too|50[0234] (Internal|Bad|Service|Gateway))"
         r"|Status\((INTERNAL|RESOURCE_EXHAUSTED)"
     ),
     Failure.UNREACHABLE: re.compile(
