@@ -210,11 +210,12 @@ REMEDIES = {
     "select interval '1 day' * k from t": r"write day \+ n",
     "select k * interval '1 day' from t": r"write day \+ n",
     "select k div 2 from t": "token div; write /",
-    "select k // 2 from t": "write /",
+    "select k // 2 from t": "Operator DIV.*write /",
     "select * from read_csv('x')": "pass the files as an input",
     "select k::json from t": "use BOOLEAN",
     "select lag(k, v) over () from t": "pass a constant",
-    "select s is normalized from t": "IsNormalized; write it in another way",
+    "select string_agg(s, s) from t": "must be a string literal; pass a constant",
+    "select s is normalized from t": "Unsupported ast node.*IsNormalized; write it in another way",
 }
 
 
