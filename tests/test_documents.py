@@ -31,6 +31,7 @@ def programs():
 
 
 @pytest.mark.parametrize("code", list(programs()))
+@pytest.mark.slow
 def test_complete_programs_run_unmodified(code):
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", code],

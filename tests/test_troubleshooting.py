@@ -4,6 +4,8 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parent.parent
 
 
@@ -21,6 +23,7 @@ def messages(node):
                 yield from messages(child)
 
 
+@pytest.mark.slow
 def test_quoted_messages_exist():
     guide = (ROOT / "docs/guides/troubleshooting.md").read_text(encoding="utf-8")
     quoted = re.findall(r"^\| `(.+?)` \|", guide, re.MULTILINE)

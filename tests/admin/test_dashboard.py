@@ -113,6 +113,7 @@ async def test_watcher_receives_the_final_state():
 @limited
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 @pytest.mark.parametrize(("width", "scheme"), [(1200, "light"), (360, "dark")])
+@pytest.mark.slow
 async def test_the_page_in_a_browser(width, scheme, tmp_path):
     run = Run()
     async with served(run) as (dashboard, server), browser.browser() as page:

@@ -87,6 +87,7 @@ def test_only_the_call_that_raised_is_repeated_and_its_partial_result_is_dropped
         ({"retries": 1}, 2),
     ],
 )
+@pytest.mark.slow
 def test_the_last_error_has_its_partition_and_traceback(context, calls, options, attempts):
     def broken(t):
         raise ValueError(f"call {calls.add()}")

@@ -66,6 +66,7 @@ def test_only_small_partitions_share_a_task():
 
 
 @pytest.mark.parametrize("merges", [False, True])
+@pytest.mark.slow
 def test_a_function_sees_one_partition_at_a_time_in_a_run(merges, numbers, tmp_path, monkeypatch):
     def with_count(t):
         rows = t.read_all()

@@ -235,6 +235,7 @@ def run_seeds(seeds):
     return event_counts
 
 
+@pytest.mark.slow
 def test_log_invariants_hold_and_the_job_finishes_under_faults():
     event_counts = run_seeds(range(200))
     assert min(event_counts[kind] for kind in EVENT_KINDS) > 50

@@ -68,6 +68,7 @@ def test_a_removed_node_gives_up_its_state(steps, every_s):
 
 @pytest.mark.parametrize("coordinator", [None, "b"])
 @pytest.mark.parametrize("joiner", ["a", "c"])
+@pytest.mark.slow
 def test_a_joining_node_gets_work(joiner, coordinator):
     async def run(cluster):
         works = {name: Keys() for name in NAMES}
@@ -102,6 +103,7 @@ async def without_consumer(epoch):
         ("ac", without_source, "epoch 1 has waited 30 s for c (nodes_min is 2)"),
     ],
 )
+@pytest.mark.slow
 def test_a_stall_is_logged_once(nodes, work, logged, caplog):
     async def run(cluster):
         async with anyio.create_task_group() as tasks:

@@ -301,6 +301,7 @@ def keyed(start, tmp_path_factory):
             yield a, files
 
 
+@pytest.mark.slow
 def test_doctor_reports_a_key_mismatch(keyed, settings, tmp_path):
     a, _ = keyed
     keyring_file.create(tmp_path / "other.keys")

@@ -44,6 +44,7 @@ def test_sparse_json_fields(job, tmp_path):
 
 
 @pytest.mark.parametrize("job", JOBS)
+@pytest.mark.slow
 def test_names_that_differ_in_case_and_type(job):
     pq.write_table(pa.table({"k": [1], "s": [{"ID": "x"}]}), "in/a.parquet")
     pq.write_table(pa.table({"k": [2], "s": [{"id": 3}]}), "in/b.parquet")

@@ -63,6 +63,7 @@ open("steps.json", "w").write(json.dumps(steps))
 """
 
 
+@pytest.mark.slow
 def test_cursors_of_release_0_4_within_a_commit_resume(tmp_path):
     write_deltalake(tmp_path / "t", pa.table({"id": range(30), "p": range(30)}), partition_by="p")
     release("ce2ebc5").run("-c", POSITIONS, cwd=tmp_path)

@@ -121,6 +121,7 @@ def test_no_finished_call_is_repeated(job, seed, service, caplog):
 
 
 @everywhere
+@pytest.mark.slow
 def test_a_run_without_resume_starts_over(job, caplog):
     job.stop()
     job.run(resume=False)
@@ -145,6 +146,7 @@ def test_a_run_that_is_stopped_while_it_publishes_calls_nothing_again(job, monke
 
 
 @everywhere
+@pytest.mark.slow
 def test_a_partition_whose_file_is_gone_is_computed_again(job, service):
     job.stop()
     if isinstance(job.out, str):

@@ -176,6 +176,7 @@ def test_every_call_sees_the_files_as_they_are(context, tmp_path):
         sums()
 
 
+@pytest.mark.slow
 def test_a_redefined_function_replaces_the_old_one(context):
     for step in (1, 2):
         add = udf(lambda x, step=step: pc.add(x, step), [pa.int64()], pa.int64(), "immutable", "f")
@@ -218,6 +219,7 @@ def test_it_stays_usable_after_ctrl_c(context, tmp_path):
     assert context.sql(JOIN).read_all()["n"].to_pylist() == [500, 500]
 
 
+@pytest.mark.slow
 def test_workers_that_die_between_calls_are_replaced(context):
     context.map_partitions(lambda orders: None, by="id")
     killed = set(pids(context)) - {0}
@@ -312,6 +314,7 @@ def test_resources_stay_flat(orders, calls, tmp_path, monkeypatch):
 
 
 @pytest.mark.fresh_processes
+@pytest.mark.slow
 def test_pyarrow_knows_pandas_in_a_function_although_the_worker_started_without():
     pd = pytest.importorskip("pandas")
 

@@ -49,6 +49,7 @@ def rows(context, query, *inputs, **options):
     return rows_of(context.sql(query, *inputs, **options).read_all())
 
 
+@pytest.mark.slow
 def test_tables_are_created_listed_described_and_dropped(context):
     context.sql(
         "create table recent -- as of\n as select *, rank() over (order by id) as n from orders "
@@ -195,6 +196,7 @@ def test_a_function_reads_tables_and_views_and_writes_a_table(context, staging):
         ("describe extended orders", "is not supported: remove it"),
     ],
 )
+@pytest.mark.slow
 def test_a_statement_is_honoured_or_refused(text, message, context):
     context.sql("create view v as select * from orders")
     with pytest.raises(QueryError, match=message):
@@ -241,6 +243,7 @@ def test_explain_creates_no_table(context):
     assert len(rows(context, "show tables")) == 1
 
 
+@pytest.mark.slow
 def test_closing_removes_the_files_and_input_options_spare_tables(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     with laminar.Context({"orders": ORDERS}, workers=1, where="year = 2026") as context:
@@ -251,6 +254,7 @@ def test_closing_removes_the_files_and_input_options_spare_tables(tmp_path, monk
 
 
 @pytest.mark.parametrize("first_use", ["query", "function", "read_all", "one batch"])
+@pytest.mark.slow
 def test_a_result_that_was_read_is_refused(first_use, context, tmp_path):
     result = context.sql("select * from orders")
     assert isinstance(result, pa.RecordBatchReader)

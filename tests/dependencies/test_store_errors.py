@@ -133,6 +133,7 @@ def test_an_error_of_deltalake_becomes_one_plain_line(server):
 
 
 @pytest.mark.parametrize("status", [408, 429, 500, 502, 503, 504])
+@pytest.mark.slow
 def test_a_transient_error_of_google_is_retried_and_shown_without_details(server, status):
     refuse_requests(server, status, "")
     filesystem = pafs.GcsFileSystem(

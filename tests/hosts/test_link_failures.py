@@ -163,6 +163,7 @@ def test_udp_that_fails_later_is_named_although_tcp_keeps_the_members_alive(stac
         pytest.param(False, "::", marks=pytest.mark.nightly),
     ],
 )
+@pytest.mark.slow
 def test_nodes_that_advertise_a_second_address_exchange_rows(stack, ipv6, wildcard):
     lan = stack.enter_context(Lan("a", "b", ipv6=ipv6))
     second = {host: format_addr(lan.add_address(host), PORT) for host in "ab"}

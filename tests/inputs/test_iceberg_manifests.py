@@ -125,6 +125,7 @@ def test_an_output_is_not_overwritten_if_a_closed_manifest_lists_its_files(reque
         )
 
 
+@pytest.mark.slow
 def test_each_delete_file_is_read_once(read, request, tmp_path, monkeypatch):
     def counting(name, **options):
         opened.append(name)

@@ -163,6 +163,7 @@ def test_a_limit_needs_only_the_first_files(request, layout):
     assert len(run("select * from t limit 2", {"t": name}).table) == 2
 
 
+@pytest.mark.slow
 def test_statistics_follow_a_column_that_took_the_name_of_another(read, request):
     table = tables.create(
         "iceberg", request, pa.schema(dict.fromkeys(["id", "a", "b"], pa.int64()))

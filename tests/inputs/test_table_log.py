@@ -128,6 +128,7 @@ def test_expired_iceberg_appends_are_still_emitted(request, tmp_path):
 
 
 @seeds(6, 150)
+@pytest.mark.slow
 def test_an_iceberg_stream_has_the_rows_of_the_table_or_stops_after_a_rollback(
     request, tmp_path, seed
 ):
@@ -210,6 +211,7 @@ def test_several_versions_of_a_table_revive_no_row(request):
     assert read_as_job(old)[1] == rows(0, 1)
 
 
+@pytest.mark.slow
 def test_equality_deletes_remove_only_earlier_rows(read, request, tmp_path):
     table = tables.create("iceberg", request, SCHEMA)
     table.append([*rows(0, 1, 2), {"id": 3, "p": None}])
@@ -259,6 +261,7 @@ def test_commits_before_a_new_column_have_it_too(request, tmp_path):
 
 
 @seeds(2, 40)
+@pytest.mark.slow
 def test_a_transaction_that_changes_rows_is_skipped_whole(request, tmp_path, seed, caplog):
     random, ids = Random(seed), count(10)
     table = tables.create("iceberg", request, SCHEMA)

@@ -37,6 +37,7 @@ def store(server, name="metadata", **settings):
     return MetadataClient(KubernetesCalls(config, limits, random.Random(1)), limits)
 
 
+@pytest.mark.slow
 async def test_contract(server):
     numbers = iter(range(100))
 

@@ -218,6 +218,7 @@ def test_exchange_fails_if_an_input_is_gone_before_connecting(how):
 
 
 @pytest.mark.parametrize("busy", ["always", "in turn"])
+@pytest.mark.slow
 def test_a_busy_connection_keeps_a_node_alive_that_answers_no_datagrams(busy):
     watch = partial(watch_while_cut, cut=Hosts.cut_datagrams, busy=busy, limit_s=60)
     assert simulate(1, watch).result == [(MemberState.ALIVE, 0.0)]

@@ -272,6 +272,7 @@ WRAPPINGS = [
 
 @pytest.mark.parametrize("name", SAME)
 @given(data=st.data())
+@pytest.mark.slow
 def test_equal_values_hash_equally_in_any_two_encodings(name, data):
     values, kinds = SAME[name]
     rows = data.draw(st.lists(values, max_size=12))

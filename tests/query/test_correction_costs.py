@@ -21,6 +21,7 @@ AGGREGATES = [
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
 def test_distinct_aggregates_scan_each_table_once(seed, typed_tables):
     rng = random.Random(seed)
     groups = rng.choice(["", "group by a", "group by k, b", "group by rollup (a, s)"])
@@ -70,6 +71,7 @@ def test_a_sliding_sum_is_that_of_its_own_frame(unit, before, after, tmp_path):
 
 
 @pytest.mark.parametrize(("unit", "outlier"), [("rows", 1e12), ("range", 1e12), ("rows", 1e40)])
+@pytest.mark.slow
 def test_sliding_statistics_are_those_of_their_own_frames(unit, outlier, tmp_path):
     rng = random.Random(4)
     ys = [10.1, 250.7, *[3.3] * 4, outlier, *[None] * 3]

@@ -121,6 +121,7 @@ def shuffled_rows(text, inputs):
         "select k, sum(f.v) from facts f join dimension d using (k) where d.v < 5 group by k",
     ],
 )
+@pytest.mark.slow
 def test_a_small_build_side_avoids_the_shuffle_of_the_probe_side(text, fact_tables, monkeypatch):
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
     assert shuffled_rows(text, fact_tables) < 12_000

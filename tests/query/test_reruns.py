@@ -52,6 +52,7 @@ RANDOM_KEYS = f"(select k, floor(random() * {ROWS})::bigint r from t)"
         (f"select a.k from {RANDOM_KEYS} a join t b on a.r = b.k", "key filter"),
     ],
 )
+@pytest.mark.slow
 def test_rows_with_other_random_keys_are_neither_lost_nor_repeated(
     text, mechanism, inputs, monkeypatch
 ):

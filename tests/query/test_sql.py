@@ -93,6 +93,7 @@ def test_a_null_key_beyond_memory_streams_through_a_join(hot, inputs):
     assert [column[0].as_py() for column in result] == [800_000, 80_000, 110]
 
 
+@pytest.mark.slow
 def test_a_hot_key_on_both_sides_names_the_operator_and_publishes_nothing(hot, tmp_path):
     text = "select a.text x, b.text y from hot a full join hot b on a.id % 1 = b.id % 1"
     with pytest.raises(

@@ -87,6 +87,7 @@ def kill_when(event, command):
         run.wait()
 
 
+@pytest.mark.slow
 async def test_a_bucket_to_bucket_run_survives_throttling(service, lake, orders, multiset):
     service.refuse(10, "(GET|PUT|POST) /lake/.*(parquet|uploadId)")
     with anyio.fail_after(TEST_LIMIT_S):

@@ -106,6 +106,7 @@ async def test_concurrent_reads_are_recovered(orders, source, multiset, tmp_path
     ("moment", "victim"),
     [(at_the_start, 0), pytest.param(after(0), 0, marks=pytest.mark.nightly), (after(700), 1)],
 )
+@pytest.mark.slow
 async def test_a_killed_worker_is_replaced(orders, source, multiset, tmp_path, moment, victim):
     killer = Killer((moment, victim))
     summary = await check(killer, orders, source, tmp_path / "out", multiset)

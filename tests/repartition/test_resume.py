@@ -63,6 +63,7 @@ async def test_a_run_resumes_from_its_checkpoint(stopped, rows, multiset):
 
 
 @pytest.mark.parametrize(("before", "now"), [(1, 6), (4, 2)])
+@pytest.mark.slow
 async def test_a_run_with_default_workers_resumes_on_another_machine(
     rows, write, multiset, tmp_path, before, now
 ):

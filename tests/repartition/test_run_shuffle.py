@@ -53,6 +53,7 @@ def test_files_are_shuffled_with_select_and_where(orders, write, multiset, tmp_p
     ],
     ids=["run_shuffle", "map_partitions", "sql"],
 )
+@pytest.mark.slow
 def test_every_note_is_logged(run, orders, write, tmp_path, caplog):
     """A script that ignores the summary must still learn that a file was skipped."""
     write(orders, tmp_path / "in" / "0.parquet")

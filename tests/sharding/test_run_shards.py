@@ -73,6 +73,7 @@ async def test_an_exchange_over_the_shards_of_two_nodes(tmp_path):
 
 
 @limited
+@pytest.mark.slow
 async def test_an_early_peer_waits_and_reconnects_to_the_same_shard(tmp_path):
     """It connects before the shards start, and its connections are replaced repeatedly."""
     at, count = free_addr(), 12

@@ -119,6 +119,7 @@ async def test_a_sender_stays_within_its_budget_and_serves_the_one_healthy_peer(
 
 @pytest.mark.parametrize("count", [3, 60])
 @simulated
+@pytest.mark.slow
 async def test_a_stalled_receiver_stays_within_its_budget_and_loses_nothing(count, world):
     peers, batch = await world.start(count), fresh(200 * KIB)  # all senders share its memory
     with retained_bytes() as retained:

@@ -91,6 +91,7 @@ async def test_authenticated_nodes_exchange_batches(secured):
 
 
 @limited
+@pytest.mark.slow
 async def test_cut_connections_resume(secured):
     """In mid-record too: nothing is lost, repeated or reordered."""
     mine, yours = (replace(c, target_frame_bytes=16 * KIB, coalesce_bytes=1) for c in secured)

@@ -240,6 +240,7 @@ JOBS = {
 @pytest.mark.parametrize(
     "kind", [it if it == "iceberg" else pytest.param(it, marks=pytest.mark.nightly) for it in JOBS]
 )
+@pytest.mark.slow
 def test_a_job_writes_no_secret(kind, search, catalog):
     catalog.create_table("shop.t", ROWS.schema)
     assert_no_secret("the result", repr(JOBS[kind]()))

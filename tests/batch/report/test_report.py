@@ -96,6 +96,7 @@ def test_a_slow_function_is_named(context, report, kind):
 
 
 @pytest.mark.parametrize("kind", ["map", "sql", "shuffle"])
+@pytest.mark.slow
 def test_a_hot_key_is_named(context, skewed, report, kind):
     def per_row(t):
         time.sleep(len(t.read_all()) / 50_000)

@@ -365,6 +365,7 @@ def test_a_dead_worker_is_named_and_replaced(large, tmp_path):
 
 
 @pytest.mark.fresh_processes
+@pytest.mark.slow
 def test_any_locale_and_any_column_name(tmp_path):
     rows = pa.table({"ключ, или": [1, 2, 3], " x ": [1, 2, 3]})
     pq.write_table(rows, tmp_path / "данные.parquet")

@@ -42,6 +42,7 @@ def test_without_out_it_prints_a_table(folder):
     ]
 
 
+@pytest.mark.slow
 def test_with_out_it_prints_the_stages(folder):
     printed, _ = laminar(folder, "sql", QUERY, INPUT, "--workers=1", "--out=out", "--json")
     assert pq.read_table("out")["total"].to_pylist() == [100, 70, 12]
@@ -105,6 +106,7 @@ def test_progress_and_the_dashboard_show_each_stage():
     assert [figure.value for figure in shown.figures] == [1200, 2048, 1024]
 
 
+@pytest.mark.slow
 def test_parameters_are_json_or_text_and_need_no_input(folder):
     values = [
         "n=5",

@@ -75,6 +75,7 @@ def config(shared):
 
 @pytest.mark.parametrize("check", KV_CHECKS, ids=lambda check: check.__name__)
 @limited
+@pytest.mark.slow
 async def test_contract(check, config):
     @asynccontextmanager
     async def etcd_cluster(nodes):

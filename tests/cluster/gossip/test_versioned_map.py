@@ -128,6 +128,7 @@ class ReplicationMachine(RuleBasedStateMachine):
             assert dict(copy.items(self.now)) == dict(self.owner.items(self.now))
 
 
+@pytest.mark.slow
 def test_copies_hold_what_they_claim():
     run_state_machine_as_test(
         ReplicationMachine,

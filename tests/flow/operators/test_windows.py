@@ -100,6 +100,7 @@ def test_a_fold_sees_each_window_of_a_row():
 @pytest.mark.parametrize("hours", [1, 24])
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Asia/Kathmandu", "America/Santiago"])
 @pytest.mark.parametrize("start_s", [1_704_067_200, 2_366_841_600], ids=["2024", "2045"])
+@pytest.mark.slow
 def test_windows_follow_the_local_clock_through_daylight_saving_time(zone, hours, start_s):
     def local_start(second):
         local = at(second).astimezone(ZoneInfo(zone)).replace(minute=0, second=0)

@@ -54,6 +54,7 @@ def interrupt(job, folder):
     (folder / "end").touch()
 
 
+@pytest.mark.slow
 def test_sinks_that_share_a_folder_keep_each_others_pending_rows(tmp_path):
     sinks = [flow.parquet(tmp_path / "late", file_age_s=age) for age in (3600, 7200)]
     job = windows(tmp_path, [1, None], *sinks)

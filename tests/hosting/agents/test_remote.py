@@ -273,6 +273,7 @@ async def test_workers_of_another_version_are_refused():
 
 
 @limited
+@pytest.mark.slow
 async def test_agents_that_cannot_connect_fail_the_job_with_their_reason():
     program = f"from laminar.hosting.agents import agent\nagent.REACH_S = 0.1\n{PROGRAM}"
     reason = await _failure_of(ProcessCluster(1, program), advertise="no-such-host.invalid:0")

@@ -76,6 +76,7 @@ async def test_a_late_worker_gets_its_partitions(job, monkeypatch):
 
 
 @limited
+@pytest.mark.slow
 async def test_reclaimed_machines_do_not_count_against_a_shuffle(job, monkeypatch):
     """The signal goes to the agent of the first worker, and then to the second worker itself."""
     monkeypatch.setattr(scheduler, "LOSSES_MAX", 1)
@@ -98,6 +99,7 @@ async def test_reclaimed_machines_do_not_count_against_a_shuffle(job, monkeypatc
 
 @limited
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.slow
 async def test_only_crashes_count_against_a_shuffle_while_it_plans(job, number, monkeypatch):
     monkeypatch.setattr("laminar.repartition.coordinator.run.LOSSES_MAX", 1)
     write, victims = RemoteProcess.write, []

@@ -61,6 +61,7 @@ def test_files_become_visible_when_published(service, out):
     assert got == content
 
 
+@pytest.mark.slow
 def test_a_failed_run_leaves_nothing(service, out):
     with output(out) as new:
         written(new, NEW)

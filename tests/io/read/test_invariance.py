@@ -79,6 +79,7 @@ def read_as_flow(folder):
 
 @seeds(8, 300)
 @pytest.mark.parametrize("extension", ["csv", "jsonl"])
+@pytest.mark.slow
 def test_text_types_and_values_are_independent_of_order_and_block_size(
     tmp_path, monkeypatch, extension, seed
 ):

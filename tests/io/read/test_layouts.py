@@ -16,6 +16,7 @@ from tests.seeds import seeds
 
 
 @seeds(10, 400)
+@pytest.mark.slow
 def test_same_rows_as_duckdb(tmp_path, seed):
     folder = layouts.generate(tmp_path, seed, Random(seed))
     expected = layouts.duckdb_rows(folder)

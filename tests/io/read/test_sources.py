@@ -144,6 +144,7 @@ def test_a_missing_or_invalid_input_is_named_in_the_error(tree, given, message):
     assert "\n" not in str(refused.value)
 
 
+@pytest.mark.slow
 def test_unresponsive_storage_times_out(monkeypatch):
     # A store that has answered in an earlier test of this process would be retried for minutes.
     monkeypatch.setattr(retries, "_services", {})

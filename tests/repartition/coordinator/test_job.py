@@ -101,6 +101,7 @@ async def test_arrow_output_keeps_views_and_dictionaries(orders, write, multiset
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "arrow", "csv"])
+@pytest.mark.slow
 async def test_partition_folders_become_columns(write, multiset, tmp_path, suffix):
     for day in (1, 2):
         for country in ("us", "__HIVE_DEFAULT_PARTITION__"):

@@ -214,6 +214,7 @@ with laminar.connect(laminar.NodeConfig("b", seeds=(sys.argv[1],))) as node:
 """
 
 
+@pytest.mark.slow
 def test_a_killed_peer_fails_the_shuffle_and_leaves_no_spill_file(tmp_path):
     with member("a", reconnect_timeout_s=0.5) as a:
         command = [sys.executable, "-c", KILLED, a.local_addr, tmp_path]

@@ -58,6 +58,7 @@ def test_the_outputs_of_a_killed_owner_are_freed():
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.slow
 def test_an_output_lives_as_long_as_its_owner_in_any_order_of_events(seed, monkeypatch):
     monkeypatch.setattr(time, "time_ns", count(time.time_ns()).__next__)
     rng, grace_s = random.Random(seed), ShuffleConfig().reconnect_timeout_s

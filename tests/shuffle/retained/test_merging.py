@@ -80,6 +80,7 @@ def test_a_partition_has_its_rows_by_source_then_writing(nodes, monkeypatch, see
 
 @settings(max_examples=40)
 @given(schemas(), st.integers(0, 1000))
+@pytest.mark.slow
 def test_any_type_is_merged_unchanged(started, schema, seed):
     rng = random.Random(seed)
     batches = [batch_of(schema, 9, rng).slice(2) for _ in range(3)]
@@ -198,6 +199,7 @@ def test_a_damaged_source_is_lost_and_not_merged(nodes, monkeypatch):
 
 @pytest.mark.parametrize("hot", [False, True])
 @pytest.mark.parametrize("sources", [6, 24])
+@pytest.mark.slow
 def test_a_merge_reads_forwards_in_large_calls_within_its_memory(nodes, monkeypatch, sources, hot):
     """With 24 sources, it needs two passes."""
     run_bytes, a = 1 << 20, nodes[0]

@@ -92,6 +92,7 @@ def same_rows(found, expected):
 
 @settings(max_examples=60)
 @given(schemas(), st.integers(0, 1000), st.sampled_from([0, "1GiB"]))
+@pytest.mark.slow
 def test_any_type_arrives_unchanged(nodes, schema, seed, limit):
     a, b = nodes
     rng = random.Random(seed)
