@@ -110,7 +110,7 @@ def _explain_exhaustion(reason: str) -> str:
     """Restate a lack of disk space or memory in terms of Laminar's options; keep other reasons."""
     if "No space left on device" in reason:
         return "the temporary folder is full: set --spill-dir to a larger disk, or add workers"
-    if "Resources exhausted" not in reason and "Not enough memory" not in reason:
+    if "Resources exhausted" not in reason:
         return reason
     operator = _exhausted_operator(reason)
     if "join" not in operator and "aggregation" not in operator:

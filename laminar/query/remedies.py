@@ -65,13 +65,13 @@ _ERROR_REMEDIES: Final = {
     r"interval argument|Interval.* [*/] .*Invalid interval|\* Interval": (
         "write day + n for days, or (n || ' hours')::interval"
     ),
-    "keyword: DIV|DuckIntegerDivide|Operator DIV": "write /, which truncates integers",
+    "keyword: DIV|Operator DIV": "write /, which truncates integers",
     "table function '(read|parquet|delta|iceberg)_": "pass the files as an input",
     "Unsupported SQL type": (
         "use BOOLEAN, INT, BIGINT, DOUBLE, DECIMAL(p, s), VARCHAR, BYTEA, DATE, TIME, TIMESTAMP or "
         "INTERVAL"
     ),
-    "only support Literal|must be a string literal": "pass a constant as this argument",
+    "only support Literal": "pass a constant as this argument",
     "This feature is not implemented|Unsupported ast node": (
         "write it in another way, or as a Python function in udfs"
     ),

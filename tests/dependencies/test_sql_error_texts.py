@@ -214,7 +214,6 @@ REMEDIES = {
     "select * from read_csv('x')": "pass the files as an input",
     "select k::json from t": "use BOOLEAN",
     "select lag(k, v) over () from t": "pass a constant",
-    "select string_agg(s, s) from t": "must be a string literal; pass a constant",
     "select s is normalized from t": "Unsupported ast node.*IsNormalized; write it in another way",
 }
 
