@@ -225,6 +225,17 @@ def _spark_functions() -> list[Any]:
     return [library.udf(name) for name in SPARK_FUNCTIONS]
 
 
+def plan_metrics(plan: Any) -> tuple[int, int]:
+    """The spilled bytes and the nanoseconds in Parquet scans of all tasks of a loaded plan."""
+    spilled_bytes = 0
+    scan_ns = 0
+    for operator, metrics in plan.collect_metrics():
+        spilled_bytes += metrics.spilled_bytes or 0
+        if "file_type=parquet" in operator:
+            scan_ns += metrics.sum_by_name("time_elapsed_processing") or 0
+    return spilled_bytes, scan_ns
+
+
 def with_types(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """Cast between DataFusion's types and those of a shuffle; a batch may have no columns."""
     return conform(batch, schema) if len(schema) else batch

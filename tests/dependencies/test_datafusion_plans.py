@@ -7,13 +7,12 @@ import pytest
 
 import laminar
 from laminar.io.memory_budget import MIB
-from laminar.query.engine import Engine
+from laminar.query.engine import Engine, plan_metrics
 from laminar.query.memory import Memory
 from laminar.query.plan import operators
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.properties import check_window
 from laminar.query.script import Session
-from laminar.query.worker.tasks import plan_metrics
 
 
 @pytest.fixture

@@ -77,6 +77,19 @@ def test_a_sort_beyond_memory_spills_and_its_files_are_in_order(hot, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("memory_mib", "spills"), [(256, True), (4096, False)])
+def test_a_query_in_one_task_reports_the_spills_of_its_operators(memory_mib, spills, hot, tmp_path):
+    text = """with recursive once(n) as (select 1 union select n from once)
+        select count(*) as texts, sum(copies) as copies from (
+        select count(*) as copies from hot where id >= (select n - 1 from once) group by text)"""
+    options = {"workers": 1, "threads": 1, "memory_limit_bytes": memory_mib << 20}
+    summary = laminar.sql(text, hot, out=tmp_path / "out", **options)
+    assert any("one task" in note for note in summary.notes)
+    assert pq.read_table(tmp_path / "out").to_pylist() == [{"texts": 800_000, "copies": 800_000}]
+    assert (summary.bytes_spilled > 0) == spills
+
+
+@pytest.mark.slow
 def test_a_large_offset_spills(hot):
     text = "select id, text from hot order by text limit 1 offset 700000"
     assert laminar.sql(text, hot, **SMALL).read_all()["id"].to_pylist() == [700_000]

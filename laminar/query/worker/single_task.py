@@ -9,13 +9,16 @@ import pyarrow as pa
 
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
-from laminar.query.engine import Engine, with_types
+from laminar.query.engine import Engine, plan_metrics, with_types
 from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.job import QueryPlan
 
 
-def run_script(engine: Engine, plan: QueryPlan) -> Iterator[pa.RecordBatch]:
-    """Register the inputs, run the shared queries, and return the batches of the result."""
+def run_script(engine: Engine, plan: QueryPlan, spills: list[int]) -> Iterator[pa.RecordBatch]:
+    """Register the inputs, run the shared queries, and return the batches of the result.
+
+    The spilled bytes of each query are appended to ``spills`` after its last batch.
+    """
     # Parquet's statistics omit NaN, and there is no serialized plan to remove them from.
     engine.context.sql("set datafusion.execution.collect_statistics = false")
     for table in plan.tables.values():
@@ -27,9 +30,9 @@ def run_script(engine: Engine, plan: QueryPlan) -> Iterator[pa.RecordBatch]:
     for number in range(shared_count):
         frame = _data_frame(engine, plan, number)
         schema = engine.result_schema(frame)
-        batches = (with_types(batch, schema) for batch in _execute(frame))
+        batches = (with_types(batch, schema) for batch in _execute(frame, spills))
         register_shared(engine, number, schema, [batches])
-    return _execute(_data_frame(engine, plan, shared_count))
+    return _execute(_data_frame(engine, plan, shared_count), spills)
 
 
 def _register_table(engine: Engine, table: Table) -> None:
@@ -51,5 +54,8 @@ def _data_frame(engine: Engine, plan: QueryPlan, number: int) -> Any:
     return engine.context.create_dataframe_from_logical_plan(logical)
 
 
-def _execute(frame: Any) -> Iterator[pa.RecordBatch]:
-    return (batch.to_pyarrow() for batch in frame.execute_stream())
+def _execute(frame: Any, spills: list[int]) -> Iterator[pa.RecordBatch]:
+    for batch in frame.execute_stream():
+        yield batch.to_pyarrow()
+    spilled_bytes, _ = plan_metrics(frame.execution_plan())
+    spills.append(spilled_bytes)

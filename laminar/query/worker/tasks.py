@@ -15,7 +15,7 @@ from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Lock
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pyarrow as pa
 
@@ -24,7 +24,7 @@ from laminar.batch.worker.attempt import Attempt, Resources
 from laminar.batch.worker.calls import is_raised_by_user, raised_by_user
 from laminar.batch.worker.results import durable_output
 from laminar.errors import QueryError
-from laminar.query.engine import Engine, with_types
+from laminar.query.engine import Engine, plan_metrics, with_types
 from laminar.query.engine_errors import engine_errors
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory
@@ -108,7 +108,7 @@ class StageWork:
         """Yield the task's non-empty batches. At the end, add its spilled bytes to ``spills``."""
         with _name_task_in_user_errors(attempt), ExitStack() as cleanup, engine_errors(self.name):
             if self.whole is not None:
-                batches = self._execute_whole_query(attempt, self.whole, cleanup)
+                batches = self._execute_whole_query(attempt, self.whole, cleanup, spills)
             elif isinstance(attempt.plan.plan, Read):  # the stage only moves rows
                 fetches = _fetches(task.feeds)
                 batches = chain.from_iterable(fetch.batches(attempt) for fetch in fetches)
@@ -121,12 +121,12 @@ class StageWork:
                 yield with_types(batch, self.emission.schema)
 
     def _execute_whole_query(
-        self, attempt: Attempt, query: QueryPlan, cleanup: ExitStack
+        self, attempt: Attempt, query: QueryPlan, cleanup: ExitStack, spills: list[int]
     ) -> Iterator[pa.RecordBatch]:
         folder = Path(cleanup.enter_context(TemporaryDirectory(dir=attempt.worker.folder())))
         engine = Engine(folder, self.memory, self.memory.threads, self.batch_rows, query.session)
         engine.prepare_spilling()
-        return run_script(engine, query)
+        return run_script(engine, query, spills)
 
     def _execute_partition(
         self, attempt: Attempt, task: Task, partition: int, cleanup: ExitStack, spills: list[int]
@@ -164,17 +164,6 @@ class StageWork:
             spills.append(spilled_bytes - loaded.spilled_bytes)
             loaded.spilled_bytes = spilled_bytes
             loaded.scan_ns = scan_ns
-
-
-def plan_metrics(plan: Any) -> tuple[int, int]:
-    """The spilled bytes and the nanoseconds in Parquet scans of all tasks of a loaded plan."""
-    spilled_bytes = 0
-    scan_ns = 0
-    for operator, metrics in plan.collect_metrics():
-        spilled_bytes += metrics.spilled_bytes or 0
-        if "file_type=parquet" in operator:
-            scan_ns += metrics.sum_by_name("time_elapsed_processing") or 0
-    return spilled_bytes, scan_ns
 
 
 class _WorkerState:
