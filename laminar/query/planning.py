@@ -5,7 +5,8 @@
 3. Cut DataFusion's physical plan at its exchanges. If that is impossible, one task runs the query.
 4. Choose the number of partitions, and omit the shuffles of inputs that are already partitioned.
 
-Broadcasts and task sizes are chosen while the query runs, from measured sizes: see ``program``.
+Broadcasts and task sizes are chosen while the query runs, from the sizes of files and of finished
+stages: see ``program``.
 """
 
 from __future__ import annotations

@@ -52,7 +52,8 @@ class ReportedCall(Protocol):
     def partition(self) -> int | None: ...
 
     @property
-    def seconds(self) -> float: ...
+    def seconds(self) -> float:
+        """The call's computing time, which excludes reading its input and writing its output."""
 
 
 class CallPolicy:

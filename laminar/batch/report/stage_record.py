@@ -30,7 +30,11 @@ class KeySample(NamedTuple):
 
 
 class TaskResult(NamedTuple):
-    """The size of an attempt's output, and the bytes that the attempt spilled to disk."""
+    """The size of an attempt's output, and the spilled bytes that the attempt reported.
+
+    Attempts on one worker share their buffers. An attempt reports all that its job has spilled
+    there since the last report, so only the sum over many attempts is meaningful.
+    """
 
     rows: int
     size_bytes: int

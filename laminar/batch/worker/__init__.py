@@ -19,7 +19,7 @@ Statistics:
 Setting up the process:
 
 - ``allocators``: settings for jemalloc and mimalloc.
-- ``environment``: checks of the output and spill folders.
+- ``environment``: checks the output and spill folders when a job first uses them.
 - ``user_code``: the driver's modules and log levels.
 - ``without_pandas``: a faster start, without importing pandas.
 """

@@ -1,4 +1,4 @@
-"""Limits and folder checks, for the workers of tasks and of a shuffle alike."""
+"""Constants and folder checks that batch workers share with the workers of ``laminar shuffle``."""
 
 from __future__ import annotations
 

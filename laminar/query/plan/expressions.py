@@ -137,7 +137,11 @@ def as_column(expression: Expression) -> Column | None:
 
 
 def columns_in(expression: Expression) -> ColumnUse:
-    """Find the columns that ``expression`` refers to, at any depth."""
+    """Find the columns that ``expression`` refers to, at any depth.
+
+    Every function is assumed to be deterministic, so :func:`substitute_columns` must already have
+    replaced the calls of volatile functions and of the user's functions.
+    """
     parsed = Parsed.of(expression)
     if parsed.node is Node.COLUMN:
         reference = as_column(expression)
@@ -158,7 +162,7 @@ def columns_in(expression: Expression) -> ColumnUse:
 
 
 def is_constant(expression: Expression) -> bool:
-    """Whether ``expression`` is known to have the same value for every row."""
+    """Whether ``expression`` has the same value for every row; see :func:`columns_in`."""
     use = columns_in(expression)
     return use.determines_value and not use.names
 

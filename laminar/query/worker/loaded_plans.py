@@ -1,7 +1,7 @@
 """A worker's cache of deserialized plans, through which tasks share broadcast hash tables.
 
-Invariant: no partition of a loaded plan runs twice, since operators keep state. A plan is shared
-only by tasks that read the same rows as its broadcasts.
+Invariant: no partition of a loaded plan runs twice, since operators keep state. Tasks share a
+plan only if their broadcast inputs have the same digests, and thus the same rows.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ class LoadedPlan:
 
 
 class LoadedPlans:
-    """Plans whose broadcasts together fit in ``broadcast_bytes``. A single plan may exceed that."""
+    """Plans whose broadcasts together fit in ``bytes_max``. A single plan may exceed that."""
 
-    def __init__(self, broadcast_bytes: int) -> None:
-        self._bytes_max = broadcast_bytes
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
         self._plans: list[LoadedPlan] = []
         self._changed = Condition()
         self._numbers = count()

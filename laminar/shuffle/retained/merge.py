@@ -2,7 +2,7 @@
 
 This is an external merge of the sources' runs, which are sorted by partition. If memory does not
 allow reading all runs at once, earlier passes merge groups of runs into temporary outputs. The
-service copies remote sources to this node before the merge starts.
+service first copies each source that is remote, or of which only some partitions are selected.
 """
 
 from __future__ import annotations
@@ -89,7 +89,10 @@ class Merge:
     def steps(
         self, sources: Sequence[ShuffleOutput], copies: Mapping[ShuffleOutput, Output]
     ) -> Iterator[bool]:
-        """Merge ``sources``, and yield after each window of partitions.
+        """Merge ``sources`` in steps, each of which handles one window of partitions.
+
+        Each step yields ``True``, which makes ``offload.advance`` return to the event loop. There
+        the merge can be cancelled.
 
         A source in ``copies`` is read from its copy. Raises ``OutputLostError`` and ``SpillError``.
         """

@@ -4,10 +4,13 @@ A write can name another node, such as the job's driver, as the *owner* of its o
 frees the output when the owner dies, leaves or restarts.
 
 Invariant: once this node could know that an owner is gone, its outputs last at most one grace
-period. No output is freed while the process for which it was written stays a member.
+period and one interval between checks. No output is freed while the incarnation for which it was
+written stays a member.
 
 A task of a restarted owner can arrive before the membership reports the restart. An incarnation is
 the start time of a process, so an output that began after that time belongs to the new process.
+That comparison assumes synchronised clocks. Gossip can also raise the incarnation of a running
+process, by about a second, which affects only the outputs that began within that second.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The registry of the outputs that a node holds, by id, shuffle name and owner.
 
-The store is thread-safe. Writing and dropping an output may block on the disk.
+An output's *owner* is the node, such as a job's driver, whose exit frees the output. The store is
+thread-safe. Writing and dropping an output may block on the disk.
 
 Invariant: an output is readable only once it is finished, and then never changes. Ids are not
 reused, so no handle can name the rows of another task or of another incarnation.

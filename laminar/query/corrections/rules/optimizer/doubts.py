@@ -37,7 +37,7 @@ class Doubts(NamedTuple):
     """Columns that may pass for sorted, including all of ``constant``."""
     unique: frozenset[Column]
     """The keys of an aggregation, and row numbers."""
-    repeated: frozenset[Column]
+    unique_before_join: frozenset[Column]
     """The ``unique`` columns that a join may have repeated since. DataFusion takes groups by such
     a column and further keys for unique by that column alone."""
 
@@ -62,17 +62,17 @@ class DoubtAnalysis:
         constant = _inherit(rows, [doubts.constant for doubts in inputs])
         ordered = _inherit(rows, [doubts.sorted for doubts in inputs])
         unique = _inherit(rows, [doubts.unique for doubts in inputs])
-        repeated = _inherit(rows, [doubts.repeated for doubts in inputs])
+        unique_before_join = _inherit(rows, [doubts.unique_before_join for doubts in inputs])
 
         pinned = self._pinned_columns.intersection(rows.columns)
         constant = constant.union(_doubtful_constants(rows), pinned)
         ordered = ordered.union(constant, _doubtful_sort_keys(rows))
         if isinstance(rows, Aggregate):
             unique = frozenset(rows.keys)
-            repeated = frozenset()
+            unique_before_join = frozenset()
         elif isinstance(rows, Join) and rows.kind not in ("semi", "anti"):
-            repeated = unique
-        return Doubts(constant, ordered, unique | unique_row_numbers(rows), repeated)
+            unique_before_join = unique
+        return Doubts(constant, ordered, unique | unique_row_numbers(rows), unique_before_join)
 
 
 def unique_row_numbers(rows: Relation) -> set[Column]:

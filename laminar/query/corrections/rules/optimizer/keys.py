@@ -49,8 +49,9 @@ def hide_group_uniqueness(root: Relation, catalog: Catalog) -> Relation:
     """Put a join above an aggregation, which drops the physical constraint that groups are unique.
 
     DataFusion moves that constraint to the first columns of any projection. Once rows are sorted
-    by those columns, it omits a sort by further keys, so the fault takes two orders above the
-    aggregation. Here ``n`` passes for unique, and rows with equal ``n`` are not sorted by ``a``::
+    by those columns, it omits a sort by further keys. The fault therefore occurs only if at least
+    two sort orders follow the aggregation. Here DataFusion treats ``n`` as unique, and does not
+    sort rows with equal ``n`` by ``a``::
 
         before: SELECT n, a, rank() OVER (ORDER BY n)
                 FROM (SELECT count(*) AS n, a FROM t GROUP BY a) ORDER BY n, a DESC
@@ -120,7 +121,7 @@ class _KeyHider:
         if aggregate.columns in self._limited_outputs or _may_have_equal_set_keys(aggregate):
             doubtful = frozenset(aggregate.keys)
         elif len(aggregate.keys) > 1:
-            doubtful = doubts.constant | doubts.repeated
+            doubtful = doubts.constant | doubts.unique_before_join
         else:
             doubtful = doubts.constant
 

@@ -41,7 +41,8 @@ def truncate_integer_division(node: Expr, catalog: Catalog) -> Expr:
     if _is_true_decimal(dividend, catalog) or _is_true_decimal(divisor, catalog):
         return node
     catalog.faults.add(Fault.UNSIGNED)
-    if catalog.type_of(dividend) == pa.uint64() and divisor.key.isdecimal():
+    is_unsigned_literal = divisor.key.isdecimal()  # the SQL text has only digits
+    if catalog.type_of(dividend) == pa.uint64() and is_unsigned_literal:
         return node.with_args([dividend, ex.cast(divisor, "UInt64")])
     remainder = ex.infix("%", dividend, divisor)
     exact_multiple = ex.infix("-", dividend, remainder)
