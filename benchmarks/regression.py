@@ -12,10 +12,12 @@ from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from benchmarks import consensus, data, parquet, release, stream
 from benchmarks.batch import join, sql, sql_clusters
 from benchmarks.contest import Contest, Contestant, Sample, log, run_contest
+from benchmarks.fabric import join as task_join
 from benchmarks.process import PeerMissing, descendants, terminate_all
 from benchmarks.report import to_text
 from benchmarks.sender_receiver import sender_receiver
@@ -38,19 +40,13 @@ def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
         for rows in stream.STREAM_MIB:
             title = f"One connection, batches of {rows:,} rows"
             yield contest(title, "MiB/s", partial(_connection, settings, rows))
-    elif part == "files":
-        yield contest("File shuffle of lineitem", "seconds", partial(_files, settings))
-    elif part == "join":
-        yield replace(contest("Join at SF 10", "seconds", partial(_join, settings)), warm_ups=0)
-    elif part == "readme":
-        yield contest("The README's join at SF 1", "seconds", partial(_readme_join, settings))
-    elif part == "loss":
-        title = f"TPC-H query {LOSS_QUERY} at SF 10 loses one of eight workers"
-        yield replace(contest(title, "CPU seconds", partial(_loss, settings)), warm_ups=0)
-    elif part == "consensus":
-        yield contest("Replicated log", "writes/s", partial(consensus.writes_of, settings))
-    elif part == "tpch":
-        yield contest("TPC-H SF 1", "seconds", partial(_tpch, settings))
+    elif part == "workers":
+        for name, size in sql_clusters.LAYOUTS.items():
+            layout = partial(_layout, settings, size)
+            yield replace(contest(f"Five queries: {name}", "CPU seconds", layout), warm_ups=0)
+    elif part in SIMPLE_PARTS:
+        title, unit, contestant, warm_ups = SIMPLE_PARTS[part]
+        yield replace(contest(title, unit, partial(contestant, settings)), warm_ups=warm_ups)
     else:
         task = Task(part, QUERIES[part])
         with ExitStack() as stack:
@@ -95,6 +91,17 @@ def _readme_join(settings: Settings, code: Path) -> Contestant:
     )
 
 
+def _ray_join(settings: Settings, code: Path) -> Contestant:
+    # Ray's workers import from the driver's working directory first.
+    inside = ["env", "-C", str(code), *release.importing(code)]
+    return Contestant(OURS, partial(task_join.trials, settings, "Ray", ours=True, inside=inside))
+
+
+def _layout(settings: Settings, size: tuple[int, int, int], code: Path) -> Contestant:
+    trial = partial(sql_clusters.cluster_trial, settings, sql.OURS, size)
+    return Contestant.from_trial(OURS, partial(trial, fault="", inside=release.importing(code)))
+
+
 def _loss(settings: Settings, code: Path) -> Contestant:
     def trial() -> Sample:
         inside = release.importing(code)
@@ -112,6 +119,39 @@ def _tpch(settings: Settings, code: Path) -> Contestant:
     return Contestant.from_trial(OURS, trial)
 
 
+def _tpch_in_context(settings: Settings, code: Path) -> Contestant:
+    scale = parquet.scaled(settings, 10)
+    trial = partial(sql.tpch_trial, sql.OURS, scale, settings, release.importing(code))
+    return Contestant.from_trial(OURS, trial)
+
+
+class Part(NamedTuple):
+    """A part with one contest. ``contestant`` takes the folder that contains the package."""
+
+    title: str
+    unit: str
+    contestant: Callable[[Settings, Path], Contestant]
+    warm_ups: int = 1
+
+
+SIMPLE_PARTS = {
+    "files": Part("File shuffle of lineitem", "seconds", _files),
+    "join": Part("Join at SF 10", "seconds", _join, warm_ups=0),
+    "readme": Part("The README's join at SF 1", "seconds", _readme_join),
+    "ray": Part("Join in Ray tasks", "seconds", _ray_join),
+    "tpch": Part("TPC-H SF 1", "seconds", _tpch),
+    "tpch10": Part("TPC-H SF 10 in a context", "seconds", _tpch_in_context, warm_ups=0),
+    "loss": Part(
+        f"TPC-H query {LOSS_QUERY} at SF 10 loses one of eight workers",
+        "CPU seconds",
+        _loss,
+        warm_ups=0,
+    ),
+    "consensus": Part("Replicated log", "writes/s", consensus.writes_of),
+}
+PARTS = ("connection", "workers", *SIMPLE_PARTS, *QUERIES)
+
+
 def arguments() -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(
@@ -120,12 +160,7 @@ def arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("release", help="a commit or tag")
     parts = f"repeatable; default: {', '.join(DEFAULT_PARTS)}"
-    add(
-        "--only",
-        choices=("connection", "files", "join", "readme", "loss", "tpch", "consensus", *QUERIES),
-        action="append",
-        help=parts,
-    )
+    add("--only", choices=PARTS, action="append", help=parts)
     add("--repeats", type=int, default=3, help="trials per contestant (default 3)")
     add("--quick", action="store_true", help="smoke test on small inputs")
     add("--cache", type=Path, default=Path("build/bench-data"), help="generated inputs")

@@ -19,6 +19,8 @@ from laminar.io.memory_budget import FIXED_PART_BYTES
 NUMBERS = (3, 5, 9, 13, 18)
 DEFAULT_LAYOUT = "Laminar, 8 workers of 4 threads"
 SINGLE_THREADS = "Laminar, 32 workers of 1 thread"
+LAYOUTS = {DEFAULT_LAYOUT: (8, 4, 512), SINGLE_THREADS: (32, 1, 512)}
+"""The number of workers, the threads of each, and the MiB of each thread."""
 DATAFUSION = "DataFusion, 32 partitions"
 QUERY_TIMEOUT_SECONDS = 1800
 
@@ -43,11 +45,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
         return Contestant.from_trial(name, trial, ours=engine == sql.OURS)
 
     contest = partial(Contest, higher_is_better=False, warm_ups=0)
-    layouts = [
-        contestant(DEFAULT_LAYOUT, sql.OURS, (8, 4, 512)),
-        contestant(SINGLE_THREADS, sql.OURS, (32, 1, 512)),
-        contestant(DATAFUSION, "DataFusion", (32, 1, 0)),
-    ]
+    layouts = [contestant(name, sql.OURS, size) for name, size in LAYOUTS.items()]
+    layouts.append(contestant(DATAFUSION, "DataFusion", (32, 1, 0)))
     yield contest(
         title=f"{title}: layouts for 32 cores",
         unit="CPU seconds",

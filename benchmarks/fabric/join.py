@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 
@@ -40,10 +40,13 @@ PEERS = {
 def contests(settings: Settings) -> Iterator[Contest]:
     """One for each scheduler."""
     scale = scaled(settings, 1)
-    tables = {it: str(data.tpch(settings.cache, it, scale) / f"{it}.parquet") for it in COLUMNS}
     for scheduler, (peer, remark) in PEERS.items():
-        ours, start = f"Laminar in {scheduler} tasks", partial(_trials, settings, tables, scheduler)
-        group = [Contestant(it, partial(start, it == ours), it == ours) for it in (ours, peer)]
+        ours = f"Laminar in {scheduler} tasks"
+        start = partial(trials, settings, scheduler)
+        group = [
+            Contestant(ours, partial(start, ours=True), ours=True),
+            Contestant(peer, partial(start, ours=False)),
+        ]
         yield Contest(
             title=f"Join in {scheduler} tasks: orders and lineitem SF {scale:g}",
             unit="seconds",
@@ -55,9 +58,14 @@ def contests(settings: Settings) -> Iterator[Contest]:
 
 
 @contextmanager
-def _trials(
-    settings: Settings, tables: dict[str, str], scheduler: str, ours: bool
+def trials(
+    settings: Settings, scheduler: str, *, ours: bool, inside: Sequence[str] = ()
 ) -> Iterator[Trial]:
+    """Start a cluster, and yield one checked join; ``inside`` prefixes the driver's command."""
+    scale = scaled(settings, 1)
+    tables = {
+        name: str(data.tpch(settings.cache, name, scale) / f"{name}.parquet") for name in COLUMNS
+    }
     with duckdb.connect() as database:
         expected = list(map(list, database.execute(QUERY, tables).fetchall()))
 
@@ -68,8 +76,8 @@ def _trials(
             raise ChildError(f"the join returned {report['rows']}, expected {expected}")
         return Sample(report["seconds"])
 
-    job = {"tables": tables, "scratch": str(settings.scratch)}
-    child = Child("task_joins:serve", settings.logs, scheduler=scheduler, ours=ours, **job)
+    job = {"scheduler": scheduler, "ours": ours, "tables": tables, "scratch": str(settings.scratch)}
+    child = Child("task_joins:serve", settings.logs, inside=inside, **job)
     try:
         child.expect(TRIAL_TIMEOUT_SECONDS)
         yield trial
