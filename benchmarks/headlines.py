@@ -25,7 +25,7 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
         ("batch.sql", "SQL, the 22 queries of TPC-H SF 10, start-up excluded", _speed(tpch, 2)),
         (
             "streaming.long",
-            "Six Nexmark streams of ten seconds or more, start-up excluded",
+            "Six long Nexmark streams, start-up excluded",
             _speeds(sections["streaming.long"]),
         ),
         (

@@ -22,7 +22,7 @@ OURS, QUIX = "Laminar", "Quix Streams"
 BARE, PARSING = "consume loop, no decoding", "consume loop with orjson"
 SERVERS_VARIABLE = "KAFKA_SERVERS"
 MESSAGES, MESSAGES_QUICK = 10_000_000, 50_000
-"""Enough for ten seconds or more of each contestant."""
+"""Enough for about ten seconds of Laminar."""
 PARTITIONS = 2
 RATE = 1000
 WARM_UP_S, MEASURE_S = 1, 5

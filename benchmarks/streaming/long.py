@@ -1,4 +1,4 @@
-"""Nexmark on inputs that take ten seconds or more, so that fixed costs do not decide."""
+"""Nexmark on inputs that take about ten seconds, so that fixed costs do not decide."""
 
 from __future__ import annotations
 
