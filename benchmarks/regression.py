@@ -113,15 +113,9 @@ def _loss(settings: Settings, code: Path) -> Contestant:
     return Contestant.from_trial(OURS, trial)
 
 
-def _tpch(settings: Settings, code: Path) -> Contestant:
-    scale = parquet.scaled(settings, 1)
-    trial = partial(sql.tpch_trial, sql.SINGLE_CALLS, scale, settings, release.importing(code))
-    return Contestant.from_trial(OURS, trial)
-
-
-def _tpch_in_context(settings: Settings, code: Path) -> Contestant:
-    scale = parquet.scaled(settings, 10)
-    trial = partial(sql.tpch_trial, sql.OURS, scale, settings, release.importing(code))
+def _tpch(engine: str, full_scale: int, settings: Settings, code: Path) -> Contestant:
+    scale = parquet.scaled(settings, full_scale)
+    trial = partial(sql.tpch_trial, engine, scale, settings, release.importing(code))
     return Contestant.from_trial(OURS, trial)
 
 
@@ -139,8 +133,8 @@ SIMPLE_PARTS = {
     "join": Part("Join at SF 10", "seconds", _join, warm_ups=0),
     "readme": Part("The README's join at SF 1", "seconds", _readme_join),
     "ray": Part("Join in Ray tasks", "seconds", _ray_join),
-    "tpch": Part("TPC-H SF 1", "seconds", _tpch),
-    "tpch10": Part("TPC-H SF 10 in a context", "seconds", _tpch_in_context, warm_ups=0),
+    "tpch": Part("TPC-H SF 1", "seconds", partial(_tpch, sql.SINGLE_CALLS, 1)),
+    "tpch10": Part("TPC-H SF 10 in a context", "seconds", partial(_tpch, sql.OURS, 10), warm_ups=0),
     "loss": Part(
         f"TPC-H query {LOSS_QUERY} at SF 10 loses one of eight workers",
         "CPU seconds",
