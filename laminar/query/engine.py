@@ -82,6 +82,14 @@ def check_version() -> None:
         )
 
 
+def engine_partitions(cores: int) -> int:
+    """The number of partitions that an engine plans for.
+
+    With one partition, DataFusion plans no exchange, and a join must fit in memory.
+    """
+    return max(2, cores)
+
+
 class Engine:
     """A DataFusion session whose object store and spill files are in ``folder``."""
 
@@ -91,8 +99,7 @@ class Engine:
         from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
         from datafusion.object_store import LocalFileSystem
 
-        self.partitions = max(2, cores)
-        """With one partition, DataFusion plans no exchange, and a join must fit in memory."""
+        self.partitions = engine_partitions(cores)
         settings = SETTINGS | {
             "execution.target_partitions": str(self.partitions),
             "execution.batch_size": str(batch_rows),

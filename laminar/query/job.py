@@ -100,6 +100,8 @@ class QueryPlan:
     """The faults that the script corrects, or None if it is the user's text."""
     stored_partitions: int = 1
     """The partition count of the tables that need no shuffle; ``partitions`` is a multiple."""
+    sorts_per_thread: int = 1
+    """The sorts that are open at the same time in each thread, if ``root`` is None."""
 
     def inputs_of(self, stage: Stage) -> set[int]:
         """The numbers of the stages whose rows, Bloom filters or samples ``stage`` needs."""

@@ -34,6 +34,8 @@ class Memory:
 
     limit_bytes: int
     threads: int = 1
+    sorts_per_thread: int = 1
+    """The sorts that each thread has open at the same time, which divide its batch size."""
 
     @property
     def engine_bytes(self) -> int:
@@ -84,7 +86,7 @@ class Memory:
     @property
     def batch_bytes(self) -> int:
         """The size of the batches that operators pass on."""
-        return self.engine_bytes // 64 // self.threads
+        return self.engine_bytes // 64 // self.threads // self.sorts_per_thread
 
     def batch_rows(self, row_bytes: float) -> int:
         """DataFusion's batch size for rows of ``row_bytes`` each."""

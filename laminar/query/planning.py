@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import chain, count
@@ -36,7 +36,7 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.distribution.cutting import cut, spread
 from laminar.query.distribution.demands import Demand, map_scans
 from laminar.query.distribution.stages import StagePlanner
-from laminar.query.engine import SPARK_FUNCTIONS, Engine
+from laminar.query.engine import SPARK_FUNCTIONS, Engine, engine_partitions
 from laminar.query.engine_errors import engine_errors, reason_of
 from laminar.query.inputs.choosing import QueryInput, list_inputs, used_inputs, uses_clock
 from laminar.query.inputs.pruning import RowGroupPruner
@@ -53,6 +53,9 @@ PARTITIONS_MIN: Final = 16
 
 _TABLE_SCAN: Final = re.compile(r"file_groups=\{\d+ groups?: \[\[tables/")
 """Matches the scan of an input in DataFusion's display of a physical plan."""
+
+_FULL_SORT: Final = re.compile(r"^ *SortExec: expr=", re.MULTILINE)
+"""Matches a sort in that display, but not a top-k, whose line starts with ``SortExec: TopK``."""
 
 
 def plan_query(job: SqlJob, cache: InputCache, *, cautious: bool = False) -> QueryPlan:
@@ -145,12 +148,12 @@ def _plan_with_chosen_files(
         if not all(map(_have_same_columns, sampled_tables, tables)):
             continue  # the choice assumed the types of the samples
 
-        plan, engine = _plan_with_tables(job, tables, next(folders))
+        plan, engine = _plan_with_tables(job, tables, folders)
         if to_convert := _tables_to_convert(plan, engine.memory):
             for index, table in enumerate(tables):
                 if table.name in to_convert:
                     tables[index] = replace(table, is_plain=False)
-            plan, engine = _plan_with_tables(job, tables, next(folders))
+            plan, engine = _plan_with_tables(job, tables, folders)
 
         # The plan has a later value of now() than the choice had, so it may need further files.
         if uses_clock(job) and _choose_files(job, inputs, next(folders)):
@@ -229,8 +232,7 @@ def _tables_to_convert(plan: QueryPlan, memory: Memory) -> set[str]:
 def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine, Compiled]:
     """Compile the query in a new engine that has the job's functions and these tables."""
     folder.mkdir()
-    widest_row_bytes = max((table.plan.layout.row_bytes for table in tables), default=1)
-    batch_rows = job.memory.batch_rows(widest_row_bytes)
+    batch_rows = _batch_rows(job.memory, tables)
     # Any plan for several partitions will do: tasks are sized later, by their bytes.
     engine = Engine(folder, job.memory, cores=2, batch_rows=batch_rows, session=job.session)
     _register_functions(engine, job.functions)
@@ -245,6 +247,11 @@ def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine
             tables_by_name[name] = table
     statements = [*job.views, *split(job.text)]
     return engine, compile_query(engine, statements, tables_by_name, frozenset(job.function_names))
+
+
+def _batch_rows(memory: Memory, tables: Iterable[Table]) -> int:
+    widest_row_bytes = max((table.plan.layout.row_bytes for table in tables), default=1)
+    return memory.batch_rows(widest_row_bytes)
 
 
 def _register_functions(engine: Engine, functions: Sequence[Any]) -> None:
@@ -266,10 +273,10 @@ def _register_functions(engine: Engine, functions: Sequence[Any]) -> None:
 
 
 def _plan_with_tables(
-    job: SqlJob, tables: Sequence[Table], folder: Path
+    job: SqlJob, tables: Sequence[Table], folders: Iterator[Path]
 ) -> tuple[QueryPlan, Engine]:
     """Make a distributed plan if possible, and otherwise a plan for one task."""
-    engine, compiled = _compile(job, tables, folder)
+    engine, compiled = _compile(job, tables, next(folders))
     notes = []
     for table in tables:
         for note in table.plan.notes:
@@ -290,6 +297,8 @@ def _plan_with_tables(
         plan = _distribute(plan, engine, compiled, job.function_names)
     except NotDistributableError as error:
         notes.append(f"the query runs in one task, because it has {error}")
+        if sort_count := _count_full_sorts(compiled):
+            plan, engine, compiled = _replan_for_sorts(job, plan, sort_count, next(folders))
         if job.functions:  # functions can be serialized only as part of a plan
             plan = replace(plan, logical=_serialize_logical_plans(engine, compiled))
     if job.writes_files:
@@ -297,6 +306,35 @@ def _plan_with_tables(
         result_layout(job.spec, empty_batch(physical_schema(plan.schema, ())))
     partitions = job.partitions or _partition_count(plan, engine.memory, job.spec.cores)
     return replace(plan, partitions=partitions, notes=tuple(notes)), engine
+
+
+def _count_full_sorts(compiled: Compiled) -> int:
+    """The largest number of sorts in one of the script's plans, without top-k operators."""
+    return max(len(_FULL_SORT.findall(physical.display_indent())) for physical in compiled.plans)
+
+
+def _replan_for_sorts(
+    job: SqlJob, plan: QueryPlan, sort_count: int, folder: Path
+) -> tuple[QueryPlan, Engine, Compiled]:
+    """Change a plan for one task so that its sorts can spill. The result keeps its types.
+
+    A sorted batch of string views is charged for all buffers of its run, so the tables avoid views.
+    All sorts are open at the same time, in every partition, so the batches shrink accordingly.
+    """
+    tables = {number: replace(table, avoids_views=True) for number, table in plan.tables.items()}
+    engine, compiled = _compile(job, list(tables.values()), folder)
+    threads = job.memory.threads
+    open_sorts = sort_count * engine_partitions(threads)
+    memory = replace(job.memory, sorts_per_thread=open_sorts // threads)
+    plan = replace(
+        plan,
+        tables=tables,
+        batch_rows=_batch_rows(memory, tables.values()),
+        sorts_per_thread=memory.sorts_per_thread,
+        script=compiled.script,
+        faults=compiled.faults,
+    )
+    return plan, engine, compiled
 
 
 def _serialize_logical_plans(engine: Engine, compiled: Compiled) -> tuple[bytes, ...]:

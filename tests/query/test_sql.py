@@ -90,6 +90,38 @@ def test_a_query_in_one_task_reports_the_spills_of_its_operators(memory_mib, spi
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("memory_mib", "threads", "windows"), [(1024, 1, 1), (128, 1, 3), (256, 1, 3), (512, 2, 2)]
+)
+def test_the_sorts_of_a_query_in_one_task_spill(memory_mib, threads, windows, hot):
+    # Each window needs a sort of its own, and IGNORE NULLS prevents distribution.
+    moduli = [1, 7, 100][:windows]
+    lags = [f"lag(id) ignore nulls over (partition by id % {n} order by text)" for n in moduli]
+    text = f"select text, {', '.join(lags)} from hot order by text desc"
+    options = {"workers": 1, "threads": threads, "memory_limit_bytes": memory_mib << 20}
+    with laminar.sql(text, hot, **options) as reader:
+        texts, *previous_ids = reader.read_all().columns
+    ids = np.arange(800_000)[::-1]
+    assert texts == pa.chunked_array([pc.utf8_lpad(pa.array(ids).cast("string"), 110)])
+    for modulus, found in zip(moduli, previous_ids, strict=True):
+        assert found == pa.chunked_array([pa.array(ids - modulus, mask=ids < modulus)])
+
+
+@pytest.mark.slow
+def test_a_function_gets_its_declared_type_in_a_query_that_sorts_in_one_task(hot):
+    def trim(texts):
+        assert texts.type == pa.string()
+        return pc.utf8_trim_whitespace(texts)
+
+    function = datafusion.udf(trim, [pa.string()], pa.string(), "immutable", name="trimmed")
+    text = "select trimmed(lag(text) ignore nulls over (order by text)) from hot order by text"
+    options = {"workers": 1, "threads": 1, "memory_limit_bytes": 256 << 20}
+    with laminar.sql(text, hot, udfs=[function], **options) as reader:
+        [found] = reader.read_all().columns
+    assert found.to_pylist() == [None, *map(str, range(799_999))]
+
+
+@pytest.mark.slow
 def test_a_large_offset_spills(hot):
     text = "select id, text from hot order by text limit 1 offset 700000"
     assert laminar.sql(text, hot, **SMALL).read_all()["id"].to_pylist() == [700_000]

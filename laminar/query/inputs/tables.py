@@ -84,6 +84,8 @@ class Table:
     """Whether scans of the table have :data:`FILE_COLUMN` as their last column."""
     time_zone: str | None = None
     """The zone that replaces the zones of the table's timestamps."""
+    avoids_views: bool = False
+    """Whether scans give large strings where they would otherwise give string views."""
 
     _ranges: dict[tuple[str, str], list[Ranges]] = field(default_factory=dict)
     """A cache of the statistics of each row group, by file and column."""
@@ -132,11 +134,13 @@ class Table:
         """Return the schema that DataFusion sees. String views are faster to scan and compare."""
         if not self.is_plain or not engine.memory.has_room_for_views:
             return self.schema
+        # Either type lets an operator hold more than 2 GiB of text in one array.
+        text_type = pa.large_string() if self.avoids_views else pa.string_view()
         folder_columns = self._folder_columns()
         columns = []
         for column in self.schema:
             if pat.is_string(column.type) and column.name not in folder_columns:
-                columns.append(column.with_type(pa.string_view()))
+                columns.append(column.with_type(text_type))
             else:
                 columns.append(column)
         return pa.schema(columns)

@@ -15,7 +15,7 @@ from laminar.query.job import QueryPlan
 
 
 def run_script(engine: Engine, plan: QueryPlan, spills: list[int]) -> Iterator[pa.RecordBatch]:
-    """Register the inputs, run the shared queries, and return the batches of the result.
+    """Register the inputs, run the shared queries, and yield the batches of the result.
 
     The spilled bytes of each query are appended to ``spills`` after its last batch.
     """
@@ -32,7 +32,8 @@ def run_script(engine: Engine, plan: QueryPlan, spills: list[int]) -> Iterator[p
         schema = engine.result_schema(frame)
         batches = (with_types(batch, schema) for batch in _execute(frame, spills))
         register_shared(engine, number, schema, [batches])
-    return _execute(_data_frame(engine, plan, shared_count), spills)
+    # Yielding keeps the engine alive, and with it the idle sorts that leave room in the pool.
+    yield from _execute(_data_frame(engine, plan, shared_count), spills)
 
 
 def _register_table(engine: Engine, table: Table) -> None:

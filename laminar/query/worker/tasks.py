@@ -124,7 +124,8 @@ class StageWork:
         self, attempt: Attempt, query: QueryPlan, cleanup: ExitStack, spills: list[int]
     ) -> Iterator[pa.RecordBatch]:
         folder = Path(cleanup.enter_context(TemporaryDirectory(dir=attempt.worker.folder())))
-        engine = Engine(folder, self.memory, self.memory.threads, self.batch_rows, query.session)
+        memory = replace(self.memory, sorts_per_thread=query.sorts_per_thread)
+        engine = Engine(folder, memory, memory.threads, self.batch_rows, query.session)
         engine.prepare_spilling()
         return run_script(engine, query, spills)
 
