@@ -54,7 +54,8 @@ def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
             def job(code: Path) -> Contestant:
                 return stack.enter_context(Engines(settings, code)).contestant(OURS, task)
 
-            yield replace(contest(f"Long Nexmark: {part}", "M rows/s", job), warm_ups=0)
+            # Without a warm-up, the first contestant alone would read the input from disk.
+            yield contest(f"Long Nexmark: {part}", "M rows/s", job)
 
 
 def _contest(root: Path, title: str, unit: str, make: Callable[[Path], Contestant]) -> Contest:
