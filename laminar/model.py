@@ -24,7 +24,18 @@ CheckpointId = NewType("CheckpointId", int)
 Incarnation = NewType("Incarnation", int)
 """Identifies one run of a node. It increases on restart, even if the clock moved back."""
 
+PROCESS_MODULUS = 1_000_003
+"""A running process that raises its incarnation keeps the remainder of a division by this prime."""
+
 NODE_ID_LENGTH_MAX = 128
+
+
+def is_restart(earlier: int, later: int) -> bool:
+    """Return whether the incarnation ``later`` belongs to a newer process than ``earlier``.
+
+    One restart in a million is taken for a process that has raised its incarnation.
+    """
+    return later > earlier and (later - earlier) % PROCESS_MODULUS != 0
 
 
 def node_id(text: str) -> NodeId:

@@ -28,6 +28,7 @@ class _Default(IntEnum):
     """A default that can be told from an equal explicit setting."""
 
     WINDOW_BYTES = 8 * MIB
+    OWNER_GRACE_S = 300
 
     def __repr__(self) -> str:
         return str(self.value)
@@ -178,6 +179,10 @@ class ShuffleConfig:
     known address.
     """
 
+    owner_grace_s: float = _Default.OWNER_GRACE_S
+    """How long retained outputs are kept for an owner that is absent, but has not announced its
+    leave; ``inf`` for no limit. Unless you set it, it is at least twice ``reconnect_timeout_s``."""
+
     def __post_init__(self) -> None:
         if self.schema_change not in (None, "announce", "refuse"):
             raise ConfigError(
@@ -216,6 +221,13 @@ class ShuffleConfig:
         if self.network_memory_bytes is None and self.window_bytes is _Default.WINDOW_BYTES:
             return NETWORK_MEMORY_BYTES
         return self.network_memory_bytes
+
+    @property
+    def effective_owner_grace_s(self) -> float:
+        """``owner_grace_s``, whose default outlasts every outage that connections survive."""
+        if self.owner_grace_s is _Default.OWNER_GRACE_S:
+            return max(self.owner_grace_s, 2 * self.reconnect_timeout_s)
+        return self.owner_grace_s
 
     @property
     def validates_values(self) -> bool:

@@ -135,7 +135,8 @@ class DataPlane:
         which is one integer, one per row, or a function that returns either for each batch. With
         none of these there is a single partition.
         Each call makes a new output; ``name`` groups them for :meth:`drop_shuffle`. With the id of
-        a node as ``owner``, the output is freed when that node dies, leaves or restarts.
+        a node as ``owner``, the output is freed when that node leaves or restarts, or has been dead
+        for ``ShuffleConfig.owner_grace_s``.
 
         All outputs with the same ``memory_limit`` and ``spill_dir`` share that limit. Streams are
         read in a worker thread. A write that fails or is cancelled leaves nothing; it raises

@@ -395,7 +395,10 @@ class Node(DataPlane):
         descriptors = DescriptorForecast(self.id)
         async with self.watch_members() as members:
             async for member in members:
-                retained.member_changed(member.node, member.incarnation, gone=member.state.gone)
+                has_left = member.state is MemberState.LEFT
+                retained.member_changed(
+                    member.node, member.incarnation, gone=member.state.gone, has_left=has_left
+                )
                 descriptors.member_changed(member.node, gone=member.state.gone)
                 # The gossip does not list a guest that is gone, so it raises no alert.
                 if not (member.state.gone and self._agent) or member.node in self._agent.members():

@@ -136,7 +136,7 @@ class World:
             del self.services[victim]
             self.busy.discard(victim)
             for service in self.services.values() if plan.membership else ():
-                service.fetcher.member_changed(victim, 1, gone=True)
+                service.member_changed(victim, 1, gone=True)
             await anyio.sleep(plan.duration_s)
             if plan.failure == "restart":
                 self.busy.add(victim)

@@ -14,7 +14,7 @@ from laminar.cluster.gossip.duplicate_id import DuplicateIdDetector, Verdict
 from laminar.cluster.gossip.messages import Digest, Forgotten, Message
 from laminar.cluster.gossip.view import View
 from laminar.errors import NodeIdTakenError, ProtocolError
-from laminar.model import Incarnation, NodeId
+from laminar.model import PROCESS_MODULUS, Incarnation, NodeId
 
 RENEWAL_STEP_MAX: Final = 2**30
 """As incarnations are nanoseconds, about a second."""
@@ -81,10 +81,13 @@ class OwnIncarnation:
     def renew(self, rng: Random, claimed: int = 0) -> None:
         """Take an incarnation above all claimed ones.
 
-        The step is random, because an earlier run may have used the next higher value too.
+        The step is random, because an earlier run may have used the next higher value too. Peers
+        can tell the new incarnation from a restart: see :func:`~laminar.model.is_restart`.
         """
         highest = max(claimed, self._duplicates.claimed, self._own.incarnation)
-        self._view.renew(Incarnation(highest + rng.randint(1, RENEWAL_STEP_MAX)))
+        renewed = highest + rng.randint(1, RENEWAL_STEP_MAX - PROCESS_MODULUS)
+        renewed += (self._own.incarnation - renewed) % PROCESS_MODULUS
+        self._view.renew(Incarnation(renewed))
         self.renewals += 1
 
     def _is_plausible(self, reported: Digest | Forgotten, now: float) -> bool:

@@ -22,7 +22,7 @@ from laminar.errors import (
 )
 from laminar.model import Incarnation, NodeId
 from laminar.net.interfaces import source_host
-from laminar.net.link_failure import LinkEnds
+from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
 from laminar.net.stream import ByteStream, Network, receive_exactly
 from laminar.net.tls import certified
 from laminar.shuffle.outbound.session import OutboundSession, State
@@ -58,6 +58,7 @@ class Connector:
         """Why the last attempt failed, or the last connection ended."""
         self.failing = False
         """Whether the connector is dialling and its last attempt failed."""
+        self._last_symptom: Symptom | None = None
         self.timed_out: RemoteError | None = None
         """The latest error of :meth:`give_up`."""
         self.budget = DialBudget(config)
@@ -77,6 +78,11 @@ class Connector:
     def ends(self) -> LinkEnds:
         """The link of the latest attempt, for error messages."""
         return LinkEnds(self._local, self._session.peer, self.addr, "TCP", source_host(self.addr))
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the connector is dialling, and the peer's host refused the last attempt."""
+        return self.failing and self._last_symptom is Symptom.REFUSED
 
     def restart(self) -> None:
         """Cancel the current attempt and renew the budget, because the target is stale."""
@@ -148,6 +154,7 @@ class Connector:
         if not isinstance(error, LaminarError | TimeoutError) and why != self.last_error:
             _log.warning("cannot connect to %s", self._session.peer, exc_info=error)
         self.last_error = why
+        self._last_symptom = symptom_of(error) if resolved else None
         self.failing = not budget.accepted and isinstance(
             error, StreamError | ProtocolError | TimeoutError
         )

@@ -32,13 +32,14 @@ The modules::
     output      holder: the blocks of one output
     store       holder: all outputs, by id, shuffle name and owner
     merge       holder: merges several outputs into one
-    owners      holder: decides when the outputs of a dead owner are freed
+    owners      holder: decides when the outputs of an absent owner are freed
     server      holder: answers fetch requests
     response    holder: selects the blocks of a response and cuts them into frames
 
     parts       reader: splits a read into parts, and groups parts into requests
     read_plan   reader: tracks the parts of one read, and verifies their row counts
     fetcher     reader: sends requests, resends them, and detects lost holders
+    absent_holders  reader: decides when the outputs of an absent node count as lost
     reader      reader: ``ShuffleReader``, which decodes blocks into record batches
 
     messages    the wire format of requests and responses

@@ -25,6 +25,7 @@ from laminar.model import NodeId
 from laminar.net.descriptors import reserve_descriptors
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.network_memory import NetworkMemory
+from laminar.shuffle.retained.absent_holders import AbsentHolders
 from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.messages import (
@@ -44,9 +45,6 @@ from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
 from laminar.wire.frames import Body
 
 _log = logging.getLogger(__name__)
-
-DEAD_NODES_MAX: Final = 16384
-"""The number of dead or departed nodes that the fetcher remembers."""
 
 LOSS_CHECK_TIMEOUT_S: Final = 0.5
 """How long a read with a lost output waits to learn which of its other outputs are lost."""
@@ -167,9 +165,7 @@ class Fetcher:
         self._reads: WeakSet[Read] = WeakSet()
         """The active reads. The set is weak, so that an abandoned reader returns its budget."""
         self._holders: dict[NodeId, _Holder] = {}
-        self._members: set[NodeId] = set()
-        self._dead_incarnations: dict[NodeId, int] = {}
-        """The last incarnation of each node that has died or left, oldest entry first."""
+        self._absent_holders = AbsentHolders(sender.config.reconnect_timeout_s)
         self._closed = False
         sender.closed_by_peer[FETCH_CHANNEL] = self._mark_holder_lost
         sender._loss_callbacks[FETCH_CHANNEL] = self._on_requests_lost
@@ -260,7 +256,7 @@ class Fetcher:
             node = part.output.node
             if node == self._sender.local_id:
                 read.plan.resolve(part, self._store.select(part.request))
-            elif self._has_dead_holder(part.output):
+            elif self._absent_holders.is_lost(node, part.output._location.incarnation):
                 reason = f"{node} has died or left, or is no member of this cluster"
                 read.plan.resolve(part, Selection.of_lost_output(reason))
             else:
@@ -352,15 +348,16 @@ class Fetcher:
 
     def _check_holders(self, tick_s: float) -> None:
         config = self._sender.config
+        self._absent_holders.advance(tick_s)
         for peer, holder in list(self._holders.items()):
             silent_s = holder.silent_ticks * tick_s
             holder.silent_ticks += 1
             queued, consumed = self._sender.progress(peer, FETCH_CHANNEL)
             if all(request.read.failure for request in holder.pending.values()):
                 del self._holders[peer]
-            elif 3 * silent_s >= config.reconnect_timeout_s and self._is_unknown_node(peer):
-                # The membership does not report nodes that died before this node joined.
-                self.member_changed(peer, holder.latest_incarnation(), gone=True)
+            elif self._is_known_to_be_gone(peer, holder):
+                self._absent_holders.confirm_loss(peer, holder.latest_incarnation())
+                self._resend_all(peer)  # which marks the outputs as lost
             elif silent_s >= config.busy_timeout_s:
                 reason = f"{peer} has not answered within busy_timeout_s ({silent_s:g} s)"
                 self._mark_holder_lost(RemoteError(reason, peer=peer))
@@ -376,27 +373,20 @@ class Fetcher:
                     peer,
                 )
 
-    def member_changed(self, peer: NodeId, incarnation: int, *, gone: bool) -> None:
-        """Apply a membership change. A restart fails no read: the holder reports what it lacks."""
-        self._dead_incarnations.pop(peer, None)
-        if not gone:
-            self._members.add(peer)
-            return
-        self._members.discard(peer)
-        self._dead_incarnations[peer] = incarnation
-        if len(self._dead_incarnations) > DEAD_NODES_MAX:
-            oldest = next(iter(self._dead_incarnations))
-            del self._dead_incarnations[oldest]
-        self._resend_all(peer)  # which marks the outputs of the dead incarnation as lost
+    def member_changed(self, peer: NodeId, incarnation: int, *, gone: bool, has_left: bool) -> None:
+        """Apply a membership change."""
+        self._absent_holders.member_changed(peer, incarnation, gone=gone, has_left=has_left)
+        if has_left:
+            self._resend_all(peer)  # which marks the outputs of that incarnation as lost
 
-    def _is_unknown_node(self, peer: NodeId) -> bool:
-        """Return whether ``peer`` is missing from the membership, and is otherwise unreachable."""
-        is_reachable = peer in self._sender._addresses or self._sender.is_alive(peer)
-        has_membership = bool(self._members)
-        return has_membership and peer not in self._members and not is_reachable
-
-    def _has_dead_holder(self, output: ShuffleOutput) -> bool:
-        return output._location.incarnation <= self._dead_incarnations.get(output.node, -1)
+    def _is_known_to_be_gone(self, peer: NodeId, holder: _Holder) -> bool:
+        """Return whether ``peer`` is absent, and its time is up or its port is closed."""
+        if not self._absent_holders.is_absent(peer):
+            return False
+        link = self._sender._links.get(peer)
+        if link is not None and link.connector.is_refused:
+            return True
+        return self._absent_holders.is_lost(peer, holder.latest_incarnation())
 
     def _on_requests_lost(self, error: RemoteError, _consumed: int) -> None:
         peer = NodeId(error.peer)
@@ -404,8 +394,12 @@ class Fetcher:
         is_alive_with_new_session = link is not None and error is link.session.over
         if is_alive_with_new_session:
             self._resend_all(peer)
-        else:
-            self._mark_holder_lost(error)
+            return
+        has_timed_out = link is not None and error is link.connector.timed_out
+        if has_timed_out and peer in self._holders and self._absent_holders.is_absent(peer):
+            # Later reads need not wait again. The membership may never report this node.
+            self._absent_holders.confirm_loss(peer, self._holders[peer].latest_incarnation())
+        self._mark_holder_lost(error)
 
     def _mark_holder_lost(self, error: RemoteError) -> None:
         """Mark the outputs on ``error.peer`` as lost, in each read that waits for that peer."""

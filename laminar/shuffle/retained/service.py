@@ -52,6 +52,7 @@ CACHED_SCHEMAS_MAX: Final = 4
 a join alternates between schemas."""
 
 OWNER_CHECKS_PER_GRACE: Final = 4
+OWNER_CHECK_INTERVAL_S_MAX: Final = 5.0
 
 OWNER_RESTART_WAIT_S: Final = 1.0
 """After an owner has ended, how long to wait for a report that a new process has taken its id."""
@@ -74,7 +75,7 @@ class RetainedOutputs:
         sender._report_loss = receiver._report_loss
         self._trusted_node = sender.local_id if receiver.config.validates_values else None
         self._concatenators: deque[Concatenator] = deque(maxlen=CACHED_SCHEMAS_MAX)
-        self._grace_s = sender.config.reconnect_timeout_s
+        self._grace_s = sender.config.effective_owner_grace_s
         self._owners = Owners(sender.local_id, self._grace_s)
         # A separate limiter, because writers may hold all threads of the default limiter.
         self._drop_limiter = anyio.CapacityLimiter(1)
@@ -238,34 +239,49 @@ class RetainedOutputs:
             )
         return await in_thread(partial(_readable_handles, self.store.list_outputs(name)), None)
 
-    def member_changed(self, member: NodeId, incarnation: int, *, gone: bool) -> None:
-        """Apply a membership change to the reads, and to the outputs that ``member`` owns."""
-        self.fetcher.member_changed(member, incarnation, gone=gone)
-        has_ended = self._owners.member_changed(member, incarnation, gone=gone)
+    def member_changed(
+        self, member: NodeId, incarnation: int, *, gone: bool, has_left: bool = False
+    ) -> None:
+        """Apply a membership change to the reads, and to the outputs that ``member`` owns.
+
+        A member that is ``gone`` either ``has_left``, or is taken for dead.
+        """
+        self.fetcher.member_changed(member, incarnation, gone=gone, has_left=has_left)
+        has_ended = self._owners.member_changed(member, incarnation, gone=gone, has_left=has_left)
         if has_ended:
             outputs = self.store.owned_by(member)
             if outputs:
-                self._tasks.start_soon(self._free_orphans, member, outputs)
+                self._tasks.start_soon(self._free_orphans, member, outputs, has_left)
 
-    async def _free_orphans(self, owner: str, outputs: list[Output]) -> None:
+    async def _free_orphans(self, owner: str, outputs: list[Output], has_left: bool) -> None:
         """Free the ``outputs`` of an ended owner, unless they belong to its new process."""
         await anyio.sleep(OWNER_RESTART_WAIT_S)
         orphans = []
         for output in outputs:
             if not self._owners.is_running_since(owner, output.began_ns):
                 orphans.append(output)
-        _log.info("freeing %d outputs: %s has died, left or restarted", len(orphans), owner)
+        if not orphans:
+            return
+        if has_left:
+            _log.info("freeing %d outputs: their owner %s has left", len(orphans), owner)
+        else:
+            _log.warning("freeing %d outputs: their owner %s restarted", len(orphans), owner)
         await self._free(orphans)
 
     async def _expire_owners(self) -> None:
         """Free the outputs of owners that stay absent from the membership, until cancelled."""
         # Time is counted in ticks, so that a pause of this process does not use up the grace.
-        tick_s = self._grace_s / OWNER_CHECKS_PER_GRACE
+        tick_s = min(self._grace_s / OWNER_CHECKS_PER_GRACE, OWNER_CHECK_INTERVAL_S_MAX)
         while True:
             await anyio.sleep(tick_s)
             for owner in self._owners.expire(self.store.owners(), tick_s):
                 outputs = self.store.owned_by(owner)
-                _log.warning("freeing %d outputs: their owner %s is no member", len(outputs), owner)
+                _log.warning(
+                    "freeing %d outputs: their owner %s has been absent for owner_grace_s (%g s)",
+                    len(outputs),
+                    owner,
+                    self._grace_s,
+                )
                 self._tasks.start_soon(self._free, outputs)
 
     async def _free(self, outputs: list[Output]) -> None:

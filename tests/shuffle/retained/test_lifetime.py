@@ -5,8 +5,8 @@ import random
 import subprocess
 import sys
 import time
-from functools import partial
 from itertools import count
+from unittest.mock import patch
 
 import anyio
 import duckdb
@@ -14,6 +14,7 @@ import pytest
 
 import laminar
 from laminar.config import ShuffleConfig
+from laminar.model import PROCESS_MODULUS
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.server import BlockServer
@@ -45,8 +46,9 @@ def test_the_outputs_of_an_owner_that_leaves_are_freed_with_their_copies():
             b.read_shuffle(owned).read_all()
 
 
-def test_the_outputs_of_a_killed_owner_are_freed():
-    gossip, shuffle = laminar.GossipConfig(interval_s=0.1), ShuffleConfig(reconnect_timeout_s=1000)
+def test_the_outputs_of_a_killed_owner_are_freed_after_the_grace_with_a_warning(caplog):
+    gossip = laminar.GossipConfig(interval_s=0.1)
+    shuffle = ShuffleConfig(reconnect_timeout_s=1000, owner_grace_s=0.5)
     with laminar.connect(laminar.NodeConfig("a", gossip=gossip, shuffle=shuffle)) as node:
         command = [sys.executable, "-c", DRIVER, node.local_addr]
         with subprocess.Popen(command, stdin=subprocess.PIPE) as driver:
@@ -55,40 +57,97 @@ def test_the_outputs_of_a_killed_owner_are_freed():
             driver.kill()
         wait_for(lambda: node.statistics().retained.outputs == 0)
         assert node.statistics().retained.spilled_bytes == 0
+    [warning] = [record for record in caplog.records if "freeing" in record.message]
+    assert warning.levelname == "WARNING"
+    assert "driver has been absent for owner_grace_s (0.5 s)" in warning.message
+
+
+@pytest.mark.parametrize(
+    ("settings", "grace_s"),
+    [({}, 300), ({"reconnect_timeout_s": 400}, 800), ({"owner_grace_s": 2}, 2)],
+)
+def test_the_default_grace_is_five_minutes_and_outlasts_an_outage(settings, grace_s):
+    config = pickle.loads(pickle.dumps(ShuffleConfig(**settings)))
+    assert config.effective_owner_grace_s == grace_s
+
+
+GRACE_S = 300
+
+
+class OwnerHistory:
+    """The events in the life of an owner, and the outputs that its holder must have after each."""
+
+    EVENTS = ("write", "write", "die", "outage", "renew", "leave", "restart", "wait")
+
+    def __init__(self, node, rng):
+        self.node, self.rng = node, rng
+        self.expected, self.incarnation = [], time.time_ns()
+        self.report("alive")
+
+    def report(self, state):
+        self.state = state
+        gone, has_left = state != "alive", state == "left"
+        self.node.member_changed("driver", self.incarnation, gone=gone, has_left=has_left)
+
+    async def write(self):
+        self.expected.append(await self.node.write("s", table(1), WriteOptions(owner="driver")))
+
+    async def die(self):
+        self.report("dead")
+
+    async def outage(self):
+        if self.state == "alive":
+            self.report("dead")
+            await anyio.sleep(GRACE_S - 1)
+        self.report("alive")
+
+    async def renew(self):
+        self.incarnation += PROCESS_MODULUS * self.rng.randint(1, 1000)
+        self.report("alive")
+
+    async def leave(self):
+        self.report("left")
+        self.expected = []
+
+    async def restart(self):
+        # The tasks of the new process, and the end of the old one, may be known first.
+        started, self.expected = time.time_ns() + 10**11, []
+        with patch.object(time, "time_ns", count(started).__next__):
+            for _ in range(self.rng.randrange(3)):
+                await self.write()
+        if self.state == "alive" and self.rng.random() < 0.5:
+            self.report(self.rng.choice(["dead", "left"]))
+            await anyio.sleep(0.5)
+        self.incarnation = started
+        self.report("alive")
+
+    async def wait(self):
+        await anyio.sleep(GRACE_S + 15)
+        if self.state != "alive":
+            self.expected = []
 
 
 @pytest.mark.parametrize("seed", range(20))
-@pytest.mark.slow
 def test_an_output_lives_as_long_as_its_owner_in_any_order_of_events(seed, monkeypatch):
-    monkeypatch.setattr(time, "time_ns", count(time.time_ns()).__next__)
-    rng, grace_s = random.Random(seed), ShuffleConfig().reconnect_timeout_s
+    rng = random.Random(seed)
 
     async def scenario(simulation):
         host = simulation.network.host("a")
+        config = ShuffleConfig(keepalive_interval_s=100, keepalive_timeout_s=400)  # few ticks
         async with (
-            ShuffleReceiver("a", network=host) as receiver,
-            ShuffleSender("a", network=host) as sender,
+            ShuffleReceiver("a", network=host, config=config) as receiver,
+            ShuffleSender("a", network=host, config=config) as sender,
             RetainedOutputs(sender, receiver, rng) as node,
         ):
-            write = partial(node.write, "s", table(1), WriteOptions(owner="driver"))
-            expected, incarnation, is_member = [], 1, False
-            for event in rng.choices(["write", "alive", "gone", "restart", "wait"], k=25):
-                early = []
-                if event == "restart":  # its tasks, and the end of the old process, may come first
-                    ended, incarnation = incarnation, time.time_ns()
-                    early = [await write() for _ in range(rng.randrange(3))]
-                    if rng.random() < 0.5:
-                        node.member_changed("driver", ended, gone=True)
-                        await anyio.sleep(0.5)
-                ends = event in ("gone", "restart") if is_member else event == "wait"
-                if event == "write":
-                    expected.append(await write())
-                elif event != "wait":
-                    is_member = event != "gone"
-                    node.member_changed("driver", incarnation, gone=not is_member)
-                await anyio.sleep(1.3 * grace_s if event == "wait" else 1.1)
-                expected = early if ends else expected + early
-                assert await node.outputs(None) == expected
+            history = OwnerHistory(node, rng)
+            for _ in range(25):
+                # The clock hardly advances, so a renewal passes the time at which outputs began.
+                latest_ns = history.incarnation + 1000
+                monkeypatch.setattr(time, "time_ns", count(latest_ns).__next__)
+                event = "restart" if history.state == "left" else rng.choice(history.EVENTS)
+                await getattr(history, event)()
+                await anyio.sleep(1.1)
+                assert await node.outputs(None) == history.expected
 
     simulate(seed, scenario)
 
