@@ -265,6 +265,11 @@ class ReceiveWindow:
         """Whether any consumed frames have not been reported to the sender."""
         return self.consumed != self._reported
 
+    @property
+    def reported(self) -> int:
+        """The last consumed sequence number that was reported."""
+        return self._reported
+
     def report(self) -> int:
         """Return the last consumed sequence number, and mark it as reported."""
         self._reported = self.consumed

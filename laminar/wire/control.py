@@ -22,6 +22,7 @@ from laminar.wire.messages import Challenge, Close, EndSummary, Hello, Proof, Un
 
 CHANNEL_NAME_BYTES_MAX = 128
 CLOSE_REASON_LENGTH_MAX = 512
+FINGERPRINT_NAMES_MAX = 128
 REFUSED = "the channel was refused: "
 """Begins the reason of a STOP for a channel that never had a consumer. Part of the protocol."""
 U64_MAX = 2**64 - 1
@@ -58,7 +59,7 @@ _Short = Annotated[str, Meta(max_length=128)]
 class _Fingerprint(msgspec.Struct):
     """The body of a FINGERPRINT frame."""
 
-    values: Annotated[dict[_Short, _Short], Meta(max_length=128)]
+    values: Annotated[dict[_Short, _Short], Meta(max_length=FINGERPRINT_NAMES_MAX)]
 
 
 class _Welcome(msgspec.Struct):

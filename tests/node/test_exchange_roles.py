@@ -9,8 +9,22 @@ from math import inf
 import anyio
 import pytest
 
-from laminar import BroadcastPartitioner, Data, MemberState, Node, NodeConfig, SinglePartitioner
-from laminar.errors import ChannelClosedError, PeerRestartedError, PeerUnreachableError
+from laminar import (
+    BroadcastPartitioner,
+    Data,
+    HashPartitioner,
+    MemberState,
+    Node,
+    NodeConfig,
+    SinglePartitioner,
+)
+from laminar.errors import (
+    ChannelClosedError,
+    ConfigError,
+    PartitionerMismatchError,
+    PeerRestartedError,
+    PeerUnreachableError,
+)
 from laminar.testing.simulation import simulate
 from tests.node.test_virtual_time import KEYED, Hosts
 from tests.wiring import numbered, rows_of
@@ -189,3 +203,79 @@ async def test_a_second_run_of_a_producer_fails_an_open_consumer(node, has_itera
     async with node("consumer") as consumer, node("other"):
         with pytest.raises(PeerRestartedError, match="the rows of another run"):
             await run_consumer()
+
+
+# -- nodes that disagree --------------------------------------------------------------------------
+
+TO_OTHER = SinglePartitioner("other")
+BOTH = "producer", "consumer"
+
+
+@pytest.mark.parametrize(
+    ("partitioner", "inputs", "iterates", "message"),
+    [
+        (TO_OTHER, BOTH, True, "which only sends"),
+        (TO_OTHER, BOTH, False, "which only sends"),
+        (SinglePartitioner("producer"), None, False, "which only sends"),
+        (TO_CONSUMER, [], True, "not among the inputs"),
+    ],
+)
+@simulated
+async def test_rows_without_a_consumer_fail_their_receiver(
+    node, partitioner, inputs, iterates, message
+):
+    async with node("consumer") as consumer, node("other"):
+        async with node("producer") as producer:
+            await produce(producer)
+        exchange = consumer.exchange("rows", partitioner, inputs=inputs)
+        with pytest.raises(ConfigError, match=f"peer producer sends on 'rows' .*{message}"):
+            await (rows_in(exchange) if iterates else exchange.aclose())
+        await exchange.aclose()
+
+
+@simulated
+async def test_the_error_names_the_difference_between_keyed_partitioners(node):
+    async with node("consumer") as consumer:
+        async with node("producer") as producer:
+            await produce(producer, HashPartitioner([0], ["consumer"]), BOTH)
+        exchange = consumer.exchange("rows", HashPartitioner([0], ["producer"]), inputs=BOTH)
+        with pytest.raises(PartitionerMismatchError, match="differ in nodes"):
+            await exchange.aclose()
+
+
+@simulated
+async def test_local_rows_of_a_node_that_is_not_its_own_input_fail_it(node):
+    async with node("consumer") as consumer:
+        with pytest.raises(ConfigError, match="peer consumer sends on 'rows'"):
+            await produce(consumer, inputs=[])
+
+
+@simulated
+async def test_rows_in_flight_to_a_node_that_only_sends_fail_their_sender(node):
+    async with node("other"), node("consumer") as consumer, node("producer") as producer:
+        async with consumer.exchange("rows", TO_OTHER, inputs=BOTH) as closing:
+            await closing.end()
+            async with producer.exchange("rows", TO_CONSUMER, inputs=BOTH) as exchange:
+                await producer.sender.flush()
+                await exchange.send(numbered(0, 1))
+                await exchange.end()
+                await closing.aclose()
+        with pytest.raises(ChannelClosedError, match="has this node among its inputs"):
+            await producer.sender.flush()
+
+
+@pytest.mark.parametrize("rows", [0, 1])
+@simulated
+async def test_a_destination_that_ends_without_this_input_is_an_error_only_with_rows(node, rows):
+    to_both = BroadcastPartitioner(BOTH)
+    async with node("consumer") as consumer, node("producer") as producer:
+        async with producer.exchange("rows", to_both, inputs=["producer"]) as exchange:
+            await exchange.end()
+            assert await rows_in(exchange) == []
+        await producer.sender.flush()
+        async with consumer.exchange("rows", to_both) as exchange:
+            await exchange.send(numbered(0, rows))
+            await exchange.end()
+            assert await rows_in(exchange) == ROWS[:rows]
+        with pytest.raises(ChannelClosedError) if rows else nullcontext():
+            await consumer.sender.flush()

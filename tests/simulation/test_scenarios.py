@@ -6,12 +6,14 @@ import pytest
 
 from laminar.shuffle.exchange.completeness import Completeness
 from laminar.shuffle.exchange.exchange import Exchange
+from laminar.shuffle.exchange.input import ExchangeInput
 from laminar.shuffle.exchange.input_monitor import InputMonitor
+from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.budget import ReceiveBudget
 from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.retained.fetcher import Fetcher
-from tests.simulation import budgets, fetches, restarts, roles
+from tests.simulation import budgets, disagreements, fetches, restarts, roles
 from tests.simulation.ledger import Violation
 from tests.simulation.test_planted_bugs import plant
 
@@ -28,6 +30,12 @@ def test_roles(seed):
     roles.run_seed(seed)
 
 
+@pytest.mark.parametrize("seed", [*range(12), 27, 58, 63, 96, 123, 152])
+def test_disagreements(seed):
+    """Release 0.5.0 loses rows in seeds 7 and 11, and in those from 27 on."""
+    disagreements.run_seed(seed)
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_budgets(seed):
     budgets.run_seed(seed)
@@ -42,7 +50,13 @@ def test_fetches(seed):
 @pytest.mark.nightly
 @pytest.mark.parametrize(
     "run",
-    [partial(restarts.run_seed, stride=99), roles.run_seed, budgets.run_seed, fetches.run_seed],
+    [
+        partial(restarts.run_seed, stride=99),
+        roles.run_seed,
+        disagreements.run_seed,
+        budgets.run_seed,
+        fetches.run_seed,
+    ],
 )
 def test_a_seed_is_deterministic(run):
     assert run(1).digest == run(1).digest
@@ -67,7 +81,7 @@ BUGS = {
     ),
     "a node that only sends drops its ended output": (
         roles.run_seed,
-        (Exchange._close, "self._is_destination and not", "not"),
+        (Exchange._close, "self._roles.is_destination and not", "not"),
         {"reporting", "delivery"},
     ),
     "a silent input is not probed": (
@@ -79,6 +93,16 @@ BUGS = {
         roles.run_seed,
         (Exchange._close, "if reports_losses", "if False"),
         {"delivery", "incarnation"},
+    ),
+    "the rows of a stranger are dropped at the end": (
+        disagreements.run_seed,
+        (ExchangeInput.check_strangers, "if self._stranger_reported:", "if True:"),
+        {"loss"},
+    ),
+    "a sender trusts every destination that has ended": (
+        disagreements.run_seed,
+        (Roles.observe, "self._one_way_peers.add(peer)", "pass"),
+        {"loss"},
     ),
     "the reserve serves inputs behind a barrier": (
         budgets.run_seed,
@@ -141,7 +165,7 @@ def test_a_bug_can_still_be_planted(monkeypatch, name):
 @pytest.mark.parametrize(("run", "patch", "invariants"), BUGS.values(), ids=BUGS)
 def test_a_planted_bug_is_found(monkeypatch, run, patch, invariants):
     plant(monkeypatch, *patch)
-    seeds = range(200 if run is roles.run_seed else 40)
+    seeds = range({roles.run_seed: 200, disagreements.run_seed: 1000}.get(run, 40))
     with pytest.raises(Violation) as caught:
         list(map(run, seeds))
     assert caught.value.invariant in invariants

@@ -33,6 +33,7 @@ from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.exchange.outbound_losses import OutboundLosses
 from laminar.shuffle.exchange.output import ExchangeOutput
 from laminar.shuffle.exchange.overtaking import overtake
+from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.items import Item
 from laminar.shuffle.inbound.session import EXCHANGE_CLOSED
 from laminar.shuffle.network_memory import UNLIMITED
@@ -64,7 +65,8 @@ class Exchange:
 
     Send in one task and iterate in another: windows are bounded, so a node that does not consume
     blocks its senders. If the partitioners or key types of two inputs differ, the exchange fails
-    with :class:`~laminar.errors.PartitionerMismatchError`.
+    with :class:`~laminar.errors.PartitionerMismatchError`. Rows for a node that does not receive
+    from their sender are never dropped in silence: see :meth:`aclose`.
     """
 
     def __init__(
@@ -83,35 +85,31 @@ class Exchange:
         """The name and epoch combined, as used in messages and statistics."""
         self.closed = False
         local = sender.local_id
-        sources = partitioner.nodes if inputs is None else inputs
-        self._aligner: BarrierAligner[Item] = BarrierAligner(sources, channel)
-        sends = local in self._aligner.inputs
-        self._is_destination = local in partitioner.nodes
-        self._other_senders: frozenset[NodeId] = frozenset()
-        """For a node that only sends: the listed inputs, none of which sends to it."""
-        if sends and not self._is_destination:
-            self._other_senders = frozenset(self._aligner.inputs)
-            self._aligner = BarrierAligner((), channel)
+        self._roles = roles = Roles(local, partitioner, inputs)
+        self._aligner: BarrierAligner[Item] = BarrierAligner(roles.inputs, channel)
         self._sender = sender
         self._receiver = receiver
         remote = self._aligner.inputs - {sender.local_id}
         self._inbox = receiver.open_exchange(name, epoch, remote)
-        self._inbox.aligner = self._aligner
+        self._inbox.aligner, self._inbox.roles = self._aligner, roles
         sender.closed_by_peer[channel] = self._closed_by_peer
         sender._loss_callbacks[channel] = self._on_loss
         sender._report_loss = receiver._report_loss
         sender._reverse_loss_callbacks[channel] = self._on_reverse_loss
         self._losses = OutboundLosses(sender.config.keepalive_interval_s)
         self._partitioner = partitioner
-        self._agreement = Agreement(name, local, partitioner, sends=sends)
+        self._agreement = Agreement(name, local, partitioner, sends=roles.is_input)
         self._local = LocalLane(local, self._inbox, sender.config)
-        self._output = ExchangeOutput(channel, sender, self._local, partitioner, self._agreement)
+        self._output = ExchangeOutput(
+            channel, sender, self._local, partitioner, self._agreement, roles
+        )
         self._stall = AlignmentStall(self._aligner, channel, local, sender.config.stall_warning_s)
         self._completeness = Completeness(channel, local, sender._first_incarnation)
         self._input = ExchangeInput(
             channel,
             self._inbox,
             self._aligner,
+            self._roles,
             self._completeness,
             self._losses,
             self._check_fingerprint,
@@ -130,7 +128,7 @@ class Exchange:
         try:
             await self._output.open({})  # notifies nodes in an earlier epoch immediately
         except BaseException:
-            await self.aclose()  # __aexit__ will not run
+            self._close(None, reports_losses=True)  # __aexit__ will not run
             raise
         return self
 
@@ -141,6 +139,8 @@ class Exchange:
         traceback: TracebackType | None,
     ) -> None:
         try:
+            if exc_type is None:
+                self._check_strangers()
             if exc_type is None and not self.closed and self._aligner.done:
                 self._check_reruns()
         finally:
@@ -150,14 +150,19 @@ class Exchange:
         """Close this epoch of the exchange without waiting for other nodes. Idempotent.
 
         If all inputs have ended, or this node is not among ``partitioner.nodes``, its ended output
-        is still delivered. If a node that sends nothing back loses or refuses that output, the
-        sender's next flush or its exit raises the error.
+        is still delivered. If a node that does not wait for that output loses or refuses it, the
+        sender's next flush or its exit raises the error. If rows have arrived from a node that this
+        one does not receive from, this call raises :class:`~laminar.errors.ConfigError` or
+        :class:`~laminar.errors.PartitionerMismatchError`, unless iteration already has.
 
         Otherwise the exchange is aborted: in-flight data to and from this node is dropped, and
         unfinished peers get :class:`~laminar.errors.ChannelClosedError`. Pending local calls raise
         :class:`~laminar.errors.ClosedError`.
         """
-        self._close(None, reports_losses=True)
+        try:
+            self._check_strangers()
+        finally:
+            self._close(None, reports_losses=True)
 
     def fail(self, error: BaseException) -> None:
         """Close the exchange because of ``error``; does nothing if it is closed.
@@ -179,11 +184,9 @@ class Exchange:
             del self._sender._loss_callbacks[self.channel]
             del self._sender._reverse_loss_callbacks[self.channel]
             self._monitor.close()
-            drop = failure is not None or (self._is_destination and not self._aligner.done)
-            one_way = set(self._partitioner.nodes) - self._completeness.waived
-            one_way -= self._completeness.ended.keys()
-            if self._is_destination:
-                one_way -= self._aligner.inputs
+            drop = failure is not None or (self._roles.is_destination and not self._aligner.done)
+            one_way = self._roles.unconfirmed(self._completeness.ended, self._output.with_rows)
+            one_way -= self._completeness.waived
             self._output.close(failure, drop=drop, one_way=one_way if reports_losses else ())
             self._receiver.close_exchange(self.channel, self._output.reason)
             self._aligner.discard()
@@ -222,6 +225,11 @@ class Exchange:
         )
         if error is not None:
             raise copy(error)  # the next send raises it too
+
+    def _check_strangers(self) -> None:
+        """Raise for rows that have no consumer here, unless the caller has stopped early."""
+        if not self.closed and (self._aligner.done or not self._roles.is_destination):
+            self._input.check_strangers()
 
     def _check_reruns(self) -> None:
         """Raise if an input that waits for nothing from here has restarted and sends again."""
@@ -362,7 +370,7 @@ class Exchange:
         self._completeness.waived.add(node)
         self._monitor.ignore(node)
         self._losses.readmit(node, self._sender.progress(node, self.channel)[0])
-        if self._sends_nothing_here(node):
+        if self._roles.sends_nothing_here(node):
             return
         self._aligner.readmit(node)
         self._receiver.expect(self.channel, node, incarnation)
@@ -380,7 +388,7 @@ class Exchange:
         self._output.dismiss(node)
         self._completeness.waived.add(node)
         self._monitor.ignore(node)
-        if self._sends_nothing_here(node):
+        if self._roles.sends_nothing_here(node):
             return
         events, refused = self._aligner.dismiss(node, anyio.current_time())
         self._input.events += events
@@ -388,10 +396,6 @@ class Exchange:
             self._input.refuse(item)
         self._inbox.expected.pop(node, None)
         self._inbox.wake()
-
-    def _sends_nothing_here(self, node: NodeId) -> bool:
-        takes_part = node in self._partitioner.nodes or node in self._other_senders
-        return takes_part and node not in self._aligner.inputs
 
     def _check_remote(self, peer: str) -> NodeId:
         node = node_id(peer)
@@ -441,6 +445,8 @@ class Exchange:
             if self._losses.deadline < inf:
                 self._check_losses(inf if self._aligner.done else anyio.current_time())
             if self._aligner.done:
+                self._inbox.has_read = True
+                self._input.check_strangers()
                 nodes, lost = self._partitioner.nodes, self._output.has_lost_rows
                 self._completeness.check_destinations(nodes, lost, self._input_incarnation)
                 self._check_reruns()

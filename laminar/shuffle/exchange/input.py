@@ -13,6 +13,7 @@ from laminar.arrow.known_schema import SchemaWatch
 from laminar.errors import (
     ConfigError,
     PeerLostError,
+    ProtocolError,
     RemoteError,
 )
 from laminar.model import NodeId
@@ -20,8 +21,9 @@ from laminar.partition.fingerprint import Fingerprint
 from laminar.shuffle.aligner import Aligned, BarrierAligner
 from laminar.shuffle.exchange.completeness import Completeness
 from laminar.shuffle.exchange.outbound_losses import OutboundLosses
+from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.inbox import Inbox
-from laminar.shuffle.inbound.items import Item, label, origin_of
+from laminar.shuffle.inbound.items import Gone, Item, label, origin_of
 from laminar.wire.messages import (
     Close,
     Data,
@@ -38,6 +40,7 @@ class ExchangeInput:
         channel: str,
         inbox: Inbox,
         aligner: BarrierAligner[Item],
+        roles: Roles,
         completeness: Completeness,
         losses: OutboundLosses,
         check_fingerprint: Callable[[NodeId, Fingerprint], None],
@@ -45,12 +48,12 @@ class ExchangeInput:
         announces: bool,
     ) -> None:
         self.channel = channel
-        self._inbox, self._aligner = inbox, aligner
+        self._inbox, self._aligner, self._roles = inbox, aligner, roles
         self._completeness, self._losses = completeness, losses
         self._check_fingerprint = check_fingerprint
         self.events: deque[Aligned] = deque()
         """Events that the aligner has emitted and that are not yet delivered."""
-        self._unknown_peer_logged = False
+        self._stranger_reported = False
         self._announces = announces
         self._schemas: dict[NodeId, SchemaWatch] = defaultdict(
             partial(SchemaWatch, channel, "announce")
@@ -87,12 +90,42 @@ class ExchangeInput:
         if self._aligner.put(about.peer, item, about.size, last=about.last):
             return
         sent = self.refuse(item)
-        if sent and about.peer not in self._aligner.inputs and not self._unknown_peer_logged:
-            self._unknown_peer_logged = True
-            raise ConfigError(
-                f"peer {about.peer} sends on {self.channel!r} but is not among the inputs: use "
-                "the same nodes on every node of the exchange, or list it in `inputs`"
+        if sent and about.peer not in self._aligner.inputs and not self._stranger_reported:
+            raise self._stranger_error(about.peer)
+
+    def check_strangers(self) -> None:
+        """Raise, once, if rows are queued from a node that this one does not receive from."""
+        if self._stranger_reported:
+            return
+        for item in self._inbox.take_refused():
+            peer, origin = label(item).peer, origin_of(item)
+            if self._has_rows(item) and peer not in self._completeness.waived:
+                if origin and origin.fingerprint:
+                    self._check_fingerprint(peer, origin.fingerprint)  # names the difference
+                raise self._stranger_error(peer)
+
+    def _has_rows(self, item: Item) -> bool:
+        """Consume ``item``, and return whether it has rows, or stands for any."""
+        if isinstance(item, Gone):
+            return False
+        try:
+            _, message = self._inbox.open(item) or (None, None)
+        except ProtocolError:
+            return True
+        return isinstance(message, Data) and message.batch.num_rows > 0
+
+    def _stranger_error(self, peer: NodeId) -> ConfigError:
+        self._stranger_reported = True
+        if peer in self._roles.listed:
+            return ConfigError(
+                f"peer {peer} sends on {self.channel!r} to this node, which only sends because it "
+                "is not among the nodes of its own partitioner: use the same nodes on every node "
+                "of the exchange, or list only the other senders in its `inputs` and iterate"
             )
+        return ConfigError(
+            f"peer {peer} sends on {self.channel!r} but is not among the inputs: use "
+            "the same nodes on every node of the exchange, or list it in `inputs`"
+        )
 
     def refuse(self, item: Item) -> bool:
         """Consume and discard ``item``; return whether it was a channel message."""
@@ -117,6 +150,7 @@ class ExchangeInput:
                     peer=peer,
                 )
             if origin and type(message) is End:
+                self._roles.observe(peer, origin.fingerprint or {})
                 self._completeness.check_end(origin)
         except RemoteError:
             self._completeness.reported.add(peer)

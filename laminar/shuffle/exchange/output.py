@@ -25,6 +25,7 @@ from laminar.net.descriptors import reserve_descriptors
 from laminar.partition.fingerprint import Agreement
 from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.exchange.loopback import LocalLane
+from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.fan_out import collect, raise_failures
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStream
 from laminar.shuffle.outbound.unsent_parts import Parts, UnsentParts
@@ -47,6 +48,7 @@ class ExchangeOutput:
         local: LocalLane,
         partitioner: Partitioner,
         agreement: Agreement,
+        roles: Roles,
     ) -> None:
         self.channel = channel
         self.closed = False
@@ -60,7 +62,7 @@ class ExchangeOutput:
         self._local = local
         self._partitioner = partitioner
         self._nodes = partitioner.nodes
-        self._agreement = agreement
+        self._agreement, self._roles = agreement, roles
         self._schemas = SchemaWatch(channel, sender.config.schema_change)
         self._carried = KnownSchema(pa.schema([]))
         """The last schema that was found to survive the wire."""
@@ -72,6 +74,7 @@ class ExchangeOutput:
         """Nodes to which the channel is not yet open, in a fixed order."""
         self._without_schema = set(self._nodes)
         """Nodes that were sent no batch yet."""
+        self._without_rows = set(self._nodes)
         self._ended: set[NodeId] = set()
         """Nodes for which the end is queued."""
 
@@ -111,6 +114,11 @@ class ExchangeOutput:
         """The failure as reported to peers; empty without one."""
         text = "" if self.failure is None else f"{type(self.failure).__name__}: {self.failure}"
         return text.encode(errors="backslashreplace").decode()  # paths may hold surrogates
+
+    @property
+    def with_rows(self) -> set[NodeId]:
+        """The nodes that were sent any rows."""
+        return set(self._nodes) - self._without_rows
 
     def _release(self) -> None:
         for node in self._nodes:
@@ -160,9 +168,11 @@ class ExchangeOutput:
         messages = self._messages(batch.schema, parts)
         if self._agreement.learn(batch):
             for node in self._nodes:
-                self._sender._set_fingerprint(node, self.channel, self._agreement.own)
+                self._describe_to(node)
         if self._without_schema:
             self._without_schema.difference_update(node for node, _ in parts)
+        if self._without_rows:
+            self._without_rows.difference_update(node for node, part in parts if part.num_rows)
         unsent.advance(parts)
         remaining = [to for to in messages if to[0] not in unsent.failures]
         unsent.failures |= await self._send_all(remaining)
@@ -300,7 +310,11 @@ class ExchangeOutput:
         await self._sender.open_channel(node, self.channel)
         if (channel := self._sender._channel(node, self.channel)) is not None:
             channel.bound = self.bound
-        self._sender._set_fingerprint(node, self.channel, self._agreement.own)
+        self._describe_to(node)
+
+    def _describe_to(self, node: NodeId) -> None:
+        fingerprint = self._roles.fingerprint_for(node, self._agreement.own)
+        self._sender._set_fingerprint(node, self.channel, fingerprint)
 
     def _open_again(self, node: NodeId) -> None:
         """Reopen the channel before the next send, for the next incarnation of ``node``."""

@@ -155,6 +155,14 @@ class InboundChannel:
             self.window.consume_all()
         self.session.schedule_credit(self)
 
+    def resume_position(self) -> tuple[int, int]:
+        """The last received and consumed frames, for a WELCOME.
+
+        Refused frames do not count as consumed: the sender would take that for their delivery.
+        """
+        is_refused = self.closed.startswith(control.REFUSED)
+        return self.window.received, self.window.reported if is_refused else self.window.report()
+
     @property
     def frames(self) -> int:
         """Number of frames received."""

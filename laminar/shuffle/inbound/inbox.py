@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Self
 
@@ -15,6 +15,7 @@ from laminar.errors import ChannelClosedError, ClosedError, ProtocolError, Remot
 from laminar.model import NodeId
 from laminar.shuffle.aligner import BarrierAligner
 from laminar.shuffle.exchange.loopback import LocalLane
+from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.budget import ReceiveBudget
 from laminar.shuffle.inbound.channel import InboundChannel, compressed_body
 from laminar.shuffle.inbound.items import (
@@ -53,6 +54,10 @@ class Inbox:
     def __init__(self, closed: str = "", budget: ReceiveBudget | None = None) -> None:
         self.aligner: BarrierAligner[Item] | None = None
         """Holds the items that an exchange has fetched."""
+        self.roles: Roles | None = None
+        """Those of the exchange that consumes this inbox."""
+        self.has_read = False
+        """Whether the consumer has taken a frame, waited for one, or reached the end."""
         self._budget = budget
         self._queue: deque[Queued] = deque()
         self._arrival: anyio.Event | None = None
@@ -177,6 +182,18 @@ class Inbox:
         """Whether the consumer would take the next frame of ``peer`` now."""
         return self.aligner is None or not self.aligner.holds_back(peer)
 
+    def refuses(self, peer: NodeId) -> bool:
+        """Whether the frames of ``peer`` have no consumer here."""
+        return self.roles is not None and self.roles.refuses(peer, has_read=self.has_read)
+
+    def take_refused(self) -> Iterator[Item]:
+        """Dequeue the items of the peers that it :meth:`refuses`, one at a time."""
+        has_read = self.has_read
+        for item in [item for item in self._queue if self.refuses(label(item).peer)]:
+            del self._queue[next(at for at, queued in enumerate(self._queue) if queued is item)]
+            yield item
+            self.has_read = has_read  # opening a refused item does not make a consumer
+
     def _items(self) -> list[Item]:
         return [*self._queue, *(self.aligner.queued() if self.aligner else ())]
 
@@ -277,6 +294,7 @@ class Inbox:
         """
         if self._closed:
             raise ClosedError(self._closed)
+        self.has_read = True
         self._report_all()
         self._arrival = arrival = self._arrival or anyio.Event()
         await arrival.wait()
@@ -309,7 +327,7 @@ class Inbox:
         if type(message) is SchemaChanged:
             self._queue.appendleft(item)
         if channel is not self._last_touched:
-            self._last_touched = channel
+            self._last_touched, self.has_read = channel, True
             self._touched[channel] = None
         if not self._queue:
             self._report_all()

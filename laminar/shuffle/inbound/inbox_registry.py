@@ -18,6 +18,7 @@ from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import origin_of
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.wire.channel_name import INTERNAL_CHANNELS, channel_of, split_epoch
+from laminar.wire.control import REFUSED
 from laminar.wire.messages import Close
 
 
@@ -112,7 +113,8 @@ class Inboxes:
         inbox.clear()
         for session in sessions:
             if channel in session.channels:
-                session.channels[channel].close(self._epochs.over(channel))
+                prefix = REFUSED if inbox.refuses(session.peer) else ""
+                session.channels[channel].close(prefix + self._epochs.over(channel))
 
     def notify_closed(self, peer: NodeId, channel: str, error: RemoteError) -> None:
         """Notify a consumer that expects ``peer`` that it will send nothing on ``channel``."""

@@ -132,10 +132,7 @@ class InboundSession:
             window_bytes=self.config.window_bytes,
             control_frames=self.config.control_frames_max,
             since=self.since,
-            channels={
-                name: (channel.window.received, channel.window.report())
-                for name, channel in self.channels.items()
-            },
+            channels={name: channel.resume_position() for name, channel in self.channels.items()},
             exclusive_bytes=self._budget.exclusive_bytes * (version >= VERSION_GRANTS),
         )
         return encode_frame(Kind.WELCOME, control.encode_welcome(welcome, version))

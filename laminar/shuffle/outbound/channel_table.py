@@ -173,6 +173,7 @@ class ChannelTable:
                 self._note_over(channel.name, reason)
                 self.losses.add(channel.name, error)
         elif channel.handed_over and reason.startswith(REFUSED):
+            reason += "; if that is unexpected, check that it has this node among its inputs"
             self.losses.add_released(channel.name, self._closed_error(channel.name, reason))
         return True
 
