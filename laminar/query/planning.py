@@ -27,7 +27,7 @@ from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.sizing import PARTITIONS_MAX
-from laminar.errors import ColumnTypeError, ConfigError, InputError, QueryError
+from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, QueryError
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
@@ -38,7 +38,13 @@ from laminar.query.distribution.demands import Demand, map_scans
 from laminar.query.distribution.stages import StagePlanner
 from laminar.query.engine import SPARK_FUNCTIONS, Engine, engine_partitions
 from laminar.query.engine_errors import engine_errors, reason_of
-from laminar.query.inputs.choosing import QueryInput, list_inputs, used_inputs, uses_clock
+from laminar.query.inputs.choosing import (
+    QueryInput,
+    list_inputs,
+    use_stand_ins,
+    used_inputs,
+    uses_clock,
+)
 from laminar.query.inputs.pruning import RowGroupPruner
 from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan, SqlJob
@@ -128,13 +134,26 @@ def _plan_with_fallback(
     except (ConfigError, InputError, QueryError) as first_error:
         if isinstance(first_error, ColumnTypeError) or _all_files_are_chosen(inputs):
             raise
-        _choose_all_files(inputs)  # the other files may have the missing column or type
+        error: LaminarError = first_error
+
+    # The files that the query needs may have other columns or types than the samples.
+    for _ in use_stand_ins(inputs):
+        chosen_before = [query_input.has_chosen for query_input in inputs]
         try:
             return _plan_with_chosen_files(job, inputs, folders)
-        except ColumnTypeError as type_error:
-            raise type_error from None
-        except (ConfigError, InputError, QueryError):
-            raise first_error from None
+        except (ConfigError, InputError, QueryError) as later_error:
+            if chosen_before != [query_input.has_chosen for query_input in inputs]:
+                error = later_error  # it is about the files that are needed, and not a sample
+    if isinstance(error, ColumnTypeError):
+        raise error
+
+    _choose_all_files(inputs)  # the other files may have the missing column or type
+    try:
+        return _plan_with_chosen_files(job, inputs, folders)
+    except ColumnTypeError as type_error:
+        raise type_error from None
+    except (ConfigError, InputError, QueryError):
+        raise error from None
 
 
 def _plan_with_chosen_files(

@@ -36,6 +36,8 @@ from laminar.batch.request.spec import JobSpec
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError
 from laminar.io import memory_budget
 from laminar.io.commit.tables import open_table
+from laminar.io.nested import is_text
+from laminar.io.read.dirty_columns import without_dirty_columns
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
@@ -220,11 +222,16 @@ class InputPlanner:
         matching_groups = matching(groups_in(candidates), matching_indices)
         candidates = self.selection.ungrouped(candidates, matching_groups)
         chosen = matching(_without_groups(candidates), matching_indices)
+        pruned = without_files(candidates, chosen)
         try:
-            return plan_files(chosen, pruned=without_files(candidates, chosen))
+            return plan_files(chosen, pruned=pruned)
         except ColumnTypeError:
             raise
         except (ConfigError, InputError):
+            for stand_in in () if chosen else self.selection.stand_ins():
+                self.selection.stand_in = stand_in
+                with suppress(ConfigError, InputError):
+                    return plan_files(chosen, pruned=pruned)
             if len(chosen) < len(candidates):  # a pruned file may have the missing column or type
                 with suppress(ConfigError, InputError):
                     return plan_files(candidates, pruned=())
@@ -280,14 +287,21 @@ class InputPlanner:
     ) -> ResolvedInput:
         """Find the schema that the input would have if no file were skipped.
 
-        A filter should not change the types of columns, so the skipped files are sampled too. If
-        their types cannot be used, the schema is that of the ``chosen`` files, and a note says so.
+        A filter should not narrow the types of columns, so the skipped files are sampled too. Where
+        their types cannot be used, or are text, those of the ``chosen`` files apply, with a note.
         """
         request = self._request
         skipped = without_files(self.selection.sources, chosen)
-        resolve = partial(resolve_schema, existing_output=self._existing_output, skipped=skipped)
         if all(file.schema is not None for file in skipped):  # their table declares the types
-            return resolve(request, facts)
+            return resolve_schema(request, facts, self._existing_output, skipped)
+
+        stand_in = self.selection.stand_in
+        read = {file.name for file in chosen or ([stand_in] if stand_in else [])}
+        texts = self._earlier_texts()
+
+        def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
+            facts, notes = without_dirty_columns(facts, read, texts)
+            return resolve_schema(request, facts, self._existing_output, skipped).with_notes(*notes)
 
         try:
             facts_with_skipped, notes = self.selection.with_skipped(facts, chosen)
@@ -301,6 +315,14 @@ class InputPlanner:
                 return resolved._replace(packed_schema=request.schema).with_notes(*notes)
             note = "the types are those of the resumed run, although skipped files have others"
         return resolve(request, facts).with_notes(note)
+
+    def _earlier_texts(self) -> list[str]:
+        """The columns that are text in the output that the job adds to, or in the resumed run."""
+        fields = list(self._existing_output.schema or ())
+        if self._request.schema:
+            fields += unpack_schema(self._request.schema)
+        texts = [field.name for field in fields if is_text(field.type)]
+        return [*texts, *self._existing_output.texts]
 
 
 def _files_that_may_match(resolved: ResolvedInput, files: Sequence[SourceFile]) -> list[SourceFile]:

@@ -1,13 +1,13 @@
 """Opens only those files of an input that may have wanted rows.
 
 Invariant: a file is skipped only if its folders or its table's log rule out all of its rows.
-Skipped files still count for the types of columns, as far as a bounded sample reaches; a note says
-when it may not reach far enough.
+Skipped files can still widen the type of a column, as far as a bounded sample reaches; a note says
+when it may not reach far enough. They never make a column text; see :mod:`.dirty_columns`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
@@ -23,8 +23,10 @@ from laminar.io.read.file_facts import FileFacts, Unit
 from laminar.io.read.footers import SAMPLE_BYTES
 from laminar.io.read.inspection import inspect_all
 from laminar.io.read.sources import SourceFile, local_path
+from laminar.io.read.text.csv_types import best
 from laminar.io.read.text.records import EmptyFileError
 from laminar.io.read.where.bounds import Known
+from laminar.storage.cloud.request_threads import all_results
 
 SAMPLES_MAX: Final = 8
 """The most extra files that are opened to find the type of a column that has only nulls."""
@@ -53,6 +55,8 @@ class Selection:
         self.sources = sources
         self._inspect, self._options, self._report = inspect, options, options.bad_rows
         self._known: dict[object, FileFacts] = {}
+        self.stand_in: SourceFile | None = None
+        """The file that gives the columns while none is chosen; see :meth:`stand_ins`."""
 
     def ungrouped(
         self, files: Sequence[SourceFile], wanted: Sequence[SourceFile]
@@ -78,12 +82,28 @@ class Selection:
         if facts:
             spread = others[:: -(-len(others) // SAMPLES_MAX)]
             return facts + [fact for source in spread if (fact := self._sample(source))]
+        if self.stand_in and (sample := self._sample(self.stand_in)):
+            return [sample]
         others.sort(
             key=lambda source: -sum(str(value) in likely for _, value in source.partition_values)
         )
         if sample := next(filter(None, map(self._sample, others)), None):
             return [sample]
         return inspect_all(others[:1], self._inspected, self._report, write=False)
+
+    def stand_ins(self) -> Iterator[SourceFile]:
+        """One file for each set of columns and types, to retry a job that does not fit the others.
+
+        The last file comes first, and alone, because it usually has the newest columns.
+        """
+        files = [file for file in reversed(self.sources) if file.schema is None]
+        seen = set()
+        for some in (files[:1], _spread(files[1:], TEXT_FILES_MAX)):
+            for fact in filter(None, all_results(self._sample, some)):
+                columns = fact.schema.remove_metadata(), tuple(map(best, fact.fitting))
+                if columns not in seen:
+                    seen.add(columns)
+                    yield fact.source
 
     def with_skipped(
         self, facts: Sequence[FileFacts], chosen: Sequence[SourceFile]

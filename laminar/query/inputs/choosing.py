@@ -2,15 +2,16 @@
 
 A query cannot be planned without the columns of its inputs, so it is first planned with one sample
 of each input. That plan shows the conditions on every scan, which select the files to open. With
-``WHERE day = '2026-01-01'``, for example, only the files of that partition are chosen.
+``WHERE day = '2026-01-01'``, for example, only the files of that partition are chosen. If the query
+does not fit the columns of a sample, other files stand in for it.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import replace
-from itertools import compress
+from itertools import compress, islice, product
 from typing import Final
 
 from laminar.batch.planner.input_cache import InputCache
@@ -26,6 +27,9 @@ from laminar.query.engine import Engine
 from laminar.query.inputs.pruning import Pruning, prune
 from laminar.query.inputs.tables import Table
 from laminar.query.job import SqlJob
+
+COMBINATIONS_MAX: Final = 32
+"""The most attempts to plan a query with other stand-ins."""
 
 # A search in the SQL text can only show what a query lacks: a match may be a name or a literal.
 _CLOCK: Final = re.compile(r"\b(now|today|current_\w+|localtime\w*)\b")
@@ -72,11 +76,18 @@ class QueryInput:
         """Whether all files are chosen."""
         return len(self._chosen_names) == len(self.files)
 
+    @property
+    def has_chosen(self) -> bool:
+        """Whether any file is chosen."""
+        return bool(self._chosen_names)
+
     def table(self) -> Table:
         """Return the table of the chosen files. Raises the errors of a batch job's planner."""
         if self._table is not None:
             return self._table
-        selection = True if self.is_whole else frozenset(self._chosen_names)
+        selection: Hashable = True if self.is_whole else frozenset(self._chosen_names)
+        if (stand_in := self._planner.selection.stand_in) and not self.is_whole:
+            selection = (selection, stand_in.name)
         key = (self.name, frozenset(self._output_texts), selection)
         with naming_input(self.name):
             table = self._cache.get(key, self._spec, self.files, self._cautious, self._inspect)
@@ -84,6 +95,18 @@ class QueryInput:
             table = replace(table, is_plain=False, has_file_column=True)
         self._table = replace(table, time_zone=self._job.session.time_zone)
         return self._table
+
+    def stand_ins(self) -> Iterator[SourceFile | None]:
+        """Yield files with different columns or types, or one None if a table declares them."""
+        files = self._planner.selection.stand_ins()
+        yield next(files, None)
+        yield from files
+
+    def use_stand_in(self, file: SourceFile | None) -> None:
+        """Take the columns from ``file``, one of :meth:`stand_ins`, until files are chosen."""
+        if file is not None:
+            self._planner.selection.stand_in = file
+            self._table = None
 
     def choose_all(self) -> None:
         """Choose every file of the input."""
@@ -150,6 +173,25 @@ def used_inputs(
     for name, listing in listed.items():
         if name.lower() in text:
             yield QueryInput(job, name, listing, cache, stored, cautious=cautious)
+
+
+def use_stand_ins(inputs: Sequence[QueryInput]) -> Iterator[None]:
+    """Yield for each combination of stand-ins that is put to use, while inputs have no files."""
+    waiting = [query_input for query_input in inputs if not query_input.has_chosen]
+    sources = [query_input.stand_ins() for query_input in waiting]
+    first = [next(files) for files in sources]
+
+    def combinations() -> Iterator[Sequence[SourceFile | None]]:
+        yield first  # before any further file is opened
+        choices = [[file, *others] for file, others in zip(first, sources, strict=True)]
+        yield from islice(product(*choices), 1, COMBINATIONS_MAX)
+
+    for files in combinations() if any(first) else ():
+        for query_input, file in zip(waiting, files, strict=True):
+            query_input.use_stand_in(file)
+        yield
+        if any(query_input.has_chosen for query_input in waiting):
+            return
 
 
 def uses_clock(job: SqlJob) -> bool:
