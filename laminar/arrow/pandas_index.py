@@ -6,10 +6,14 @@ for evenly spaced integers. The columns of a frame must not depend on its values
 
 from __future__ import annotations
 
+import logging
 import sys
+from functools import lru_cache
 from typing import Any
 
 import pyarrow as pa
+
+_log = logging.getLogger(__name__)
 
 
 def _is_pandas(value: object, class_name: str) -> bool:
@@ -36,16 +40,29 @@ def with_named_index(data: Any) -> Any:
 
 
 def without_undeclared_index(data: Any, declared: pa.Schema | None) -> Any:
-    """Drop the ``RangeIndex`` of a frame if the caller's schema has no place for it.
+    """Pandas' own export of ``data``, if the caller's schema has just its columns; else ``data``.
 
-    A schema that pyarrow has derived from the frame mentions a named index only in its metadata.
-    That caller expects the index, so it stays, and the missing column is reported.
+    That export, like ``Schema.from_pandas``, omits a ``RangeIndex`` and any index of a Series. A
+    note says that the named index is dropped.
     """
-    if declared is None or not _is_pandas(data, "DataFrame"):
+    is_frame = _is_pandas(data, "DataFrame")
+    if declared is None or not (is_frame or _is_pandas(data, "Series")):
         return data
-    if not _is_pandas(data.index, "RangeIndex") or len(declared) != len(data.columns):
+    names = [name for name in data.index.names if name is not None]
+    if not names or (is_frame and len(declared) >= len(data.columns) + data.index.nlevels):
         return data
-    indexes = (declared.pandas_metadata or {}).get("index_columns", ())
-    if any(isinstance(index, dict) and index["name"] is not None for index in indexes):
+    exported = pa.RecordBatchReader.from_stream(data)
+    if len(exported.schema) != len(declared):
         return data
-    return data.reset_index(drop=True)
+    dropped = [name for name in names if str(name) not in declared.names]
+    _note_dropped_index(", ".join(map(repr, dropped or names)))
+    return exported.read_all()
+
+
+@lru_cache(maxsize=64)  # one note, however many frames follow
+def _note_dropped_index(names: str) -> None:
+    _log.warning(
+        "the pandas index %s is dropped, because the schema has no column for it: to keep it, "
+        "derive the schema with preserve_index=True",
+        names,
+    )

@@ -12,6 +12,7 @@ import pytest
 
 import laminar
 from laminar import Data, SinglePartitioner, flow
+from laminar.arrow import pandas_index
 from laminar.arrow.codec import single_batch
 from laminar.batch.request.distributed_input import _stage_partition
 from laminar.batch.request.inputs import staged_stream
@@ -80,8 +81,21 @@ def test_a_declared_schema_decides_whether_a_range_index_is_kept(node):
     assert found.to_pydict() == {"k": [7, 8, 9]}
     indexed = pa.Schema.from_pandas(frame, preserve_index=True)
     check(node.read_shuffle(node.write_shuffle("rows", frame, schema=indexed)).read_all(), frame)
-    with pytest.raises(laminar.SchemaError, match="id: int64"):
-        node.write_shuffle("rows", frame, schema=pa.Schema.from_pandas(frame))
+
+
+@every_frame
+def test_a_frame_fits_the_schema_that_pyarrow_derives_from_it(node, frame, caplog):
+    pandas_index._note_dropped_index.cache_clear()
+    expected = pa.RecordBatchReader.from_stream(frame).read_all()
+    schema = expected.schema
+    output = node.write_shuffle("rows", iter([frame]), by="k", schema=schema)
+    found = [node.read_shuffle(output, schema=schema).read_all()]
+    with node.shuffle("rows", by="k", nodes=["a"], epoch=next(EPOCHS), schema=schema) as shuffle:
+        shuffle.insert(frame)
+        shuffle.finish()
+        found.append(pa.concat_tables(reader.read_all() for _, reader in shuffle))
+    assert [rows.sort_by("k").to_pydict() for rows in found] == [expected.to_pydict()] * 2
+    assert caplog.text.count("preserve_index=True") == (len(schema) <= frame.index.nlevels)
 
 
 def test_frames_with_any_index_values_share_a_schema_and_return_to_pandas(node):
