@@ -1,12 +1,14 @@
 """Runs the SQL statements of one call: CREATE, DROP, SHOW TABLES, and the final query.
 
 ``CREATE TABLE`` runs its query as a job that writes to the context's storage. ``CREATE VIEW`` plans
-its query to check it, and stores the text. The statements change only the runner's own copy of the
-catalog, so a call that fails leaves the context unchanged.
+its query to check it, and stores the text. A materialized view is a table, or a view if its rows
+cannot be stored. The statements change only the runner's own copy of the catalog, so a call that
+fails leaves the context unchanged.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -31,6 +33,8 @@ from laminar.query import planning
 from laminar.query.corrections.binding import syntax
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.statements import Statement, select_all, values_query
+
+_log = logging.getLogger(__name__)
 
 _KINDS_BY_OBJECT_TYPE: Final = {
     "Table": ("table", "input"),
@@ -79,10 +83,19 @@ class StatementRunner:
         if statement.kind == "Drop":
             self._drop(statement.tree)
             return
-        name = syntax.defined_name(statement.tree["name"])
-        if not self._should_create(name, statement):
+        name_node = statement.tree["name"]
+        is_view = statement.kind == "CreateView"
+        schema, name = syntax.split_name(name_node)
+        if not is_view:
+            syntax.defined_name(name_node)
+        stores_rows = statement.stores_rows
+        if is_view and stores_rows and (schema or not self._storage.can_store(self._staging)):
+            cause = "a schema" if schema else "no staging on this cluster"
+            _log.warning("the view %s has %s, so each query computes its rows again", name, cause)
+            stores_rows = False
+        if not self._should_create(name, statement, stores_rows=stores_rows):
             return
-        if statement.stores_rows:
+        if stores_rows:
             self._create_table(name, statement)
         else:
             self._create_view(name, statement)
@@ -114,13 +127,13 @@ class StatementRunner:
 
     # -- CREATE ----------------------------------------------------------------------------
 
-    def _should_create(self, name: str, statement: Statement) -> bool:
+    def _should_create(self, name: str, statement: Statement, *, stores_rows: bool) -> bool:
         """Return ``False`` if ``IF NOT EXISTS`` applies. Raises ``QueryError`` on a conflict."""
         existing_name, kind = self.catalog.find(name)
         if kind is None:
             return True
         differs_in_case = existing_name != name
-        if differs_in_case and kind == "view" and not statement.stores_rows:
+        if differs_in_case and kind == "view" and not stores_rows:
             return True  # only two views may have names that differ just in case
 
         tree = statement.tree
@@ -129,6 +142,7 @@ class StatementRunner:
             article = "an" if kind == "input" else "a"
             problem = f"{existing_name} is {article} {kind} of the context"
             syntax.refuse(tree["name"], f"{problem}: use another name, or drop it first")
+        syntax.check_same_schema(tree["name"], self.catalog.views.schema_of(name))
         if tree["or_replace"] or tree.get("or_alter"):
             return True
         if not tree["if_not_exists"]:
@@ -180,9 +194,11 @@ class StatementRunner:
 
         The set is empty if ``IF EXISTS`` skips the name. Raises ``QueryError``.
         """
-        sql_name = syntax.defined_name(name_node)
+        schema, sql_name = syntax.split_name(name_node)
         catalog_name, kind = self.catalog.find(sql_name)
-        problem = f"there is no {keyword.lower()} {sql_name}"
+        problem = f"there is no {keyword.lower()} {'.'.join([*schema, sql_name])}"
+        if schema and schema != self.catalog.views.schema_of(sql_name):
+            kind = None
         # SQL lowercases an unquoted name, which then also matches an entry such as "Orders".
         matches_in_lowercase = kind != "view" and sql_name == catalog_name.lower()
         exists = kind is not None and (sql_name == catalog_name or matches_in_lowercase)
@@ -190,6 +206,8 @@ class StatementRunner:
             if tree["if_exists"]:
                 return set()
             syntax.refuse(name_node, f"{problem}: see SHOW TABLES")
+        if self.catalog.views.is_materialized(catalog_name):
+            kind = "materialized view"
         if kind not in _KINDS_BY_OBJECT_TYPE[tree["object_type"]]:
             if kind == "input" and tree["if_exists"]:
                 return set()

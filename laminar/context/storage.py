@@ -78,6 +78,10 @@ class Storage:
             self._take_ownership(written_inputs, cleanup)
         return staged_inputs
 
+    def can_store(self, staging: Name | None) -> bool:
+        """Return whether there is a place for tables that all workers can reach."""
+        return self._worker_options.on is None or bool(staging or self._default_staging)
+
     def create_table(
         self, name: str, staging: Name | None, write: Callable[[str], Summary]
     ) -> tuple[NamedInput, Summary]:
@@ -86,7 +90,7 @@ class Storage:
         The table lists each file, so that a deleted file is an error and not a smaller table.
         """
         staging = staging or self._default_staging
-        if self._worker_options.on is not None and not staging:
+        if not self.can_store(staging):
             raise ConfigError(f"on a cluster, the rows of {name!r} need shared storage: {REMEDY}")
         with ExitStack() as cleanup:
             if staging:

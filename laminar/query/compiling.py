@@ -94,7 +94,8 @@ def compile_query(
     try:
         original_names = _bind_script(engine, original).schema().names
         if not faults:
-            return _compile_original(engine, original, rewrite_error)
+            compiled = _compile_original(engine, original, rewrite_error)
+            return replace(compiled, notes=rewritten.notes) if rewritten else compiled
     except _PlanningError as error:
         original_error = error
 
@@ -183,7 +184,8 @@ def _compile_rewritten(
         names = _merge_names(rewritten.names, original_names)
     *shared_schemas, result_schema = compiled.schemas
     result_schema = pa.schema(map(pa.Field.with_name, result_schema, names))
-    return replace(compiled, schemas=[*shared_schemas, result_schema], faults=rewritten.faults)
+    schemas = [*shared_schemas, result_schema]
+    return replace(compiled, schemas=schemas, faults=rewritten.faults, notes=rewritten.notes)
 
 
 def _merge_names(rewritten_names: Sequence[str | None], original_names: Sequence[str]) -> list[str]:

@@ -73,6 +73,8 @@ def _scope_ctes(
             queries.append(({**query, "body": operation["left"]}, visible))
         else:
             queries.append((query, visible))
+        if cte["from"]:  # the parser puts the table of "WITH … FROM t SELECT" here
+            queries.append(({"table_name": [{"Identifier": cte["from"]}]}, visible_after))
         visible = visible_after
     return queries, visible
 

@@ -15,6 +15,8 @@ class _View(NamedTuple):
     statement: str
     reads: frozenset[str]
     """The tables and views that the statement names."""
+    schema: tuple[str, ...]
+    is_materialized: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,12 +30,21 @@ class Views:
         """The names of the views, in the order of their creation."""
         return self._by_name.keys()
 
+    def schema_of(self, name: str) -> tuple[str, ...]:
+        """The schema in which the view ``name`` was created; empty for the default, or no view."""
+        return self._by_name[name].schema if name in self._by_name else ()
+
+    def is_materialized(self, name: str) -> bool:
+        """Whether ``name`` was created as a materialized view, although no rows could be stored."""
+        return name in self._by_name and self._by_name[name].is_materialized
+
     def with_view(self, name: str, statement: Statement) -> Views:
         """Return a copy with a new or replaced view. Raises :class:`~laminar.errors.QueryError`."""
         tree = statement.tree
         if any("Placeholder" in node for node in syntax.nodes(tree["query"])):
             syntax.refuse(tree["name"], "a view outlasts params: write the values in it")
-        view = _View(statement.text, tables_in(tree))
+        schema, _ = syntax.split_name(tree["name"])
+        view = _View(statement.text, tables_in(tree), schema, tree["materialized"])
         views = Views({**self._by_name, name: view})
         if name in views.readers_of([name]):
             syntax.refuse(tree["name"], f"the view {name} cannot read itself: use another name")

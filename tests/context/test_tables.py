@@ -10,6 +10,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
+from laminar.context.storage import Storage
 from laminar.errors import ConfigError, FunctionError, InputError, QueryError
 from tests.query.workers import rows_of
 
@@ -178,7 +179,7 @@ def test_a_function_reads_tables_and_views_and_writes_a_table(context, staging):
         ("create table orders as select 1", "orders already exists"),
         ("create or replace table v as select 1", "v is a view of the context"),
         ("create table staging.t as select 1", "use a name such as staging_t"),
-        ("drop view staging.v", "schemas are not supported"),
+        ("drop view staging.v", "no view staging.v"),
         ("create table t (n int)", "write CREATE TABLE name AS SELECT"),
         ("create table t", "write CREATE TABLE name AS"),
         ("create table t location '/data' as select 1", "LOCATION is not supported: write files"),
@@ -193,7 +194,6 @@ def test_a_function_reads_tables_and_views_and_writes_a_table(context, staging):
         ("drop table orders restrict", "the view v reads orders"),
         ("drop schema public", "DROP SCHEMA is not supported"),
         ("show tables like 'o%'", "filter its result"),
-        ("describe extended orders", "is not supported: remove it"),
     ],
 )
 @pytest.mark.slow
@@ -253,7 +253,7 @@ def test_closing_removes_the_files_and_input_options_spare_tables(tmp_path, monk
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("first_use", ["query", "function", "read_all", "one batch"])
+@pytest.mark.parametrize("first_use", ["query", "function", "read_all", "all batches"])
 @pytest.mark.slow
 def test_a_result_that_was_read_is_refused(first_use, context, tmp_path):
     result = context.sql("select * from orders")
@@ -265,10 +265,42 @@ def test_a_result_that_was_read_is_refused(first_use, context, tmp_path):
         "shuffle": lambda: laminar.run_shuffle(result, by="id", out=tmp_path / "out"),
         "register": lambda: context.register("r", result),
     }
-    {**uses, "read_all": result.read_all, "one batch": result.read_next_batch}[first_use]()
+    {**uses, "read_all": result.read_all, "all batches": lambda: list(result)}[first_use]()
     for use in uses.values():
         with pytest.raises(InputError, match=r"already read.*CREATE TABLE"):
             use()
+
+
+def test_the_rest_of_a_result_is_an_input_once(context, caplog):
+    result = context.sql("select value from generate_series(1, 100000) order by value")
+    taken = result.read_next_batch().num_rows
+    assert 0 < taken < 100_000
+    query = "select min(value), count(*) from r"
+    assert rows(context, query, {"r": result}) == [(taken + 1, 100_000 - taken)]
+    assert f"without the {taken:,} rows already read" in caplog.text
+    with pytest.raises(InputError, match="already read"):
+        context.sql(query, {"r": result})
+
+
+def test_a_materialized_view_is_a_view_if_its_rows_cannot_be_stored(context, monkeypatch, caplog):
+    monkeypatch.setattr(Storage, "can_store", lambda *_: False)  # a cluster without staging
+    context.sql("create materialized view m (n) as select count(*) from orders")
+    assert "no staging" in caplog.text
+    assert rows(context, "select n from m") == [(100,)]
+    with pytest.raises(ConfigError, match="shared storage"):
+        context.sql("create table t as select 1")
+    context.sql("drop materialized view m")
+    assert rows(context, "show tables") == [("orders", "input")]
+
+
+def test_a_view_in_a_schema_is_not_taken_for_another_view(context):
+    context.sql("create view v as select 1; create view staging.w as select 2")
+    context.sql("create or replace view staging.w as select 3; drop view if exists staging.v")
+    for statement in ("create or replace view staging.v as select 4", "drop view other.w"):
+        with pytest.raises(QueryError, match=r"another schema|no view other\.w"):
+            context.sql(statement)
+    assert rows(context, "select * from v union all select * from w order by 1") == [(1,), (3,)]
+    assert rows(context, "drop view staging.w; describe extended v")[0][1] == "Int64"
 
 
 def test_any_reader_is_refused_the_second_time(context):

@@ -89,6 +89,44 @@ def test_an_accepted_modifier_is_applied_or_has_no_effect(text, typed_tables):
     assert rows_of(run(text, typed_tables, workers=1).table) == [(4,)]
 
 
+NEW_YEAR = "timestamp '2026-01-01'"
+VIEW = "as select max(a) as n from lookup; select n from v"
+IGNORED = {
+    "select max(a) from lookup with (index(i), nolock, index = j, forceseek)": None,
+    "select max(a) from (select a from lookup settings max_threads = 2)": "SETTINGS is ignored",
+    "select max(a) from lookup format json": "FORMAT is ignored",
+    "select max(a) as n from lookup order by n interpolate": None,
+    "select a from lookup where a > 0 order by a desc limit 3 fetch first row only": None,
+    "select safe.max(a) from lookup": "SAFE is ignored",
+    "select distinct first_value(distinct a) over (order by a desc nulls last) from lookup": None,
+    "select first_value(x, true order by n) from (values (1, null), (2, 4)) t(n, x)": None,
+    "with c as (select 1) from lookup select max(a)": "FROM directly after a CTE",
+    (
+        "with recursive r as (select 1 as n union all by name select 1 as n from r where false) "
+        "select 4 * count(*) from r"
+    ): "one task",
+    f"create view v (n comment 'key') {VIEW}": None,
+    f"create view v (n options(description = 'key')) {VIEW}": None,
+    f"create view v options(description = 'keys') {VIEW}": None,
+    f"create view v with (check_option = local) cluster by (n) {VIEW}": None,
+    f"create view v to other {VIEW}": "TO is ignored",
+    f"create view staging.v {VIEW}": "the view is named v",
+    f"select 4 where to_timestamp(1767225600, '%s') = {NEW_YEAR}": None,
+    f"select 4 where to_timestamp_millis(1767225600000, '%s%3f') = {NEW_YEAR}": None,
+    f"select 4 where to_timestamp(1767225600, '%Y-%m-%d') = {NEW_YEAR}": "counts it from 1970",
+    f"select 4 where to_char({NEW_YEAR}, 'n/a') = 'n/a'": "has no field",
+    f"select max(a) from lookup where to_char({NEW_YEAR}, if(a = 4, 'none', '%Y')) = 'none'": None,
+    "select 4 where to_char(null, 'YYYY') is null": None,
+}
+
+
+@pytest.mark.parametrize(("text", "note"), IGNORED.items())
+def test_a_clause_that_cannot_change_the_result_is_accepted(text, note, typed_tables):
+    outcome = run(text, typed_tables, workers=1)
+    assert rows_of(outcome.table) == [(4,)]
+    assert [note in given for given in outcome.notes] == ([True] if note else [])
+
+
 REFUSALS = {
     "select * from wide pivot (sum(v) for k in (1))": r"PIVOT is not supported: write sum\(",
     "pivot wide on k using sum(v)": r"PIVOT is not supported: write sum\(",
@@ -96,9 +134,9 @@ REFUSALS = {
     "select top 2 k from wide": "TOP .*use LIMIT",
     "select k into other from wide": "CREATE TABLE",
     "select k from wide settings max_result_rows = 1": "SETTINGS .*remove it",
-    "select k from wide format json": "FORMAT .*--json",
+    "select k from (select k from wide settings max_threads = 1, limit = 1)": "SETTINGS limit",
     "select k from wide with (version = 3)": "choose them in the input",
-    "select k from wide order by k interpolate": "generate_series",
+    "select k from wide order by k with fill interpolate": "generate_series",
     "select k from wide order by all": "ORDER BY ALL .*list the columns",
     "select k from wide limit 2 fetch first 3 rows only": "remove one",
     "select k from wide cross apply (select 1)": "CROSS APPLY .*LATERAL",
@@ -109,12 +147,16 @@ REFUSALS = {
     "select s::json from wide": "use BOOLEAN",
     "select interval k day from wide": r"write day \+ n",
     "select round(2)(f) from wide": "one list",
-    "select safe.sum(k) from wide": r"write sum\(",
+    "select other.sum(k) from wide": r"write sum\(",
     "select count(distinct *) from wide": r"SELECT DISTINCT \*",
     "select array_agg(k order by k limit 1) from wide": "LIMIT within array_agg",
-    "select first_value(k, true) over () from wide": "IGNORE NULLS",
-    "create view staging.v as select 1; select * from v": "such as staging_v",
-    "create view v with (check_option = local) as select 1; select 1": "OPTIONS .*remove it",
+    "select first_value(k, k > 1) over () from wide": "IGNORE NULLS",
+    "create or replace view staging.wide as select 1; select * from wide": "such as staging_wide",
+    "create view a.v as select 1; create or replace view b.v as select 2; select 1": "such as b_v",
+    "create view v (s collate de) as select 'a'; select 1": "COLUMN OPTIONS .*remove it",
+    "with recursive r as (select 1 a, 2 b union by name select b, a from r) select * from r": (
+        "list the columns in one order"
+    ),
     "select datediff('day', d, d) from wide": "column 8: .*dialects disagree.*later::date -",
     "select datediff(day, d, d) from wide": "dialects disagree",
     "select year(d), dayofweek(d) from wide": "column 17: .*dialects disagree.*isodow",
@@ -128,12 +170,15 @@ REFUSALS = {
     "select rank() from wide": "requires OVER",
     "select to_char(d, 'YYYY-MM') from wide": "'YYYY-MM': write a strftime pattern",
     "select date_format(ts, 'yyyy' || '-MM') from wide": "write a strftime pattern",
-    "select to_char(d, s) from wide": "has no field: write a strftime pattern",
+    "select to_char(d, s || ' HH24') from wide": "has no field: write a strftime pattern",
     "select to_char(ts, '%H:%i') from wide": "write a strftime pattern",
     "select to_char(ts - ts, '%H') from wide": "use extract",
     "select to_char(m, '999D9') from wide": "use format_string",
     "select to_date(s, 'YYYYMMDD') from wide": "write a strftime pattern",
     "select to_timestamp(20260105, '%Y%m%d')": "cast it to text",
+    "select to_timestamp_millis(1767225600, '%s')": "cast it to text",
+    "select to_timestamp(20260105, '%Y-%m-%d', '%Y%m%d')": "cast it to text",
+    "select to_char(ts, 'FMDDth') from wide": "write a strftime pattern",
     "select from_unixtime(k, 'yyyy') from wide": "takes a time zone",
 }
 

@@ -1,38 +1,68 @@
-"""Remembers the Arrow readers that have given rows. Each would be short or empty a second time."""
+"""Remembers the Arrow readers that have given rows. Each would be short or empty a second time.
+
+A reader is refused as an input if it has ended, or if an earlier call took rows from it. If only
+the caller has taken some batches, the remaining ones are the input, and a note says so.
+"""
 
 from __future__ import annotations
 
+import logging
 import weakref
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from typing import Final
 
 import pyarrow as pa
 
 from laminar.errors import InputError
 
-_used: Final[weakref.WeakSet[pa.RecordBatchReader]] = weakref.WeakSet()
+_log = logging.getLogger(__name__)
 
 
-def tracked_reader(
-    schema: pa.Schema, batches: Iterable[pa.RecordBatch], source: pa.RecordBatchReader | None = None
-) -> pa.RecordBatchReader:
-    """A reader of ``batches``. Its first row marks ``source`` as used, or else itself."""
+@dataclass(slots=True)
+class _Usage:
+    rows: int = 0
+    """The rows that have been taken."""
+    has_rest: bool = True
+    """Whether the caller may pass on the other rows."""
 
-    def marking() -> Iterator[pa.RecordBatch]:
-        for batch in batches:
-            if batch.num_rows:
-                _used.update(marked)
-            yield batch
 
-    reader = pa.RecordBatchReader.from_batches(schema, marking())
-    marked = weakref.WeakSet([reader if source is None else source])
+_usages: Final[weakref.WeakKeyDictionary[pa.RecordBatchReader, _Usage]] = (
+    weakref.WeakKeyDictionary()
+)
+
+
+def tracked_reader(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> pa.RecordBatchReader:
+    """A reader of ``batches`` for the caller, who may later pass it to :func:`tracked_input`."""
+    usage = _Usage()
+    reader = pa.RecordBatchReader.from_batches(schema, _counted(batches, usage))
+    _usages[reader] = usage
     return reader
 
 
-def check_unused(reader: pa.RecordBatchReader) -> None:
-    """Raise :class:`~laminar.errors.InputError` if rows were already taken from ``reader``."""
-    if reader in _used:
+def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
+    """The remaining rows of ``reader``. Raises ``InputError`` if it is used up."""
+    usage = _usages.setdefault(reader, _Usage())
+    if usage.rows and not usage.has_rest:
         raise InputError(
             "an input is a result or other reader that was already read: to use its rows again, "
             "keep them with CREATE TABLE … AS, context.register or read_all()"
         )
+    if usage.rows:
+        _log.warning("an input is a result without the %s rows already read", f"{usage.rows:,}")
+    stream = pa.RecordBatchReader.from_stream(reader)
+
+    def batches() -> Iterator[pa.RecordBatch]:
+        usage.has_rest = False
+        yield from _counted(stream, usage)
+
+    return pa.RecordBatchReader.from_batches(stream.schema, batches())
+
+
+def _counted(batches: Iterable[pa.RecordBatch], usage: _Usage) -> Iterator[pa.RecordBatch]:
+    try:
+        for batch in batches:
+            usage.rows += batch.num_rows
+            yield batch
+    finally:
+        usage.has_rest = False

@@ -13,7 +13,7 @@ from laminar.arrow.pandas_index import with_named_index
 from laminar.errors import InputError, OutputError
 from laminar.io.dialects.pandas import range_index
 from laminar.io.read.sources import reason
-from laminar.io.read.used_readers import check_unused, tracked_reader
+from laminar.io.read.used_readers import tracked_input
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.temporary_folder import temporary_folder, temporary_place
 
@@ -27,10 +27,9 @@ FILES_MAX: Final = 256
 
 def open_stream(data: Any) -> pa.RecordBatchReader:
     """A reader of anything with ``__arrow_c_stream__``; a named pandas index becomes a column."""
-    reader = pa.RecordBatchReader.from_stream(with_named_index(data))
     if isinstance(data, pa.RecordBatchReader):
-        check_unused(data)
-        return tracked_reader(reader.schema, reader, data)
+        return tracked_input(data)
+    reader = pa.RecordBatchReader.from_stream(with_named_index(data))
     index = range_index(reader.schema)
     if index is None or not isinstance(data, Sized) or len(data) != len(index.values):
         return reader

@@ -59,6 +59,8 @@ class Rewritten(NamedTuple):
     """The names of the result's columns; None for an expression without an alias."""
     faults: frozenset[Fault]
     """What DataFusion could get wrong in the user's text."""
+    notes: tuple[str, ...]
+    """The parts of the user's text that are ignored."""
 
 
 def _for_each_expression(rule: ExpressionRule) -> Rule:
@@ -179,7 +181,7 @@ def rewrite(
     :class:`~laminar.errors.QueryError` if it is refused.
     """
     catalog = Catalog(engine, tables, user_functions, "".join(statements).lower())
-    *views, query = _parse_statements(statements)
+    *views, query = _parse_statements(statements, catalog)
     try:
         root, entries = bind_statements(views, query, catalog)
         root = prune_columns(root)
@@ -195,14 +197,14 @@ def rewrite(
         raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error
     names = [entry.name for entry in entries]
     script = Script(result_text, shared=tuple(shared_texts))
-    return Rewritten(script, names, frozenset(catalog.faults))
+    return Rewritten(script, names, frozenset(catalog.faults), tuple(dict.fromkeys(catalog.notes)))
 
 
 def _apply_rule(rule: Rule, catalog: Catalog, rows: Relation) -> Relation:
     return rule(rows, catalog)
 
 
-def _parse_statements(statements: Sequence[str]) -> list[syntax.Node]:
+def _parse_statements(statements: Sequence[str], catalog: Catalog) -> list[syntax.Node]:
     """Return the syntax tree of each statement, and refuse all but views followed by one query."""
     trees = []
     for number, statement in enumerate(statements, 1):
@@ -213,8 +215,12 @@ def _parse_statements(statements: Sequence[str]) -> list[syntax.Node]:
             syntax.refuse(
                 tree, f"only CREATE VIEW statements can precede the query: {_STATEMENT_REMEDY}"
             )
-        check_statement(kind, tree)
+        catalog.notes += check_statement(kind, tree)
         trees.append(tree)
+    schemas: dict[str, tuple[str, ...]] = dict.fromkeys(catalog.tables, ())
+    for view in trees[:-1]:
+        schema, name = syntax.split_name(view["name"])
+        syntax.check_same_schema(view["name"], schemas.setdefault(name, schema))
     return trees
 
 

@@ -73,6 +73,8 @@ class Catalog:
         self.user_functions = user_functions
         self.faults: set[Fault] = set()
         """The faults of DataFusion that the user's text would meet. Binder and rules add them."""
+        self.notes: list[str] = []
+        """What the user should know about parts of the query that are ignored."""
         self._engine = engine
         self._expression_types: dict[Expr, pa.DataType] = {}
         self._query_schemas: dict[str, pa.Schema] = {}

@@ -64,6 +64,7 @@ def bind_call(name: str, body: Node, scope: Scope, bind: ExpressionBinder) -> Ex
         ignore_nulls=null_treatment == "IgnoreNulls",
     )
     if name not in scope.catalog.user_functions:
+        call = _apply_skip_nulls_argument(call, scope)
         _check_ignored_parts(call, body, scope)
         if name == "any_value" and call.order:
             call = _replace_ordered_any_value(call, null_treatment, scope)
@@ -137,14 +138,28 @@ def _drop_irrelevant_order(name: str, order_by: list[Node], scope: Scope) -> lis
     return []
 
 
+def _apply_skip_nulls_argument(call: Call, scope: Scope) -> Call:
+    """Apply the second argument of other dialects, which DataFusion ignores. FALSE is harmless.
+
+    ::
+
+        before: SELECT first_value(a, true) OVER (ORDER BY b) FROM t
+        after:  SELECT first_value(a) IGNORE NULLS OVER (ORDER BY b) FROM t
+    """
+    if call.name not in ("first_value", "last_value") or call.args[1:] != (ex.TRUE,):
+        return call
+    scope.catalog.faults.add(Fault.SYNTAX)
+    return replace(call, args=call.args[:1], ignore_nulls=True)
+
+
 def _check_ignored_parts(call: Call, body: Node, scope: Scope) -> None:
     """Refuse the parts of a call that DataFusion would ignore."""
     name = call.name
     if call.distinct and name == "count" and not call.args:
         refuse(body, "count(DISTINCT *) is not supported: count the rows of SELECT DISTINCT *")
-    if call.distinct and body["over"] and name in scope.catalog.windows:
+    # Duplicates do not change which value is first.
+    if call.distinct and body["over"] and name in scope.catalog.windows - {"first_value"}:
         refuse(body, f"{name} takes no DISTINCT: use SELECT DISTINCT in a subquery")
-    # In other dialects a second argument tells whether to skip nulls, so FALSE is harmless.
     extra_args = call.args[1:]
     if name in ("first_value", "last_value") and extra_args and extra_args != (ex.FALSE,):
         refuse(body, f"{name} takes one argument: to skip nulls, write {name}(value) IGNORE NULLS")

@@ -1,8 +1,8 @@
 """Refuses syntax that is parsed, but that neither the binder nor DataFusion would apply.
 
 The parser accepts the clauses of many dialects. Invariant: a field of its tree that has a value is
-in :data:`HONOURED` or :data:`WITHOUT_EFFECT`, or the statement is refused. A field that a later
-parser adds is therefore refused until it is listed.
+in :data:`HONOURED` or :data:`WITHOUT_EFFECT`, is ignored with a note, or the statement is refused.
+A field that a later parser adds is therefore refused until it is listed.
 
 For example, ``SELECT * FROM t PREWHERE k = 1`` sets the field ``prewhere``, which is in neither
 list. The query is refused with "PREWHERE is not supported: use WHERE".
@@ -10,9 +10,18 @@ list. The query is refused with "PREWHERE is not supported: use WHERE".
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
-from laminar.query.corrections.binding.syntax import Node, nodes, position, refuse
+from laminar.query.corrections.binding.syntax import (
+    SCHEMAS,
+    Node,
+    names_of,
+    nodes,
+    position,
+    refuse,
+    variant,
+)
 
 HONOURED: Final = frozenset(
     """access_chain additional_elements alias args array_exprs asc body clauses column_name columns
@@ -34,21 +43,40 @@ WITHOUT_EFFECT: Final = frozenset(
     """as_keyword case_token closing_paren_token end_token explicit explicit_row flavor is_some
     modifier named parenthesized select_token shorthand span special syntax uses_odbc_syntax
     value_keyword wildcard_token window_before_qualify with_token
-    distribute_by global index_hints locks materialized optimizer_hint length
+    distribute_by global index_hints interpolate locks materialized optimizer_hint length
     """.split()  # noqa: SIM905
 )
-"""The fields that change no row: details of spelling, hints, locks, and a text type's length."""
+"""The fields that change no row: details of spelling, hints, locks, a text type's length, and
+``INTERPOLATE``, which applies only to the rows of ``WITH FILL``."""
+
+_IGNORED_WITH_NOTE: Final = {
+    "format_clause": "FORMAT is ignored: --json and output_format choose the format of a result",
+    "settings": "SETTINGS is ignored: it configures another engine",
+    "to": "TO is ignored: a view writes to no table",
+}
+"""The fields that change no row, but ask for something that does not happen."""
+
+_CHECKED_WHOLE: Final = WITHOUT_EFFECT | {*_IGNORED_WITH_NOTE, "with_hints"}
+
+_ROW_SETTINGS: Final = re.compile(
+    r"limit|offset|final|max_result_\w+|additional_\w+|\w+_(overflow|default)_mode|session_timezone"
+)
+"""The settings of ClickHouse that decide which rows a query returns."""
 
 _STATEMENT_FIELDS: Final = {
     "CreateView": """name columns query or_replace or_alter if_not_exists name_before_not_exists
-        materialized temporary secure comment with_no_schema_binding params""",
+        materialized temporary secure comment with_no_schema_binding params options cluster_by
+        to""",
     "CreateTable": "name query or_replace if_not_exists temporary",
     "Drop": "object_type names if_exists cascade restrict purge temporary",
     "ShowTables": "",
-    "ExplainTable": "table_name describe_alias has_table_keyword",
+    "ExplainTable": "table_name describe_alias has_table_keyword hive_format",
     "Explain": "statement describe_alias",
 }
 """The fields that each statement may have. All tables and views are temporary and private."""
+
+_COLUMN_DESCRIPTIONS: Final = ("Comment", "Options", "Tags", "Null", "NotNull")
+"""The options of a view's column that change no value, unlike a collation."""
 
 _WRITE_FILES: Final = "write files with out, which has options for their format and layout"
 _REFUSED_FIELDS: Final = {
@@ -62,10 +90,8 @@ _REFUSED_FIELDS: Final = {
     "external": ("an external table", "pass it as an input, or use context.register"),
     "for_clause": ("FOR JSON or FOR XML", "use --json, or out"),
     "format": ("FORMAT", "use to_char, to_date or to_timestamp"),
-    "format_clause": ("FORMAT", "use --json, or out with output_format"),
     "hive_distribution": ("PARTITIONED BY", _WRITE_FILES),
     "hive_formats": ("STORED AS or LOCATION", _WRITE_FILES),
-    "interpolate": ("INTERPOLATE", "join with generate_series"),
     "into": ("SELECT INTO", "use CREATE TABLE name AS SELECT in a context, or out"),
     "json_path": ("a path in a table name", "use unnest"),
     "last_field": ("an interval with TO", "write it like interval '1 year 2 months'"),
@@ -109,19 +135,29 @@ _REFUSED_VARIANTS: Final = {
 """For an unsupported variant of an enum, the construct and what to write instead."""
 
 
-def check_statement(kind: str, body: Node) -> None:
-    """Raise :class:`~laminar.errors.QueryError` if a clause of a statement would be ignored."""
+def check_statement(kind: str, body: Node) -> list[str]:
+    """Return notes on the clauses of a statement that are ignored.
+
+    Raises :class:`~laminar.errors.QueryError` if ignoring one could change the rows.
+    """
     if kind == "Query":
-        _check_query(body, statement=body)
-        return
+        return _check_query(body, statement=body)
     accepted_fields = _STATEMENT_FIELDS[kind].split()
     for field, value in body.items():
         if field not in accepted_fields and _has_value(value):
             _refuse_field(field, [value, body])
     for column in body.get("columns", ()):
-        if column["options"]:
+        _, options = variant(column["options"] or {"None": []})
+        if any(variant(option)[0] not in _COLUMN_DESCRIPTIONS for option in options):
             _refuse_field("column_options", [column])
-    _check_query(body.get("query"), statement=body)
+    notes = _check_query(body.get("query"), statement=body)
+    if kind == "CreateView":
+        if body["to"]:
+            notes.append(_IGNORED_WITH_NOTE["to"])
+        *schema, name = names_of(body["name"])
+        if tuple(schema) not in SCHEMAS:
+            notes.append(f"the schema {schema[-1]} is ignored: the view is named {name}")
+    return notes
 
 
 def remedy_for(variant: str) -> str:
@@ -141,8 +177,9 @@ def _is_variant_name(key: str) -> bool:
     return key[0].isupper()
 
 
-def _check_query(query: Node, statement: Node) -> None:
-    for node in nodes(query, without=WITHOUT_EFFECT):
+def _check_query(query: Node, statement: Node) -> list[str]:
+    notes = []
+    for node in nodes(query, without=_CHECKED_WHOLE):
         for field, value in node.items():
             if field in _REFUSED_VARIANTS:
                 refuse(value, remedy_for(field))
@@ -150,9 +187,28 @@ def _check_query(query: Node, statement: Node) -> None:
                 continue
             if not value or value == "None":
                 continue  # the clause is absent
-            if field == "with_hints" and all("Identifier" in hint for hint in value):
-                continue  # locks, such as NOLOCK
-            _refuse_field(field, [value, node, statement])
+            if field == "settings":
+                _check_settings(value)
+            if field in _IGNORED_WITH_NOTE:
+                notes.append(_IGNORED_WITH_NOTE[field])
+            elif field != "with_hints" or not all(map(_is_hint, value)):
+                _refuse_field(field, [value, node, statement])
+    return notes
+
+
+def _check_settings(settings: list[Node]) -> None:
+    for setting in settings:
+        name = setting["key"]["value"]
+        if _ROW_SETTINGS.fullmatch(name.lower()):
+            refuse(setting, f"SETTINGS {name} is not supported: remove it, or use LIMIT or WHERE")
+
+
+def _is_hint(option: Node) -> bool:
+    """Whether a table option is a lock or an access path, such as ``NOLOCK`` or ``INDEX(i)``."""
+    if "Identifier" in option:
+        return True
+    words = (node["value"] for node in nodes(option) if "quote_style" in node)
+    return next(words, "").lower() in ("index", "forceseek")
 
 
 def _refuse_field(field: str, locations: list[Node]) -> None:

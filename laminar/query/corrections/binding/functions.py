@@ -38,7 +38,9 @@ def bind_function(body: Node, scope: Scope, bind: ExpressionBinder) -> Expr:
         after:  SELECT CAST(array_length([7, 8, 9]) AS BIGINT) / 2
     """
     *schema, name = syntax.names_of(body["name"])
-    if schema not in ([], ["pg_catalog"]):
+    if schema == ["safe"]:
+        scope.catalog.notes.append(f"SAFE is ignored: an error in {name} fails the query")
+    elif tuple(schema) not in (*syntax.SCHEMAS, ("pg_catalog",)):
         refuse(body, f"a function has no schema or prefix: write {name}(…)")
     arguments_kind, _ = variant(body["args"])
     if arguments_kind == "Subquery":

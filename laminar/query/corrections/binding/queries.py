@@ -23,7 +23,7 @@ from laminar.query.corrections.binding.scalars import bind, bind_all
 from laminar.query.corrections.binding.scopes import BoundRelation, Scope
 from laminar.query.corrections.binding.selects import bind_select, order_result
 from laminar.query.corrections.binding.sources import apply_alias, bind_opaque_source
-from laminar.query.corrections.binding.syntax import Node, defined_name, name_of, refuse, variant
+from laminar.query.corrections.binding.syntax import Node, name_of, refuse, split_name, variant
 from laminar.query.corrections.faults import Fault, UncheckedError
 
 _LITERAL_OPS: Final = ("NUMBER", "STRING", "NULL", "BOOLEAN", "TYPEDSTRING", "INTERVAL", "CAST")
@@ -98,7 +98,7 @@ def _bind_body(node: Node, scope: Scope) -> BoundRelation:
 
 def _define_view(view: Node, scope: Scope) -> Scope:
     """Return the scope that follows a ``CREATE VIEW`` statement."""
-    name = defined_name(view["name"])
+    _, name = split_name(view["name"])
     exists = (name,) in scope.relations or name in scope.catalog.tables
     may_replace = view["or_replace"] or view["or_alter"]
     if exists and not may_replace:
@@ -127,7 +127,7 @@ def _ctes_of(query: Node) -> list[Node]:
 def _define_cte(cte: Node, scope: Scope, *, may_recurse: bool) -> Scope:
     """Bind a CTE once, and return the scope in which its name refers to the result."""
     if cte["from"]:
-        refuse(cte["from"], "FROM cannot follow a CTE: write SELECT … FROM")
+        raise UncheckedError("FROM directly after a CTE")  # only DataFusion's parser knows it
     name = name_of(cte["alias"]["name"])
     operation = cte["query"]["body"].get("SetOperation")
     bound = None
@@ -145,18 +145,21 @@ def _bind_recursive_cte(name: str, cte: Node, union: Node, scope: Scope) -> Boun
     for inner_cte in _ctes_of(query):
         scope = _define_cte(inner_cte, scope, may_recurse=query["with"]["recursive"])
     anchor = _bind_body(union["left"], scope)
+    anchor_names = [entry.name for entry in anchor.entries]
     anchor = apply_alias(anchor, name, cte["alias"]["columns"], scope)
     anchor_rows = rel.renamed(anchor.relation, anchor.values)
 
     work_table = _create_work_table(anchor_rows, scope.catalog)
     recursive_scope = scope.with_cte(name, partial(anchor.with_relation, work_table))
-    recursive_term = _bind_body(union["right"], recursive_scope).relation
+    bound_term = _bind_body(union["right"], recursive_scope)
+    recursive_term = bound_term.relation
     if work_table not in rel.walk(recursive_term):
         return None
 
     if query["order_by"] or query["limit_clause"] or query["fetch"]:
         refuse(cte, "ORDER BY and LIMIT of a recursive CTE are not supported: put them outside it")
-    if union["set_quantifier"].endswith("ByName"):
+    names = [entry.name for entry in bound_term.entries]
+    if union["set_quantifier"].endswith("ByName") and names != anchor_names:
         refuse(cte, "BY NAME in a recursive CTE is not supported: list the columns in one order")
     if len(recursive_term.columns) != len(work_table.columns):
         raise UncheckedError("a UNION of queries with different numbers of columns")
@@ -164,7 +167,7 @@ def _bind_recursive_cte(name: str, cte: Node, union: Node, scope: Scope) -> Boun
         branches=(anchor_rows, recursive_term),
         outputs=tuple(column.renamed() for column in work_table.columns),
         work_table=work_table,
-        distinct=union["set_quantifier"] != "All",
+        distinct=not union["set_quantifier"].startswith("All"),
     )
     return anchor.with_relation(recursion)
 
@@ -324,20 +327,22 @@ def _evaluate_limit_and_offset(query: Node, scope: Scope) -> tuple[int | None, i
         offset_node = clause.get("offset")
         if offset_node and kind == "LimitOffset":  # as opposed to LIMIT offset, count
             offset_node = offset_node["value"]
-    if query["fetch"]:
-        if limit_node:
-            refuse(limit_node, "a query cannot have both LIMIT and FETCH: remove one")
-        limit_node = query["fetch"]["quantity"]
 
     limit = _evaluate_optional(limit_node, scope)
     offset = _evaluate_optional(offset_node, scope)
-    for count in (limit, offset):
+    fetched = None
+    if query["fetch"]:
+        quantity = query["fetch"]["quantity"]  # absent in FETCH FIRST ROW ONLY
+        fetched = _evaluate_optional(quantity, scope) if quantity else 1
+    for count in (limit, offset, fetched):
         is_row_count = isinstance(count, int) and count >= 0
         if count is not None and not is_row_count:
             raise UncheckedError("a LIMIT or OFFSET that is not a number of rows")
-    if query["fetch"] and not limit_node:  # FETCH FIRST ROW ONLY
-        limit = 1
-    return limit, offset or 0
+    if fetched is None:
+        return limit, offset or 0
+    if limit is not None and limit < fetched:
+        refuse(limit_node, "LIMIT contradicts FETCH: remove one")
+    return fetched, offset or 0
 
 
 def _evaluate_optional(node: Node | None, scope: Scope) -> Any:

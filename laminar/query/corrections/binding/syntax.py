@@ -151,10 +151,27 @@ def defined_name(object_name: Node) -> str:
 
     Raises :class:`~laminar.errors.QueryError` for any schema but the default one.
     """
-    *schema, name = names_of(object_name)
-    if tuple(schema) not in SCHEMAS:
+    schema, name = split_name(object_name)
+    if schema:
         refuse(object_name, f"schemas are not supported: use a name such as {schema[-1]}_{name}")
     return name
+
+
+def split_name(object_name: Node) -> tuple[tuple[str, ...], str]:
+    """Return the schema of a table or view, which is empty for the default one, and its name."""
+    *schema, name = names_of(object_name)
+    return () if tuple(schema) in SCHEMAS else tuple(schema), name
+
+
+def check_same_schema(object_name: Node, existing_schema: tuple[str, ...]) -> None:
+    """Refuse to take a view for the one of that name which was created in another schema.
+
+    The schema of a view is otherwise ignored, so ``staging.v`` would replace ``v``.
+    """
+    schema, name = split_name(object_name)
+    if schema != existing_schema:
+        other = (schema or existing_schema)[-1]
+        refuse(object_name, f"{name} exists in another schema: use a name such as {other}_{name}")
 
 
 def strip_parentheses(expression: Node) -> Node:

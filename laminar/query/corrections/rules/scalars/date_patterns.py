@@ -8,6 +8,7 @@ Spark.
 
 from __future__ import annotations
 
+import re
 from typing import Final, NoReturn
 
 import pyarrow.types as pat
@@ -26,10 +27,26 @@ _PARSER_PREFIXES: Final = ("to_date", "to_time", "to_unixtime")
 """The prefix ``to_time`` also matches all forms of ``to_timestamp``."""
 _REMEDY: Final = "write a strftime pattern, such as %Y-%m-%d %H:%M:%S"
 
+_FOREIGN_FIELD: Final = (
+    r"(?i)\b(fm|tm)?((iy|[ymdhseqwjl]|mon(th)?|day|mi|am|pm|tz|cc|iw|id|bc|ad)(th|t)?\d*)+\b"
+)
+"""Matches a word that consists of the fields of other dialects, such as ``HH24`` or ``yyyyMM``."""
+_SEPARATOR: Final = re.compile(r"(?<!%)[-/: ]|%[FTDR+]")
+"""Matches a part of a pattern that no number has."""
+_EPOCH_PATTERNS: Final = {
+    **dict.fromkeys(("to_timestamp", "to_timestamp_seconds", "to_unixtime"), ("%s", "%s%.f")),
+    "to_timestamp_millis": ("%s%3f",),
+    "to_timestamp_micros": ("%s%6f",),
+    "to_timestamp_nanos": ("%s%9f", "%s%f"),
+}
+"""For each function, the patterns that say what it does with any number."""
+
 
 def check_date_pattern(node: Expr, catalog: Catalog) -> Expr:
     """Correct the pattern of a call, or refuse it with :class:`~laminar.errors.QueryError`."""
     if len(node.args) < 2 or node.op in catalog.user_functions:
+        return node
+    if node.op.startswith((*_FORMATTERS, *_PARSER_PREFIXES)) and node.args[0].op == "NULL":
         return node
     if node.op in _FORMATTERS:
         return _check_formatter(node, catalog)
@@ -46,7 +63,7 @@ def _check_formatter(node: Expr, catalog: Catalog) -> Expr:
     ::
 
         before: to_char(day, pattern)
-        after:  fail_if(regexp_like(pattern, '^[^%]+$'), '...', to_char(day, pattern))
+        after:  fail_if(<pattern is foreign>, '...', to_char(day, pattern))
     """
     value, pattern = node.args[:2]
     value_type = catalog.type_of(value)
@@ -58,23 +75,26 @@ def _check_formatter(node: Expr, catalog: Catalog) -> Expr:
     if is_number(value_type):
         _refuse(f"{node.op} formats only dates and times: use format_string for a number")
     if _is_foreign(pattern_text):
-        _refuse(f"{node.op} cannot apply the pattern {pattern_text!r}: {_REMEDY}")
+        if "%" in pattern_text or re.search(_FOREIGN_FIELD, pattern_text):
+            _refuse(f"{node.op} cannot apply the pattern {pattern_text!r}: {_REMEDY}")
+        catalog.notes.append(f"{node.op} copies {pattern_text!r}, which has no field: {_REMEDY}")
     if pattern.is_constant:
         return node
 
     catalog.faults.add(Fault.PATTERN)
-    has_no_field = ex.call("regexp_like", pattern, ex.string("^[^%]+$"))
+    is_foreign = ex.call("regexp_like", pattern, ex.string(f"^[^%]*{_FOREIGN_FIELD}[^%]*$"))
     message = f"a pattern of {node.op} has no field: write a strftime pattern"
-    return fail_if(has_no_field, message, node)
+    return fail_if(is_foreign, message, node)
 
 
 def _check_parser(node: Expr, catalog: Catalog) -> Expr:
     """Refuse a call such as ``to_date`` if none of its patterns applies, and correct ``%f``."""
     value, *patterns = node.args
     value_type = catalog.type_of(value)
-    if is_number(value_type):
-        _refuse(f"{node.op} applies no pattern to a number: cast it to text, or omit the pattern")
     pattern_texts = [catalog.constant_text(pattern) for pattern in patterns]
+    if is_number(value_type):
+        _check_patterns_of_number(node.op, pattern_texts, catalog)
+        return node
     if not pat.is_temporal(value_type) and all(map(_is_foreign, pattern_texts)):
         _refuse(f"{node.op} cannot apply the pattern {pattern_texts[0]!r}: {_REMEDY}")
     if not any("%f" in text for text in pattern_texts):
@@ -82,6 +102,20 @@ def _check_parser(node: Expr, catalog: Catalog) -> Expr:
     catalog.faults.add(Fault.PATTERN)
     corrected_patterns = map(_correct_fraction_field, patterns, pattern_texts)
     return node.with_args([value, *corrected_patterns])
+
+
+def _check_patterns_of_number(function: str, pattern_texts: list[str], catalog: Catalog) -> None:
+    """DataFusion counts a number from 1970. Refuse a pattern that would read it otherwise.
+
+    ``to_timestamp(20260105, '%Y%m%d')`` would be a time in August 1970.
+    """
+    message = f"{function} applies no pattern to a number"
+    for text in pattern_texts:
+        if text in _EPOCH_PATTERNS.get(function, ()):
+            return
+        if not _SEPARATOR.search(text):
+            _refuse(f"{message}: cast it to text, or omit the pattern")
+    catalog.notes.append(f"{message}, but counts it from 1970: omit the pattern")
 
 
 def _correct_fraction_field(pattern: Expr, pattern_text: str) -> Expr:
