@@ -105,6 +105,13 @@ ADDED_FLAGS: Final = {
         "laminar shuffle": "--capacity-timeout --json-types",
         "laminar sql": "--capacity-timeout --json-types --param --time-zone",
     },
+    "6048c75": {
+        "laminar manifest": "--scratch",
+        "laminar map": "--report --resume --spill-dir",
+        "laminar run": "--available-now",
+        "laminar shuffle": "--report --spill-dir",
+        "laminar sql": "--report --spill-dir",
+    },
 }
 """The flags that each release added to each command, oldest release first."""
 

@@ -26,7 +26,7 @@ UNUSED_PID = (1 << 22) + 1
 
 
 def _identified_files(folder):
-    return sorted([*folder.glob("in/*"), *folder.glob(".out.*/*.parquet")])
+    return sorted([*folder.glob("in/*"), *folder.glob(".out.*/**/*.parquet")])
 
 
 def _location(folder):
@@ -59,8 +59,9 @@ def unpack(commit, name, folder, ids=()):
         head, body = moved(path.read_bytes()).splitlines()
         path.write_bytes(b"%s%08x\n%s\n" % (head[:-8], zlib.crc32(body), body))
     for path in folder.glob(".out.*/.laminar-manifest"):
-        _, body = moved(path.read_bytes()).splitlines()
-        path.write_bytes(blake2b(body, digest_size=16).hexdigest().encode() + b"\n" + body)
+        *header, _, body = moved(path.read_bytes()).splitlines()
+        checksum = blake2b(body, digest_size=16).hexdigest().encode()
+        path.write_bytes(b"\n".join([*header, checksum, body]))
     for path in folder.glob(".out.*"):  # a running process with its id would seem to own it
         path.rename(path.with_name(re.sub(r"(?<=staging-)\d+", str(UNUSED_PID), path.name)))
     for path in folder.glob("replica/superblock-*"):

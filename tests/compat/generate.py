@@ -29,6 +29,8 @@ NAMES = (
     "etcd",
     "config_map",
     "handles",
+    "merged_handles",
+    "map",
 )
 
 # Without this, a shuffle of a small input finishes before its first resume checkpoint.

@@ -171,6 +171,21 @@ def shuffle(folder, **options):
     )
 
 
+def mapped(folder, calls_max=None):
+    """Labels each row with the run that wrote it. Fails after ``calls_max`` partitions."""
+    run, calls = "first" if calls_max else "second", []
+
+    def label(rows):
+        calls.append(rows)
+        if calls_max and len(calls) > calls_max:
+            raise RuntimeError("interrupted")
+        table = rows.read_all()
+        return table.append_column("run", pa.repeat(run, len(table)))
+
+    options = {"by": "n", "partitions": 8, "workers": 1, "threads": 1, "resume": True}
+    return laminar.map_partitions(label, {"rows": folder / "in"}, out=folder / "out", **options)
+
+
 def etcd_node(name, endpoint):
     return laminar.NodeConfig(name, etcd=laminar.EtcdConfig(endpoints=(endpoint,)))
 
@@ -237,6 +252,13 @@ def start_shuffle(folder):
     raise AssertionError("the shuffle finished before it was interrupted")
 
 
+def start_map(folder):
+    _write_input(folder / "in/events.parquet", EVENTS)
+    with suppress(laminar.FunctionError):
+        mapped(folder, calls_max=3)
+        raise AssertionError("the job finished before it was interrupted")
+
+
 async def _fill(config, folder, backup=False):
     async with laminar.Node(config) as node:
         await node.kv.write("colour/eyes", "grün")
@@ -277,6 +299,17 @@ def start_handles(folder):
         handles = [hashed, numbered, numbered.select([1, 3]), node.copy_output(numbered)]
         sizes = [dict(handle.partition_bytes) for handle in handles]
         (folder / "handles.pickle").write_bytes(pickle.dumps((handles, sizes)))
+
+
+def start_merged_handles(folder):
+    """Handles of version 2: one with an owner, and one with the sources of a merge."""
+    with laminar.connect(laminar.NodeConfig("old")) as node:
+        options = {"by": "name", "partitions": 16, "owner": "old"}
+        halves = [
+            node.write_shuffle("events", half, **options) for half in (EVENTS[:50], EVENTS[50:])
+        ]
+        handles = [*halves, node.merge_outputs(halves)]
+        (folder / "handles.pickle").write_bytes(pickle.dumps(handles))
 
 
 if __name__ == "__main__":

@@ -19,11 +19,13 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = ("5d7eed5", "964ac68", "d677ae3", "88005f8", "ce2ebc5")
+RELEASES = ("5d7eed5", "964ac68", "d677ae3", "88005f8", "ce2ebc5", "6048c75")
 PEER_RELEASES = RELEASES[1:]
 """The releases that stored data, and whose nodes can join a cluster of the current code."""
 RETAINING_RELEASES = RELEASES[4:]
 """The releases that have retained output."""
+MERGING_RELEASES = RELEASES[5:]
+"""The releases that merge retained output, and resume ``map_partitions``."""
 PROJECT = Path(__file__).parents[2]
 
 
@@ -62,13 +64,15 @@ def record(commit):
 @cache
 def release(commit):
     """Unpack ``commit`` once per process; skip the test if the history does not have it."""
-    git = ["git", "-C", PROJECT]
-    probe = [*git, "cat-file", "-e", f"{commit}^{{commit}}"]
+    probe = ["git", "-C", PROJECT, "cat-file", "-e", f"{commit}^{{commit}}"]
     if not shutil.which("git") or subprocess.call(probe, stderr=subprocess.DEVNULL):
         pytest.skip(f"NOT TESTED without release {commit}: use a git clone with the full history")
     root = Path(tempfile.mkdtemp(prefix=f"laminar-{commit}-"))
     atexit.register(shutil.rmtree, root)
-    paths = ["laminar", "examples", "docs", "README.md"]
-    archive = subprocess.check_output([*git, "archive", commit, *paths])
-    subprocess.run(["tar", "-x", "-C", root], input=archive, check=True)
+    unpack(commit, root, "laminar", "examples", "docs", "README.md")
     return Release(root)
+
+
+def unpack(commit, folder, *paths):
+    archive = subprocess.check_output(["git", "-C", PROJECT, "archive", commit, *paths])
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)

@@ -10,7 +10,7 @@ import pytest
 from laminar import OutputLostError
 from tests.compat import archives, retaining_peer
 from tests.compat.programs import EVENTS, ROWS
-from tests.compat.releases import RETAINING_RELEASES, release
+from tests.compat.releases import MERGING_RELEASES, RETAINING_RELEASES, release
 from tests.shuffle.retained.nodes import member
 
 PARTITIONS = 8
@@ -34,6 +34,17 @@ def test_pickled_handles_open(commit, tmp_path):
         assert current.partition_rows == hashed.partition_rows
         with pytest.raises(OutputLostError):
             restarted.read_shuffle(hashed).read_all()
+
+
+@pytest.mark.parametrize("commit", MERGING_RELEASES)
+def test_pickled_handles_keep_their_owner_and_sources(commit, tmp_path):
+    stored = archives.unpack(commit, "merged_handles", tmp_path) / "handles.pickle"
+    handles = pickle.loads(stored.read_bytes())
+    *halves, merged = handles
+    assert [(handle.owner, handle.rows) for handle in handles] == [("old", n) for n in (50, 30, 80)]
+    assert list(merged.sources) == halves
+    assert merged.schema == EVENTS.schema
+    assert pickle.loads(pickle.dumps(handles)) == handles
 
 
 @pytest.fixture(scope="module", params=RETAINING_RELEASES)

@@ -64,9 +64,10 @@ def check_rows(events):
     ("commit", "version", "cluster_version"),
     [
         ("964ac68", "0.1.0", 1),
-        ("d677ae3", "0.2.0", 2),
+        pytest.param("d677ae3", "0.2.0", 2, marks=pytest.mark.nightly),
         pytest.param("88005f8", "0.3.0", 2, marks=pytest.mark.nightly),
-        ("ce2ebc5", "0.4.0", 2),
+        pytest.param("ce2ebc5", "0.4.0", 2, marks=pytest.mark.nightly),
+        ("6048c75", "0.5.0", 2),
     ],
 )
 @pytest.mark.parametrize("leader_first", [True, False])

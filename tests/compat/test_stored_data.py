@@ -21,7 +21,7 @@ from laminar.node.settings import read_config
 from tests import etcd_server
 from tests.compat import archives, programs
 from tests.compat.programs import EVENTS, METADATA, ROWS
-from tests.compat.releases import PEER_RELEASES
+from tests.compat.releases import MERGING_RELEASES, PEER_RELEASES
 from tests.metadata.kubernetes_server import KubernetesServer
 
 OPERATOR_RESULTS = """
@@ -98,6 +98,17 @@ def test_a_shuffle_resumes(tmp_path, unpack):
     assert any(note.startswith("resumed") for note in summary.notes)
     found = Counter(pq.read_table(tmp_path / "out")["n"].to_pylist())
     assert found == dict.fromkeys(range(10), programs.SHUFFLED_ROWS // 10)
+
+
+@pytest.mark.parametrize("commit", MERGING_RELEASES)
+def test_map_partitions_resumes(tmp_path, commit):
+    finished = map(pq.read_table, archives.unpack(commit, "map", tmp_path).rglob("part-*"))
+    kept = sorted(n for table in finished for n in table["n"].to_pylist())
+    assert 0 < len(kept) < ROWS
+    programs.mapped(tmp_path)
+    rows = pq.read_table(tmp_path / "out").sort_by("n")
+    assert rows.drop_columns("run").to_pylist() == EVENTS.to_pylist()
+    assert [row["n"] for row in rows.to_pylist() if row["run"] == "first"] == kept
 
 
 async def continue_metadata(node, revision=0, token=0):
