@@ -1,4 +1,4 @@
-"""Sends the source of the user's own modules from the driver to cluster workers."""
+"""Sends the source of the user's own modules from the driver to its workers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from importlib.abc import MetaPathFinder
-from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Final, NamedTuple
@@ -35,11 +35,15 @@ class _Module(NamedTuple):
     """The file's bytes as Latin-1, which preserves any encoding."""
 
 
-def pack_modules() -> str:
-    """The modules that this program imports and that are not installed, for a worker."""
+def pack_modules(*, is_remote: bool = True) -> str:
+    """The modules that this program imports and that are not installed, for a worker.
+
+    A local worker gets only those that ``sys.path`` does not lead to. Airflow loads a DAG file
+    under a made-up name, and Celery removes a task module's folder from the path after the import.
+    """
     modules: dict[str, _Module] = {}
     size = 0
-    for name, module in _user_modules():
+    for name, module in _user_modules(is_remote=is_remote):
         size += len(module.source)
         if size > SOURCE_BYTES_MAX:
             log.warning(
@@ -48,6 +52,8 @@ def pack_modules() -> str:
             )
             return ""
         modules[name] = module
+    if not modules:
+        return ""
     return base64.b64encode(zlib.compress(json.dumps(modules).encode(), 1)).decode()
 
 
@@ -66,28 +72,40 @@ def install_modules(packed: str) -> None:
         )
 
 
-def _user_modules() -> Iterator[tuple[str, _Module]]:
+def _user_modules(*, is_remote: bool = True) -> Iterator[tuple[str, _Module]]:
     pending: list[ModuleSpec | None] = []
     for loaded in list(sys.modules.values()):
         if issubclass(type(loaded), ModuleType):
             fields = object.__getattribute__(loaded, "__dict__")  # does not load a lazy module
             if isinstance(spec := fields.get("__spec__"), ModuleSpec):
                 pending.append(spec)
-            elif (script := str(fields.get("__file__"))).endswith(".py"):
+            elif is_remote and (script := str(fields.get("__file__"))).endswith(".py"):
                 pending += _imports(_read(script) or "")
     seen = {"__main__"}
+    is_on_path = cache(_is_on_path)
     while pending:
         spec = pending.pop()
         if spec is None or spec.name in seen:
             continue
         seen.add(spec.name)
-        if not _is_users(spec) or (source := _read(spec.origin) if spec.origin else "") is None:
+        if not _is_users(spec) or (not is_remote and is_on_path(spec.name.partition(".")[0])):
+            continue
+        if (source := _read(spec.origin) if spec.origin else "") is None:
             continue
         folders = spec.submodule_search_locations
         yield spec.name, _Module(spec.origin, folders is not None, source)
         pending += _imports(source)
         for child in pkgutil.iter_modules(list(folders or ()), f"{spec.name}."):
             pending.append(child.module_finder.find_spec(child.name, None))
+
+
+def _is_on_path(name: str) -> bool:
+    """Whether a new process with this ``sys.path`` would import the same top-level module."""
+    if name not in sys.modules:
+        return True  # it is yet to be imported, by the usual rules
+    found = PathFinder.find_spec(name)
+    loaded = getattr(sys.modules[name], "__spec__", None)
+    return found is not None and (loaded is None or found.origin == loaded.origin)
 
 
 def _read(file: str) -> str | None:
@@ -108,11 +126,15 @@ def _imports(source: str) -> Iterator[ModuleSpec | None]:
 def _is_users(spec: ModuleSpec) -> bool:
     if spec.name.partition(".")[0] == "laminar":
         return False
-    if spec.origin is None:
-        folders = [Path(folder) for folder in spec.submodule_search_locations or ()]
-    else:
-        folders = [Path(spec.origin).parent] if spec.origin.endswith(".py") else []
+    if spec.origin is not None:
+        return _is_users_file(spec.origin)
+    folders = [Path(folder) for folder in spec.submodule_search_locations or ()]
     return bool(folders) and not any(map(_is_installed, folders))
+
+
+@cache
+def _is_users_file(file: str) -> bool:
+    return file.endswith(".py") and not _is_installed(Path(file).parent)
 
 
 @cache

@@ -88,7 +88,7 @@ class JobWorkers:
         self.workers: dict[str, WorkerStatus] = {}
         self._host = host
         # Packed once, so that replacements run the same code even if the files change.
-        self._modules = pack_modules() if isinstance(host, RemoteHost) else ""
+        self._modules = pack_modules(is_remote=isinstance(host, RemoteHost))
         self._assign = assign
         self._on_event = on_event
         self._running: set[str] = set()
