@@ -47,6 +47,7 @@ from laminar.errors import FanOutError as FanOutError
 from laminar.errors import FunctionError as FunctionError
 from laminar.errors import HandshakeRefusedError as HandshakeRefusedError
 from laminar.errors import InputError as InputError
+from laminar.errors import JobCancelledError as JobCancelledError
 from laminar.errors import JobError as JobError
 from laminar.errors import JobTakenError as JobTakenError
 from laminar.errors import KeyRotationError as KeyRotationError

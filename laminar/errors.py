@@ -53,6 +53,7 @@
         │   └── ExtremeValueError  a value does not fit the exact sums of a sliding window
         ├── StateTooLargeError     the state of a streaming job does not fit into memory
         ├── WorkerError            a worker process died or reported a failure
+        ├── JobCancelledError      ``Context.cancel`` has ended the call
         └── JobTakenError          another process coordinates the job instead of this one
 
 Each message states the problem, its subject and the remedy. A socket's ``OSError`` never leaves
@@ -386,6 +387,10 @@ class StateTooLargeError(JobError):
 
 class WorkerError(JobError):
     """A worker process died or reported a failure."""
+
+
+class JobCancelledError(JobError):
+    """:meth:`laminar.Context.cancel` has ended the call. It has published nothing."""
 
 
 class JobTakenError(JobError):

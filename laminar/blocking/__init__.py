@@ -8,8 +8,8 @@
 
 The fabric runs in a background thread, so it responds to peers and receives data (up to the
 flow-control windows) while the program computes. The objects mirror those of
-:class:`~laminar.Node`, with the same behavior and exceptions, and are thread-safe. Interrupting a
-call, for example with Ctrl-C, cancels it.
+:class:`~laminar.Node`, with the same behavior and exceptions, and are thread-safe. An exception
+from a signal handler, such as Ctrl-C, cancels the call that it interrupts.
 """
 
 from laminar.blocking.exchange import BlockingExchange

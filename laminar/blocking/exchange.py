@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import (
     Iterator,
 )
@@ -12,11 +13,14 @@ from typing import Any, Self
 import pyarrow as pa
 
 from laminar.arrow.codec import ArrowData, batches_to_send
-from laminar.blocking.portal import BlockingIterator, LoopThread, blocking
+from laminar.blocking.portal import BlockingIterator, blocking, checked_timeout, within
 from laminar.errors import ChannelEndedError, ClosedError, RemoteError, UnknownPeerError
 from laminar.model import CheckpointBarrier
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
+from laminar.support.forks import is_inherited
+from laminar.support.interrupts import passes_interrupts
+from laminar.support.loop_thread import Call, LoopThread, result_of
 
 _log = logging.getLogger("laminar.blocking")
 
@@ -27,42 +31,55 @@ class BlockingExchange(BlockingIterator[Aligned]):
     Send in one thread and iterate in another: windows are bounded, so a node that does not consume
     blocks its senders. Prefer tables to small batches, since each call switches threads. Prefetched
     messages of a dismissed input may still be delivered.
+
+    A call that has waited its ``timeout_s`` raises :class:`TimeoutError`. Iteration can then
+    continue, but a sending call fails the exchange, because some nodes may have got their part.
     """
 
-    def __init__(self, thread: LoopThread, exchange: Exchange) -> None:
-        super().__init__(thread, exchange)
+    def __init__(self, thread: LoopThread, exchange: Exchange, timeout_s: float = math.inf) -> None:
+        super().__init__(thread, exchange, timeout_s, f"a message of exchange {exchange.name!r}")
         self._exchange = exchange
+        self._consumers = f"the consumers of exchange {exchange.name!r}"
 
     def __enter__(self) -> Self:
-        self._thread.call(self._exchange.__aenter__)
+        result_of(Call(self._thread, self._exchange.__aenter__, undo=Exchange.aclose))
         return self
 
     def __exit__(self, *exception: Any) -> None:
-        self._thread.call(self._exchange.__aexit__, *exception)
+        if self._is_node_open():
+            self._thread.call(self._exchange.__aexit__, *exception)
 
     def close(self) -> None:
         """Leave the exchange; see :meth:`Exchange.aclose`."""
-        self._thread.call(self._exchange.aclose)
+        if self._is_node_open():
+            self._thread.call(self._exchange.aclose)
+
+    def _is_node_open(self) -> bool:
+        """If not, the exchange is closed too, or is the parent process's to close."""
+        return not is_inherited(self._thread) and self._thread.is_open
 
     @property
     def name(self) -> str:
         """The name of the exchange's channel."""
         return self._exchange.name
 
-    def send(self, data: ArrowData) -> None:
+    @passes_interrupts
+    def send(self, data: ArrowData, *, timeout_s: float | None = None) -> None:
         """Partition ``data`` and send each part to its node; see :meth:`Exchange.send`.
 
         A stream is read in the calling thread. Bad input, such as a missing key column or a reader
         that raises, also fails the exchange, so that no consumer waits for the missing rows.
+        ``timeout_s`` applies to a table as a whole, and to each batch of a stream.
         """
         call, exchange = self._thread.call, self._exchange
+        limit_s = checked_timeout(timeout_s, self._timeout_s)
         with self._failing():
             if isinstance(data, pa.RecordBatch | pa.Table):
-                call(exchange.send, data)
+                call(within, limit_s, self._consumers, exchange.send, data)
                 return
             unsent = call(exchange._begin_send)
             for batch in self._read(data):
-                call(exchange._send_batch, batch, unsent)
+                call(within, limit_s, self._consumers, exchange._send_batch, batch, unsent)
             if unsent.failures:
                 call(exchange._finish_send, unsent)
 
@@ -73,15 +90,26 @@ class BlockingExchange(BlockingIterator[Aligned]):
             self.fail(error)
             raise
 
-    def watermark(self, timestamp: int) -> None:
+    def watermark(self, timestamp: int, *, timeout_s: float | None = None) -> None:
         """See :meth:`Exchange.watermark`; an invalid one fails the exchange."""
+        limit_s = checked_timeout(timeout_s, self._timeout_s)
         with self._failing():
-            self._thread.call(self._exchange.watermark, timestamp)
+            self._thread.call(within, limit_s, self._consumers, self._exchange.watermark, timestamp)
 
-    def barrier(self, barrier: CheckpointBarrier) -> None:
+    def barrier(self, barrier: CheckpointBarrier, *, timeout_s: float | None = None) -> None:
         """See :meth:`Exchange.barrier`; an invalid one fails the exchange."""
+        limit_s = checked_timeout(timeout_s, self._timeout_s)
         with self._failing():
-            self._thread.call(self._exchange.barrier, barrier)
+            self._thread.call(within, limit_s, self._consumers, self._exchange.barrier, barrier)
+
+    def end(self, *, timeout_s: float | None = None) -> None:
+        """Send end-of-stream to every node; see :meth:`Exchange.end`."""
+        limit_s = checked_timeout(timeout_s, self._timeout_s)
+        try:
+            self._thread.call(within, limit_s, self._consumers, self._exchange.end)
+        except TimeoutError as error:
+            self.fail(error)
+            raise
 
     @contextmanager
     def sending(self) -> Iterator[Self]:
@@ -113,7 +141,6 @@ class BlockingExchange(BlockingIterator[Aligned]):
             self.fail(error)
             raise
 
-    end = blocking(Exchange.end)
     abort = blocking(Exchange.abort)
     readmit = blocking(Exchange.readmit)
     dismiss = blocking(Exchange.dismiss)

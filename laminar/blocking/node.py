@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import weakref
 from collections.abc import (
     Awaitable,
     Callable,
@@ -15,13 +17,11 @@ from functools import partial
 from importlib.util import find_spec
 from typing import Any, Self, TypeVar
 
-import anyio
 import pyarrow as pa
-from anyio.from_thread import start_blocking_portal
 
 from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.blocking.exchange import BlockingExchange
-from laminar.blocking.portal import NOT_OPEN, BlockingIterator, LoopThread, blocking, follow
+from laminar.blocking.portal import BlockingIterator, blocking, checked_timeout, follow, within
 from laminar.blocking.retained import BlockingShuffleReader
 from laminar.blocking.shuffle import BlockingShuffle
 from laminar.cluster.gossip.member import Member
@@ -33,11 +33,16 @@ from laminar.node.node import Node
 from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
+from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.partitioned.collector import Placing, Rows
 from laminar.shuffle.partitioned.routing import Key
+from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
+from laminar.support.forks import is_inherited
+from laminar.support.interrupts import passes_interrupts
+from laminar.support.loop_thread import Block, Call, LoopThread, result_of
 
 _T = TypeVar("_T")
 
@@ -45,7 +50,8 @@ _T = TypeVar("_T")
 def connect(config: NodeConfig, *, kv: ClusterKv | None = None) -> BlockingNode:
     """Create a :class:`~laminar.Node` for synchronous code.
 
-    Use it in a ``with`` block. Exiting flushes pending data and leaves the cluster.
+    Use it in a ``with`` block. Exiting flushes pending data and leaves the cluster. A node that
+    is still open when the program exits gets two seconds for that.
     """
     return BlockingNode(config, kv)
 
@@ -63,39 +69,43 @@ class BlockingKv:
     scan = blocking(ClusterKv.scan)
 
     @contextmanager
-    def watch(self, prefix: str = "") -> Iterator[BlockingIterator[KvEvent]]:
-        """See :meth:`ClusterKv.watch`."""
-        with follow(self._thread, self._source.watch, prefix) as events:
+    def watch(
+        self, prefix: str = "", *, timeout_s: float | None = None
+    ) -> Iterator[BlockingIterator[KvEvent]]:
+        """See :meth:`ClusterKv.watch`; ``timeout_s`` limits the wait for each event."""
+        with follow(self._thread, self._source.watch(prefix), timeout_s) as events:
             yield events
 
 
 class BlockingNode:
-    """One member of a cluster for synchronous code; created by :func:`connect`."""
+    """One member of a cluster for synchronous code; created by :func:`connect`.
+
+    A call that has waited its ``timeout_s`` is cancelled, and raises :class:`TimeoutError`.
+    """
 
     def __init__(self, config: NodeConfig, kv: ClusterKv | None) -> None:
         self.id = node_id(config.node)
         self._make = partial(Node, config, kv=kv)
         self._node: Node | None = None
-        self._thread = LoopThread()
+        self._thread = _loop_thread()
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
         """Start the thread and the node. Raises the same errors as entering a :class:`Node`."""
-        options = {"use_uvloop": find_spec("uvloop") is not None}
         with ExitStack() as stack:
-            portal = stack.enter_context(start_blocking_portal("asyncio", options, name="laminar"))
-            # Calls that still wait in other threads raise ClosedError.
-            stack.callback(portal.call, portal.stop, True)
-            self._node = stack.enter_context(
-                portal.wrap_async_context_manager(portal.call(self._make))
-            )
-            self._thread.attach(portal)
+            # When it stops, calls that still wait in other threads raise ClosedError.
+            self._thread = thread = stack.enter_context(_loop_thread())
+            stop_when_dropped = weakref.finalize(self, _stop_unless_inherited, thread)
+            stop_when_dropped.atexit = False  # the program's own exit hooks may still use it
+            stack.callback(stop_when_dropped.detach)
+            self._node = stack.enter_context(Block(thread, thread.call(self._make)))
             self._stack = stack.pop_all()
         return self
 
     def __exit__(self, *error: Any) -> None:
-        self._node = self._thread.portal = None
-        self._stack.__exit__(*error)
+        if not is_inherited(self._thread):
+            self._node, self._thread.is_open = None, False
+            self._stack.__exit__(*error)
 
     @property
     def kv(self) -> BlockingKv:
@@ -112,23 +122,18 @@ class BlockingNode:
         return self._thread.call(self._source.members)
 
     @contextmanager
-    def watch_members(self) -> Iterator[BlockingIterator[Member]]:
-        """Watch membership changes; see :meth:`Node.watch_members`."""
-        with follow(self._thread, self._source.watch_members) as members:
+    def watch_members(
+        self, *, timeout_s: float | None = None
+    ) -> Iterator[BlockingIterator[Member]]:
+        """See :meth:`Node.watch_members`; ``timeout_s`` limits the wait for each change."""
+        with follow(self._thread, self._source.watch_members(), timeout_s) as members:
             yield members
 
     def ready(self, min_members: int = 1, *, timeout_s: float | None = None) -> list[NodeId]:
-        """Wait until enough members are reachable; see :meth:`Node.ready`.
-
-        Raises :class:`TimeoutError` after ``timeout_s``, if that is given.
-        """
-        node = self._source
-
-        async def ready() -> list[NodeId]:
-            with anyio.fail_after(timeout_s):
-                return await node.ready(min_members)
-
-        return self._thread.call(ready)
+        """Wait until enough members are reachable; see :meth:`Node.ready`."""
+        limit_s = math.inf if timeout_s is None else timeout_s
+        awaited = f"{min_members} reachable members"
+        return self._thread.call(within, limit_s, awaited, self._source.ready, min_members)
 
     def exchange(
         self,
@@ -137,12 +142,17 @@ class BlockingNode:
         *,
         inputs: Iterable[str] | None = None,
         epoch: int = 0,
+        timeout_s: float | None = None,
     ) -> BlockingExchange:
-        """One operator's exchange over ``partitioner.nodes``; see :meth:`Node.exchange`."""
-        make = self._source.exchange
+        """One operator's exchange over ``partitioner.nodes``; see :meth:`Node.exchange`.
+
+        ``timeout_s`` limits the wait for each message, and is the default for the sending calls.
+        """
+        limit_s = checked_timeout(timeout_s)
         inputs = None if inputs is None else _listed(inputs)
-        exchange = self._thread.call(make, name, partitioner, inputs=inputs, epoch=epoch)
-        return BlockingExchange(self._thread, exchange)
+        make = partial(self._source.exchange, name, partitioner, inputs=inputs, epoch=epoch)
+        exchange = result_of(Call(self._thread, make, undo=Exchange.aclose))
+        return BlockingExchange(self._thread, exchange, limit_s)
 
     def shuffle(
         self,
@@ -160,9 +170,14 @@ class BlockingNode:
         spill_dir: SpillFolders = None,
         hash: HashName = "laminar",  # noqa: A002
         epoch: int = 0,
+        timeout_s: float | None = None,
     ) -> BlockingShuffle:
-        """A partitioned shuffle that spills; see :meth:`Node.shuffle`."""
-        shuffle = self._thread.call(
+        """A partitioned shuffle that spills; see :meth:`Node.shuffle`.
+
+        ``timeout_s`` is the default for its ``insert`` and ``finish``.
+        """
+        limit_s = checked_timeout(timeout_s)
+        make = partial(
             self._source.shuffle,
             name,
             by=by if by is None or isinstance(by, str | int | Mapping) else list(by),
@@ -178,8 +193,10 @@ class BlockingNode:
             hash=hash,
             epoch=epoch,
         )
-        return BlockingShuffle(self._thread, shuffle)
+        shuffle = result_of(Call(self._thread, make, undo=_close_unentered))
+        return BlockingShuffle(self._thread, shuffle, limit_s)
 
+    @passes_interrupts
     def write_shuffle(
         self,
         name: str,
@@ -237,30 +254,62 @@ class BlockingNode:
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: SpillFolders = None,
         owner: str | None = None,
+        timeout_s: float | None = None,
     ) -> ShuffleOutput:
         """Combine outputs into one on this node; see :meth:`Node.merge_outputs`."""
         sources = as_handle_list(outputs)  # the user's iterator runs in the calling thread
-        return self._thread.call(
+        merge = partial(
             self._source.merge_outputs,
             sources,
             memory_limit=memory_limit,
             spill_dir=spill_dir,
             owner=owner,
         )
+        return self._new_output(merge, timeout_s, "the outputs to merge")
+
+    def copy_output(
+        self,
+        output: ShuffleOutput,
+        *,
+        memory_limit: int | str | BufferPool = "1GiB",
+        spill_dir: SpillFolders = None,
+        owner: str | None = None,
+        timeout_s: float | None = None,
+    ) -> ShuffleOutput:
+        """Fetch ``output``, and keep it on this node too; see :meth:`Node.copy_output`."""
+        copy = partial(
+            self._source.copy_output,
+            output,
+            memory_limit=memory_limit,
+            spill_dir=spill_dir,
+            owner=owner,
+        )
+        return self._new_output(copy, timeout_s, "the output to copy")
+
+    def _new_output(
+        self, write: Callable[[], Awaitable[ShuffleOutput]], timeout_s: float | None, awaited: str
+    ) -> ShuffleOutput:
+        timed = partial(within, checked_timeout(timeout_s), awaited, write)
+        return result_of(Call(self._thread, timed, undo=self._source.drop_output))
 
     list_outputs = blocking(Node.list_outputs)
-    copy_output = blocking(Node.copy_output)
     drop_shuffle = blocking(Node.drop_shuffle)
     drop_output = blocking(Node.drop_output)
     statistics = blocking(Node.statistics)
 
-    def call(self, function: Callable[[Node], Awaitable[_T]]) -> _T:
+    def call(
+        self, function: Callable[[Node], Awaitable[_T]], *, timeout_s: float | None = None
+    ) -> _T:
         """Await ``function(node)`` in the event loop, for what only the async node offers."""
-        return self._thread.call(function, self._source)
+        if timeout_s is None:
+            return self._thread.call(function, self._source)
+        limit_s = checked_timeout(timeout_s)
+        return self._thread.call(within, limit_s, "its function", function, self._source)
 
-    def flush(self) -> None:
+    def flush(self, *, timeout_s: float | None = None) -> None:
         """Wait until the peers have received what was sent; see :meth:`ShuffleSender.flush`."""
-        self._thread.call(self._source.sender.flush)
+        awaited = "its peers to receive the rows"
+        self._thread.call(within, checked_timeout(timeout_s), awaited, self._source.sender.flush)
 
     @property
     def _retained(self) -> RetainedOutputs:
@@ -268,9 +317,22 @@ class BlockingNode:
 
     @property
     def _source(self) -> Node:
-        if self._node is None:
-            raise ClosedError(NOT_OPEN)
+        if self._node is None or not self._thread.is_open:
+            raise ClosedError("this node is not open: use it inside its `with` block")
         return self._node
+
+
+def _loop_thread() -> LoopThread:
+    return LoopThread("laminar", "node", use_uvloop=find_spec("uvloop") is not None)
+
+
+def _stop_unless_inherited(thread: LoopThread) -> None:
+    if not is_inherited(thread):
+        thread.stop_soon()
+
+
+async def _close_unentered(shuffle: PartitionedShuffle) -> None:
+    await shuffle.__aexit__(None, None, None)
 
 
 def _listed(names: Iterable[str]) -> Sequence[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
@@ -13,10 +12,13 @@ from weakref import WeakSet
 import pyarrow as pa
 
 from laminar.arrow.readers import RepeatableReader, remembered
-from laminar.blocking.portal import LoopThread, Reply
-from laminar.errors import ClosedError, ConfigError, LaminarError
+from laminar.blocking.portal import checked_timeout
+from laminar.errors import ClosedError, LaminarError
 from laminar.shuffle.retained.read_plan import Delivery
 from laminar.shuffle.retained.reader import ShuffleReader
+from laminar.support.forks import is_inherited
+from laminar.support.interrupts import is_interrupt
+from laminar.support.loop_thread import LoopThread, Reply
 
 
 class BlockingShuffleReader(RepeatableReader):
@@ -24,37 +26,33 @@ class BlockingShuffleReader(RepeatableReader):
 
     An engine may scan it several times. DuckDB and polars replace an error of their input by one
     of their own: use the reader in a ``with`` block, which then raises the
-    :class:`~laminar.errors.OutputLostError` itself.
+    :class:`~laminar.errors.OutputLostError` itself, or the exception of a signal handler.
     """
 
     def __init__(
         self, thread: LoopThread, read: Callable[[], ShuffleReader], timeout_s: float | None = None
     ) -> None:
-        self._scans = scans = _Scans(thread, read, _checked_timeout(timeout_s))
+        self._scans = scans = _Scans(thread, read, checked_timeout(timeout_s))
         super().__init__(scans.schema, scans.batches, lambda why: ClosedError(f"this reader {why}"))
         scans.prefetch()  # last, so that the event loop does not compete with this thread
 
     def __enter__(self) -> Self:
+        self._scans.interrupts = []
         return self
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        failure = self._scans.failure
+        failure, interrupts = self._scans.failure, self._scans.interrupts
+        self._scans.interrupts = None
         self.close()
-        replaced = isinstance(error, Exception) and not isinstance(error, LaminarError)
-        if failure is not None and replaced:
-            raise copy(failure)
+        if isinstance(error, Exception) and not isinstance(error, LaminarError):
+            if interrupts and error is not interrupts[0]:
+                raise interrupts.pop(0)
+            if failure is not None and not is_interrupt(error):
+                raise copy(failure)
 
     def close(self) -> None:
         """Stop prefetching, and free what was prefetched. Idempotent."""
         self._scans.close()
-
-
-def _checked_timeout(timeout_s: object) -> float:
-    if timeout_s is None:
-        return math.inf
-    if not (isinstance(timeout_s, int | float) and timeout_s > 0):
-        raise ConfigError(f"timeout_s must be more than 0 seconds, got {timeout_s!r}")
-    return timeout_s
 
 
 def _reply_with_rows(reader: ShuffleReader, reply: Reply[list[Delivery] | None]) -> None:
@@ -74,6 +72,8 @@ class _Scans:
         self, thread: LoopThread, read: Callable[[], ShuffleReader], timeout_s: float
     ) -> None:
         self.failure: BaseException | None = None
+        self.interrupts: list[BaseException] | None = None
+        """Kept only during a ``with`` block, because their frames refer to the reader."""
         self._thread, self._read, self._timeout_s = thread, read, timeout_s
         self._unused = [read()]
         self.schema = self._unused[0].schema
@@ -87,23 +87,27 @@ class _Scans:
             reader = self._next_reader()
             while not reader._is_complete:
                 yield from reader._decode(self._fetch(reader))
-        except (LaminarError, KeyboardInterrupt, TimeoutError) as error:
-            self.failure = self.failure or remembered(error)
+        except BaseException as error:
+            if is_interrupt(error):
+                if self.interrupts is not None:
+                    self.interrupts.append(error)
+            elif isinstance(error, LaminarError | TimeoutError):
+                self.failure = self.failure or remembered(error)
             raise
 
     def prefetch(self) -> None:
         self._thread.post(self._unused[0]._start)
 
     def _fetch(self, reader: ShuffleReader) -> list[Delivery]:
-        try:
-            rows = self._thread.ask(partial(_reply_with_rows, reader), self._timeout_s)
-        except TimeoutError:
+        reply = self._thread.ask(partial(_reply_with_rows, reader), self._timeout_s)
+        if not reply.has_arrived:
             awaited = self._thread.call(reader._read.plan.awaited) or "its outputs"
             self._thread.call(reader.aclose)
             raise TimeoutError(
                 f"a read has waited timeout_s ({self._timeout_s:g} s) for {awaited}: check that "
                 "node and repeat the read, or write its outputs again"
-            ) from None
+            )
+        rows = reply.result()
         return self._thread.call(reader._fetch) if rows is None else rows
 
     def _next_reader(self) -> ShuffleReader:
@@ -115,6 +119,8 @@ class _Scans:
 
     def close(self) -> None:
         self._closed = True
+        if is_inherited(self._thread):
+            return
         with suppress(ClosedError):  # the node is closed, and its reads with it
             for reader in list(self._readers):
                 if not reader._is_complete:  # which holds nothing

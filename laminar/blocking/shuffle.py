@@ -2,49 +2,75 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import (
     Iterator,
 )
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any, Self
 
 import pyarrow as pa
 
-from laminar.blocking.portal import LoopThread, blocking
+from laminar.blocking.portal import checked_timeout, within
+from laminar.errors import ClosedError
 from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.shuffle.partitioned.collector import Rows
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
+from laminar.support.forks import is_inherited
+from laminar.support.interrupts import passes_interrupts
+from laminar.support.loop_thread import Block, LoopThread
 
 
 class BlockingShuffle:
-    """A :class:`~laminar.PartitionedShuffle` for synchronous code; one thread is enough."""
+    """A :class:`~laminar.PartitionedShuffle` for synchronous code; one thread is enough.
 
-    def __init__(self, thread: LoopThread, shuffle: PartitionedShuffle) -> None:
+    A call that has waited its ``timeout_s`` raises :class:`TimeoutError`, and fails the shuffle.
+    """
+
+    def __init__(
+        self, thread: LoopThread, shuffle: PartitionedShuffle, timeout_s: float = math.inf
+    ) -> None:
         self.name, self.pool, self.partitions = shuffle.name, shuffle.pool, shuffle.partitions
         self._thread = thread
         self._source = shuffle
+        self._timeout_s = timeout_s
+        self._peers = f"the other nodes of shuffle {shuffle.name!r}"
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
-        portal = self._thread.require_portal()
-        self._stack.enter_context(portal.wrap_async_context_manager(self._source))
+        self._stack.enter_context(Block(self._thread, self._source))
         return self
 
     def __exit__(self, *error: Any) -> None:
-        if self._thread.portal is not None:  # otherwise closing the node has closed it
+        if not is_inherited(self._thread) and self._thread.is_open:  # or the node has closed it
             self._stack.__exit__(*error)
 
-    def insert(self, data: Rows, partition: PartitionNumbers | None = None) -> None:
-        """See :meth:`PartitionedShuffle.insert`; a stream is read in the calling thread."""
+    @passes_interrupts
+    def insert(
+        self,
+        data: Rows,
+        partition: PartitionNumbers | None = None,
+        *,
+        timeout_s: float | None = None,
+    ) -> None:
+        """See :meth:`PartitionedShuffle.insert`; a stream is read in the calling thread.
+
+        ``timeout_s`` applies each time that collected rows are sent.
+        """
+        limit_s = checked_timeout(timeout_s, self._timeout_s)
         try:
             for due in self._source._collect(data, partition):
                 if due:
-                    self._thread.call(self._source._send_steps)
+                    self._thread.call(within, limit_s, self._peers, self._source._send_steps)
         except BaseException as error:
-            self._thread.call(self._source._fail, error)
+            with suppress(ClosedError):  # the node is closed, and the shuffle with it
+                self._thread.call(self._source._fail, error)
             raise
 
-    finish = blocking(PartitionedShuffle.finish)
+    def finish(self, *, timeout_s: float | None = None) -> None:
+        """End this node's input, and wait for all nodes; see :meth:`PartitionedShuffle.finish`."""
+        limit_s = checked_timeout(timeout_s, self._timeout_s)
+        self._thread.call(within, limit_s, self._peers, self._source.finish)
 
     def reader(self, partition: int) -> pa.RecordBatchReader:
         """See :meth:`PartitionedShuffle.reader`."""

@@ -10,9 +10,10 @@ import atexit
 import os
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 import pyarrow as pa
 
@@ -37,16 +38,24 @@ from laminar.batch.request.options import (
     pop_options,
     split_options,
 )
+from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import OnProgress, Summary
 from laminar.compute.function import name_of
 from laminar.context import keywords
+from laminar.context.engine_threads import check_engine_threads
 from laminar.context.function_call import FunctionCall
 from laminar.context.state import ContextState
-from laminar.errors import ClosedError, ConfigError
+from laminar.errors import ClosedError, ConfigError, JobCancelledError
 from laminar.query.script import Parameters
+from laminar.support.exits import at_exit, cancel_at_exit
+from laminar.support.forks import inherited_error
+from laminar.support.interrupts import passes_interrupts
+from laminar.support.threads import Caller
 
 if TYPE_CHECKING:
     from laminar.batch.report.server import DashboardServer
+
+_T = TypeVar("_T")
 
 
 @keywords.append_option_docs(keywords.WorkerKeywords, keywords.ReadKeywords)
@@ -65,14 +74,15 @@ class Context:
 
     ``dashboard``: pass True or ``"HOST:PORT"`` to show the latest job at :attr:`dashboard_url`.
 
-    Calls run one at a time. A call that fails or is interrupted changes no table or view, and the
-    context stays usable. Without ``with``, the workers stop at :meth:`close`, when the context is
-    garbage collected, or when the program exits.
+    Calls run one at a time. A call that fails, is interrupted or is cancelled changes no table or
+    view, and the context stays usable. Without ``with``, the workers stop at :meth:`close`, when
+    the context is garbage collected, or when the program exits.
     """
 
     _is_persistent = True
 
     @accepts_options(WorkerOptions, ReadOptions)
+    @passes_interrupts
     def __init__(
         self,
         inputs: Mapping[str, Data] | None = None,
@@ -89,7 +99,13 @@ class Context:
         data = _optional_data(inputs)
         named_inputs = with_options(state.describe_inputs(data), read_options.given)
         serve_if_agent(worker_options)
+        caller = state.job_runner.pools.caller
+        caller.wait_for(partial(self._open, named_inputs, data, dashboard))
 
+    def _open(
+        self, named_inputs: Sequence[NamedInput], data: Mapping[str, Data], dashboard: bool | str
+    ) -> None:
+        state = self._state
         with ExitStack() as cleanup:
             if ReportOptions(dashboard=dashboard).dashboard:  # also validates the argument
                 from laminar.batch.report import server  # an HTTP server is slow to import
@@ -100,11 +116,13 @@ class Context:
             state.register_inputs(named_inputs, data, staging=None)
             if self._is_persistent:
                 state.job_runner.start_workers()
+            state.job_runner.pools.caller.check()
             self._finalizer = weakref.finalize(
                 self, _close_unless_forked, self._pid, cleanup.pop_all()
             )
         # The finalizer's own exit hook may run after Arrow's, which ends all access to buckets.
         atexit.register(self._finalizer)
+        at_exit(self._finalizer)  # for a child of multiprocessing
 
     def __enter__(self) -> Self:
         return self
@@ -127,8 +145,21 @@ class Context:
         """
         self._finalizer()
         atexit.unregister(self._finalizer)
+        cancel_at_exit(self._finalizer)
+
+    def cancel(self) -> None:
+        """End the running call, if there is one. For any thread, and for a signal handler.
+
+        This does not wait. The call stops its tasks and raises
+        :class:`~laminar.errors.JobCancelledError`, unless it is already publishing its result.
+        Later calls are not affected, and the context keeps its tables and views.
+        """
+        self._check_process()
+        error = JobCancelledError("this call was ended by context.cancel(), and has had no effect")
+        self._state.job_runner.pools.caller.cancel(error)
 
     @accepts_options(ReadOptions)
+    @passes_interrupts
     def register(self, name: str, data: Data, **options: Unpack[keywords.RegisterKeywords]) -> None:
         """Make ``data`` available to later calls as the input ``name``.
 
@@ -146,21 +177,28 @@ class Context:
         read_options = ReadOptions(**dict[str, Any](options))
         options_by_input = {option: {name: value} for option, value in read_options.given.items()}
         state = self._state
-        with self._exclusive_call():
+
+        def register(_: ExitStack) -> None:
             state.catalog.check_available(name, ("input", "table"), "use another name, or drop it")
             named_inputs = with_options(state.describe_inputs({name: data}), options_by_input)
             state.register_inputs(named_inputs, {name: data}, read_options.staging)
 
+        self._call(register)
+
+    @passes_interrupts
     def schema(self, query: str, *, udfs: Sequence[object] = ()) -> pa.Schema:
         """Return the Arrow schema of the result of ``query``, without running the query.
 
         Pass the ``udfs`` that the query calls, as for :meth:`sql`. Raises
         :class:`~laminar.errors.QueryError` if the query is invalid.
         """
-        with self._exclusive_call():
+
+        def plan(_: ExitStack) -> pa.Schema:
             monitor = Monitor(query, ReportOptions())
             runner = self._state.prepare_catalog_query(query, monitor, udfs=tuple(udfs))
             return runner.result_schema()
+
+        return self._call(plan)
 
     @overload
     def sql(
@@ -206,6 +244,7 @@ class Context:
         keywords.QueryKeywords, keywords.JobKeywords, keywords.ReadKeywords, keywords.WriteKeywords
     )
     @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
+    @passes_interrupts
     def sql(
         self,
         query: str,
@@ -262,8 +301,13 @@ class Context:
             read_options=read_options,
             write_options=write_options,
         )
-        with self._exclusive_call() as result_cleanup, monitor:
-            return call.run(result_cleanup)
+
+        def run(result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader | str:
+            with monitor:
+                check_engine_threads()
+                return call.run(result_cleanup)
+
+        return self._call(run)
 
     @overload
     def map_partitions(
@@ -302,6 +346,7 @@ class Context:
         keywords.WriteKeywords,
     )
     @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
+    @passes_interrupts
     def map_partitions(
         self,
         function: Callable[..., object],
@@ -362,26 +407,48 @@ class Context:
             read_options=read_options,
             write_options=write_options,
         )
-        with self._exclusive_call() as result_cleanup, monitor:
-            return call.run(result_cleanup)
 
-    @contextmanager
-    def _exclusive_call(self) -> Iterator[ExitStack]:
-        """Hold the context's lock for one call, and then delete the files that no entry needs.
+        def run(result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader:
+            with monitor:
+                return call.run(result_cleanup)
 
-        Yields the stack that deletes the call's temporary result, unless a reader takes it over.
+        return self._call(run)
+
+    def _call(self, work: Callable[[ExitStack], _T]) -> _T:
+        """Run one call in a thread of its own, out of the reach of signal handlers, and wait.
+
+        ``work`` gets the stack that deletes its temporary result, unless a reader takes it over.
         """
-        if os.getpid() != self._pid:
-            raise ClosedError("this context belongs to the parent process: create another one")
+        self._check_process()
         if self._state.job_runner.pools.is_background_thread():
             raise ConfigError("on_progress cannot call the context that is running its job")
+        caller = Caller()
+        return caller.wait_for(partial(self._call_exclusively, work, caller))
+
+    def _call_exclusively(self, work: Callable[[ExitStack], _T], caller: Caller) -> _T:
+        """Hold the context's lock for one call, and then delete the files that no entry needs."""
+        state = self._state
         with self._call_lock, ExitStack() as result_cleanup:
+            caller.check()
             if not self._finalizer.alive:
                 raise ClosedError("this context is closed: create another one")
+            state.job_runner.pools.caller, catalog = caller, state.catalog
             try:
-                yield result_cleanup
+                result = work(result_cleanup)
+                if not caller.has_effects:  # no job has run, so the caller may have left
+                    caller.has_effects = True
+                    caller.check()
+            except BaseException:
+                state.catalog = catalog
+                raise
             finally:
-                self._state.storage.keep_only(self._state.catalog.inputs)
+                state.job_runner.pools.caller = Caller()  # an error would keep the context alive
+                state.storage.keep_only(state.catalog.inputs)
+        return result
+
+    def _check_process(self) -> None:
+        if os.getpid() != self._pid:
+            raise inherited_error("context")
 
 
 def _optional_data(inputs: Mapping[str, Data] | None) -> dict[str, Data]:

@@ -85,7 +85,8 @@ class FunctionCall:
         inputs = with_keys(inputs, self.by, resolved.broadcast_names)
         if self.resume and not self._is_resumable(inputs):
             raise ConfigError("resume requires out, and inputs that are files: write them first")
-        function = PackedFunction.of(self.function, [named_input.name for named_input in inputs])
+        pack = partial(PackedFunction.of, self.function, [named.name for named in inputs])
+        function = state.job_runner.pools.caller.run(pack)  # it may refer to thread-local proxies
         run_into = partial(self._run_job, function, inputs, resolved.data)
 
         if self.out is not None:

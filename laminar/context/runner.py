@@ -169,5 +169,5 @@ class JobRunner:
             outcome = "finished"
         finally:
             if progress_bar is not None:
-                progress_bar.draw(outcome)
+                self.pools.caller.wrap(progress_bar.draw)(outcome)
         return log_notes(monitor.finished(summary), monitor.snapshot.losses)

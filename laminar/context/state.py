@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from laminar.batch.report.monitor import Monitor
@@ -25,6 +26,7 @@ from laminar.batch.request.options import (
 )
 from laminar.batch.request.spec import NamedInput
 from laminar.context.catalog import Catalog, CatalogEntry
+from laminar.context.engine_threads import check_engine_threads
 from laminar.context.runner import JobRunner
 from laminar.context.storage import Storage, has_distributed_data
 from laminar.io.input_options import InputOptions
@@ -69,7 +71,8 @@ class ContextState:
         """Write the ``data`` that is not in files, and return ``inputs`` with the new files."""
         if self._runs_on_ray and has_distributed_data(data):
             self.job_runner.pools.stop()  # Ray's own tasks need the cores
-        return self.storage.stage(inputs, data, staging, out)
+        stage = partial(self.storage.stage, inputs, data, staging, out)
+        return self.job_runner.pools.caller.run(stage) if data else stage()
 
     def register_inputs(
         self, inputs: Sequence[NamedInput], data: Mapping[str, Data], staging: Name | None
@@ -90,6 +93,7 @@ class ContextState:
         from laminar.context.statement_runner import StatementRunner
         from laminar.query.job import SqlJob
 
+        check_engine_threads()
         job_runner = self.job_runner
         spec = job_runner.build_spec(
             self.catalog.inputs,

@@ -11,9 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, TypeVar, cast
-
-from anyio.from_thread import BlockingPortal, start_blocking_portal
+from typing import Final, TypeVar
 
 from laminar.batch.driver.pool import Pool, open_pool
 from laminar.batch.request.hosts import open_cluster
@@ -22,12 +20,10 @@ from laminar.batch.request.sizing import Sizing
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
-from laminar.support.threads import call_in
+from laminar.support.loop_thread import WAIT_S, Block, Call, LoopThread
+from laminar.support.threads import Caller
 
 T = TypeVar("T")
-
-CANCEL_MAX_S: Final = 30.0
-"""How long an interrupted call waits for its job to clean up."""
 
 THREAD_NAME: Final = "laminar-context"
 
@@ -55,18 +51,20 @@ class WorkerPools:
         self._options = options
         self._worker_sets: dict[Sizing, _WorkerSet] = {}
         self._thread_cleanup = ExitStack()
-        self._portal: BlockingPortal | None = None
-        self._thread: threading.Thread | None = None
+        self._thread: LoopThread | None = None
+        self.caller = Caller()
+        """The caller of the running call; between calls, a placeholder."""
 
     def is_background_thread(self) -> bool:
         """Return whether the caller runs in the pools' thread, as a progress callback does."""
-        return threading.current_thread() is self._thread
+        return self._thread is not None and self._thread.is_current()
 
     def reserve(self, sizing: Sizing) -> WorkerSize:
         """Reserve workers for ``sizing``, unless working ones exist, and return their size.
 
         Raises :class:`~laminar.errors.ConfigError` and :class:`~laminar.errors.WorkerError`.
         """
+        self.caller.check()
         existing = self._worker_sets.get(sizing)
         if existing is not None:
             if not existing.has_failed:
@@ -76,7 +74,9 @@ class WorkerPools:
 
         if self._options.on is not None:
             self.stop()  # workers of another size would hold the cluster's cores
-        cluster = open_cluster(self._options, sizing, is_elastic=True)
+        cluster = None
+        if self._options.on is not None:  # Ray and Dask may tie their client to a thread
+            cluster = self.caller.run(partial(open_cluster, self._options, sizing, is_elastic=True))
         if cluster:
             worker_set = _WorkerSet(cluster.size, cluster)
             worker_set.cleanup.callback(cluster.close)
@@ -93,37 +93,41 @@ class WorkerPools:
         work: Callable[[Pool], Awaitable[T]],
         on_wait: Callable[[], None] | None = None,
     ) -> T:
-        """Run ``work`` on the pool that was reserved for ``sizing``, and wait; Ctrl-C cancels it.
+        """Run ``work`` on the pool that was reserved for ``sizing``, until it ends or is cancelled.
 
         Workers that have yet to start import ``modules``. The calling thread calls ``on_wait``
         periodically while it waits.
         """
+        caller = self.caller
+        caller.has_effects = True
+        caller.check()
         worker_set = self._worker_sets[sizing]
-        portal = self._ensure_thread()
         if worker_set.pool is None:
             timeout_s = self._options.capacity_timeout_s
             async_pool = open_pool(worker_set.host, worker_set.size, modules, timeout_s)
-            blocking_pool = portal.wrap_async_context_manager(async_pool)
+            blocking_pool = Block(self._ensure_thread(), async_pool)
             worker_set.pool = worker_set.cleanup.enter_context(blocking_pool)
-        work_ended = threading.Event()
-
-        async def run_work(pool: Pool) -> T:
-            try:
-                return await work(pool)
-            finally:
-                work_ended.set()
-
+        call: Call[T] = Call(self._ensure_thread(), partial(work, worker_set.pool))
+        call.start()
+        caller.on_cancel = call.cancel
         try:
-            return cast("T", call_in(portal, partial(run_work, worker_set.pool), on_wait))
+            caller.check()  # it may have been cancelled just before
+            while not call.wait(WAIT_S):
+                if on_wait is not None:
+                    caller.run(on_wait)
+        except BaseException as error:  # noqa: BLE001 - raised below
+            caller.cancel(error)
+            call.wait()
         finally:
-            work_ended.wait(CANCEL_MAX_S)
+            caller.on_cancel = lambda: None
+        if not call.has_succeeded:  # a job that was already publishing returns its result
+            caller.check()
+        return call.result()
 
-    def _ensure_thread(self) -> BlockingPortal:
-        if self._portal is None:
-            portal_manager = start_blocking_portal(name=THREAD_NAME)
-            self._portal = self._thread_cleanup.enter_context(portal_manager)
-            self._thread = self._portal.call(threading.current_thread)
-        return self._portal
+    def _ensure_thread(self) -> LoopThread:
+        if self._thread is None:
+            self._thread = self._thread_cleanup.enter_context(LoopThread(THREAD_NAME, "context"))
+        return self._thread
 
     def stop(self) -> None:
         """Stop all workers. The next call starts new workers."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import os
 import signal
-import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -26,6 +25,7 @@ from laminar.hosting.activity import ActivityProbe
 from laminar.hosting.arrow_build import has_jemalloc
 from laminar.hosting.host import LineSplitter, WorkerProcess
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
+from laminar.hosting.piped_process import SpawnedProcess, open_pipes
 from laminar.net.address import reaches_beyond_loopback
 
 DRAIN_TIMEOUT_S: Final = 0.5
@@ -128,23 +128,24 @@ async def start(
 
     Raises :class:`~laminar.errors.WorkerError`.
     """
+    has_folder = bool(folder) and await anyio.Path(folder).is_dir()
     try:
-        process = await anyio.open_process(
-            [sys.executable, "-P", "-m", module, *arguments],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=environment(),
-            cwd=folder if folder and await anyio.Path(folder).is_dir() else None,
-            start_new_session=True,
-        )
+        with open_pipes() as (pipes, (stdin, stdout, stderr)):
+            started = await anyio.open_process(
+                [sys.executable, "-P", "-m", module, *arguments],
+                stdin=stdin,
+                stdout=stdout,
+                stderr=stderr,
+                env=environment(),
+                cwd=folder if has_folder else None,
+                start_new_session=True,
+            )
     except OSError as error:
         raise WorkerError(f"cannot start a worker process: {error.strerror}") from error
-    if process.stdin is not None:
-        # A child that has already exited is reported like any other exit.
-        with anyio.CancelScope(shield=True), suppress(anyio.BrokenResourceError):
-            await process.stdin.send(network.encode())
-    return process
+    # A child that has already exited is reported like any other exit.
+    with anyio.CancelScope(shield=True), suppress(anyio.BrokenResourceError):
+        await pipes.stdin.send(network.encode())
+    return SpawnedProcess(started, pipes)
 
 
 async def follow(process: Process, on_stdout: Piecewise, on_stderr: Piecewise) -> int:

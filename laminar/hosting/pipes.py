@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import BinaryIO, NoReturn
 
 from laminar.hosting.links.network import WorkerNetwork
+from laminar.support.forks import open_private
 
 
 def encode_frame(payload: bytes) -> bytes:
@@ -46,8 +47,8 @@ class DriverPipes:
     """
 
     def __init__(self) -> None:
-        self.commands: BinaryIO = os.fdopen(os.dup(0), "rb")
-        self._reports = os.fdopen(os.dup(1), "wb")
+        self.commands: BinaryIO = open_private(lambda: os.fdopen(os.dup(0), "rb"))
+        self._reports = open_private(lambda: os.fdopen(os.dup(1), "wb"))
         self._send_lock = threading.Lock()
         with open(os.devnull, "rb") as empty:
             os.dup2(empty.fileno(), 0)

@@ -16,15 +16,14 @@ import signal
 import sys
 import traceback
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from importlib import import_module
 from typing import Final, NoReturn, TextIO, cast
 
 import anyio
-from anyio.abc import ByteReceiveStream, ByteSendStream, Process
 
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions
 from laminar.hosting.local import ChildProcess, LocalHost, library_settings
+from laminar.hosting.piped_process import PipedProcess, Pipes, open_pipes
 
 FILES_PER_WORKER: Final = 4
 FILES_SPARE: Final = 64
@@ -95,22 +94,12 @@ def _is_single_threaded() -> bool:
 
 
 def _fork(main: Callable[[], None], mask: Iterable[int]) -> _Forked:
-    ends: list[int] = []
-    try:
-        for _ in range(3):
-            ends += os.pipe()
+    with open_pipes() as (pipes, streams):
         gc.freeze()  # a collection would copy every page that holds an object
         pid = os.fork()
-    except OSError:
-        for end in ends:
-            os.close(end)
-        raise
-    child_in, stdin, stdout, child_out, stderr, child_err = ends
-    if not pid:
-        _run_child(main, (child_in, child_out, child_err), mask)
-    for end in (child_in, child_out, child_err):
-        os.close(end)
-    return _Forked(pid, _Pipe(stdin), _Pipe(stdout), _Pipe(stderr))
+        if not pid:
+            _run_child(main, streams, mask)
+    return _Forked(pid, pipes)
 
 
 def _run_child(main: Callable[[], None], streams: Sequence[int], mask: Iterable[int]) -> NoReturn:
@@ -138,66 +127,12 @@ def _run_child(main: Callable[[], None], streams: Sequence[int], mask: Iterable[
         os._exit(1)
 
 
-class _Pipe(ByteReceiveStream, ByteSendStream):
-    """The parent's end of a pipe, on any event loop."""
+class _Forked(PipedProcess):
+    """A forked child."""
 
-    def __init__(self, descriptor: int) -> None:
-        os.set_blocking(descriptor, False)
-        self._descriptor: int | None = descriptor
-
-    def fileno(self) -> int:
-        if self._descriptor is None:
-            raise anyio.ClosedResourceError
-        return self._descriptor
-
-    async def receive(self, max_bytes: int = 65536) -> bytes:
-        while True:
-            await anyio.wait_readable(self.fileno())
-            with suppress(BlockingIOError):
-                if data := os.read(self.fileno(), max_bytes):
-                    return data
-                raise anyio.EndOfStream
-
-    async def send(self, item: bytes) -> None:
-        unsent = memoryview(item)
-        while unsent:
-            try:
-                unsent = unsent[os.write(self.fileno(), unsent) :]
-            except BlockingIOError:
-                await anyio.wait_writable(self.fileno())
-            except BrokenPipeError as error:
-                raise anyio.BrokenResourceError from error
-
-    async def aclose(self) -> None:
-        descriptor, self._descriptor = self._descriptor, None
-        if descriptor is not None:
-            anyio.notify_closing(descriptor)
-            os.close(descriptor)
-
-
-class _Forked(Process):
-    """A forked child, with the interface of one that AnyIO has started."""
-
-    def __init__(self, pid: int, *pipes: _Pipe) -> None:
-        self._pid = pid
-        self._pipes = pipes
+    def __init__(self, pid: int, pipes: Pipes) -> None:
+        super().__init__(pid, pipes)
         self._code: int | None = None
-
-    @property
-    def pid(self) -> int:
-        return self._pid
-
-    @property
-    def stdin(self) -> _Pipe:
-        return self._pipes[0]
-
-    @property
-    def stdout(self) -> _Pipe:
-        return self._pipes[1]
-
-    @property
-    def stderr(self) -> _Pipe:
-        return self._pipes[2]
 
     @property
     def returncode(self) -> int | None:
@@ -214,18 +149,3 @@ class _Forked(Process):
             finally:
                 os.close(descriptor)
         return code
-
-    def send_signal(self, signal: int) -> None:
-        if self.returncode is None:
-            os.kill(self._pid, signal)
-
-    def terminate(self) -> None:
-        self.send_signal(signal.SIGTERM)
-
-    def kill(self) -> None:
-        self.send_signal(signal.SIGKILL)
-
-    async def aclose(self) -> None:
-        for pipe in self._pipes:
-            await pipe.aclose()
-        await self.wait()

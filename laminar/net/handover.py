@@ -16,6 +16,7 @@ import anyio
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.tcp import TcpNetwork, TcpStream
 from laminar.net.udp import DATAGRAM_BYTES_MAX, UdpNetwork, UdpSocket
+from laminar.support.forks import keep_private
 
 SOURCE_END: Final = b"\n"
 """Separates the source address from the datagram."""
@@ -29,6 +30,7 @@ class Inlet:
     def __init__(self, shard: int, local_addr: str, shared: UdpSocket) -> None:
         self._connections, connections = socket.socketpair()
         self._datagrams, datagrams = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+        keep_private(self._connections, connections, self._datagrams, datagrams)
         self._connections.setblocking(False)
         self._datagrams.setblocking(False)
         self.network = HandedNetwork(shard, local_addr, shared.share(), connections, datagrams)
@@ -104,6 +106,7 @@ class HandedSocket(UdpSocket):
     """Sends from the shared port, and receives the datagrams that the dispatcher forwards."""
 
     def __init__(self, shared: socket.socket, inbox: socket.socket, shard: int) -> None:
+        keep_private(shared, inbox)
         super().__init__(shared)
         self.shard = shard
         inbox.setblocking(False)
@@ -119,6 +122,7 @@ class HandedListener:
     """A :class:`~laminar.net.stream.Listener` for handed-over connections."""
 
     def __init__(self, channel: socket.socket, local_addr: str) -> None:
+        keep_private(channel)
         channel.setblocking(False)
         self.local_addr = local_addr
         self._channel = channel
@@ -139,7 +143,8 @@ class HandedListener:
         if not descriptors:
             raise StreamBrokenError("a connection was lost: this process has too many open files")
         try:
-            return TcpStream(socket.socket(fileno=descriptors[0]))
+            keep_private(connection := socket.socket(fileno=descriptors[0]))
+            return TcpStream(connection)
         except OSError as error:
             with suppress(OSError):
                 os.close(descriptors[0])

@@ -15,6 +15,8 @@ from typing import Final, NamedTuple
 
 import anyio
 
+from laminar.support.forks import open_private
+
 ATTEMPT_DELAY_S: Final = 0.25
 """Delay before the next attempt starts, as recommended by RFC 8305."""
 
@@ -73,7 +75,7 @@ async def connect_first(targets: Iterable[Target]) -> socket.socket:
 
 
 async def _connect(target: Target) -> socket.socket:
-    sock = socket.socket(target.family, socket.SOCK_STREAM)
+    sock = open_private(lambda: socket.socket(target.family, socket.SOCK_STREAM))
     try:
         sock.setblocking(False)
         code = sock.connect_ex(target.address)

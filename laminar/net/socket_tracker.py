@@ -8,6 +8,8 @@ from typing import Any
 
 import anyio
 
+from laminar.support.forks import open_private
+
 
 class SocketTracker:
     """Creates sockets that the event loop then owns and closes."""
@@ -17,7 +19,7 @@ class SocketTracker:
 
     def create(self, address: tuple[Any, ...]) -> socket.socket:
         """Create a socket for one result of ``getaddrinfo``."""
-        new = socket.socket(*address[:3])
+        new = open_private(lambda: socket.socket(*address[:3]))
         self._sockets = [*self._open(), new]
         return new
 

@@ -25,6 +25,7 @@ from laminar.net.happy_eyeballs import Target, connect_first
 from laminar.net.link_failure import NameLookupError
 from laminar.net.selector import encode_selector
 from laminar.net.stream import SendBuffer
+from laminar.support.forks import no_fork, open_private
 
 IOV_MAX = 1024
 """Maximum number of buffers per ``sendmsg`` on Linux and macOS."""
@@ -148,8 +149,7 @@ class TcpStream:
             if self.stalled_at() is not None:  # a FIN would wait behind the dropped data
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
             self._closed = True
-            anyio.notify_closing(self._socket)
-            self._socket.close()
+            _close(self._socket)
 
     async def _wait_readable(self) -> None:
         self._calls = 0
@@ -174,6 +174,12 @@ class TcpStream:
         if self._closed:
             return StreamClosedError("the connection was closed on this side")
         return StreamBrokenError(f"the connection broke: {error}")
+
+
+def _close(sock: socket.socket) -> None:
+    anyio.notify_closing(sock)
+    with no_fork():
+        sock.close()
 
 
 def _keep_alive(sock: socket.socket, probes: int) -> None:
@@ -236,7 +242,7 @@ class TcpListener:
     async def accept(self) -> TcpStream:
         while True:
             try:
-                sock, _ = self._socket.accept()
+                sock = open_private(lambda: self._socket.accept()[0])
             except BlockingIOError:
                 await self._wait()
                 continue
@@ -251,8 +257,7 @@ class TcpListener:
     def close(self) -> None:
         if not self._closed:
             self._closed = True
-            anyio.notify_closing(self._socket)
-            self._socket.close()
+            _close(self._socket)
 
     async def _wait(self) -> None:
         try:
@@ -337,7 +342,7 @@ def no_free_port(listen: str) -> StreamBrokenError:
 
 
 def _listen(family: int, address: tuple[str, int], *, reuse: bool) -> socket.socket:
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock = open_private(lambda: socket.socket(family, socket.SOCK_STREAM))
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, reuse)
         sock.bind(address)

@@ -15,6 +15,7 @@ from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, ip_of, is_unspecified, parse_addr, shard_addr, shard_of
 from laminar.net.link_failure import NameLookupError
 from laminar.net.selector import encode_selector, split_datagram
+from laminar.support.forks import no_fork, open_private
 
 DATAGRAM_BYTES_MAX = 65535
 
@@ -114,7 +115,7 @@ class UdpSocket:
 
     def share(self) -> socket.socket:
         """Duplicate the socket, for another process to send from."""
-        return self._socket.dup()
+        return open_private(self._socket.dup)
 
     def close(self) -> None:
         """Close at once."""
@@ -122,7 +123,8 @@ class UdpSocket:
             self._closed = True
             for sock in {self._socket, self._inbox}:
                 anyio.notify_closing(sock)
-                sock.close()
+                with no_fork():
+                    sock.close()
 
     def _take(self) -> tuple[str, bytes]:
         """Receive the next raw datagram, with its source address."""
@@ -153,7 +155,7 @@ class UdpNetwork:
         """
         family, target = (await _resolve(addr))[0]
         try:
-            sock = socket.socket(family, socket.SOCK_DGRAM)
+            sock = open_private(lambda: socket.socket(family, socket.SOCK_DGRAM))
         except OSError as error:
             raise StreamBrokenError(f"cannot bind to {addr}: {error}") from error
         try:

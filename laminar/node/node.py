@@ -51,6 +51,7 @@ from laminar.node.readiness import wait_ready
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
+from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.acceptor import Acceptor
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
@@ -158,12 +159,15 @@ class Node(DataPlane):
         log(Event("listening", f"{text}, cluster {self.config.shuffle.cluster!r}", addr=at))
         if (addr := self.admin_addr) is not None:
             log(Event("admin", f"admin server at http://{addr}/", addr=addr))
+        self._refuse_after_fork()
         self._block.__enter__()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, exc: BaseException | None, trace: Any
     ) -> None:
+        if is_inherited(self):
+            return
         if self._block.__exit__(kind, exc, trace):
             exc = None
         log(Event("leaving", f"{self.id} is leaving the cluster"))
@@ -177,6 +181,15 @@ class Node(DataPlane):
         log(Event("stopped", f"{self.id} has left"))
         if self._error is not None and exc is self._error:
             raise self._error
+
+    def _refuse_after_fork(self) -> None:
+        """Include the parts to which a program may have kept a reference."""
+        refuse_after_fork(self, "node", "local_addr", "admin_addr")  # a child may join this node
+        refuse_after_fork(self.receiver, "receiver", "local_addr")
+        own_kv = self.kv if self._given_kv is None else None
+        for part in (self._bus, self._agent, self._control_plane, own_kv):
+            if part is not None:
+                refuse_after_fork(part, "node")
 
     async def _serve_admin(self) -> None:
         """Start the admin server first, so that a bind failure occurs before the node joins."""

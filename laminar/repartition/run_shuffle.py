@@ -34,6 +34,7 @@ from laminar.io.output_options import OutputFormat
 from laminar.io.read.plan import SourceFormat
 from laminar.partition.hash_names import HashName
 from laminar.repartition.coordinator.job import run_job
+from laminar.support.interrupts import passes_interrupts
 from laminar.support.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -91,6 +92,7 @@ def run_shuffle(
     dry_run: Literal[False] = ...,
 ) -> Summary: ...
 @accepts_options(WriteOptions, WorkerOptions, ReportOptions)  # type: ignore[misc] # a dry run requires out
+@passes_interrupts
 def run_shuffle(
     data: Data,
     *,

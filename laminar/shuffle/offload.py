@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import sys
 import time
 from collections.abc import Callable, Iterator
 from math import inf
+from threading import Lock
 from typing import Final, TypeVar
 
 import anyio
@@ -29,6 +31,37 @@ async def in_thread(work: Callable[[], Result], limiter: anyio.CapacityLimiter |
         await checkpoint()
         return work()
     return await anyio.to_thread.run_sync(work, limiter=limiter)
+
+
+async def clean_up(work: Callable[[], object], limiter: anyio.CapacityLimiter) -> None:
+    """Run ``work`` in a thread, however often the caller is cancelled.
+
+    It must be idempotent and thread-safe: asyncio's ``Task.cancel`` ignores shields, and then it is
+    unknown whether the thread has started. In that rare case, it runs on the event loop as well.
+    """
+    try:
+        with anyio.CancelScope(shield=True):
+            await in_thread(work, limiter)
+    except asyncio.CancelledError:
+        work()
+        raise
+
+
+class StoppableSteps(Iterator[bool]):
+    """Steps for :func:`advance`. Its thread continues if asyncio cancels the task that waits."""
+
+    def __init__(self, steps: Iterator[bool]) -> None:
+        self._steps = steps
+        self._lock = Lock()
+
+    def __next__(self) -> bool:
+        with self._lock:
+            return next(self._steps)
+
+    def stop(self) -> None:
+        """Wait for the running step, and skip the others."""
+        with self._lock:
+            self._steps = iter(())
 
 
 async def advance(steps: Iterator[bool]) -> bool:

@@ -48,6 +48,7 @@ from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.peer_events import PeerEvent, PeerStates
 from laminar.shuffle.statistics import SenderStatistics
 from laminar.support.deprecation import deprecated
+from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.time_slice import TimeSlice
 from laminar.wire.authentication import keyring_of
 from laminar.wire.messages import DEFAULT_CHANNEL, Barrier, Data
@@ -127,7 +128,7 @@ class ShuffleSender:
         if self._tasks is not None:
             raise ClosedError("a ShuffleSender can be entered only once")
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        return self
+        return refuse_after_fork(self, "sender")
 
     async def __aexit__(
         self,
@@ -135,6 +136,8 @@ class ShuffleSender:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        if is_inherited(self):
+            return
         failures: dict[str, LaminarError] = {}
         try:
             if exc_type is None:

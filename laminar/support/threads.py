@@ -1,71 +1,177 @@
-"""Waiting for an event loop in another thread, in a way that Ctrl-C interrupts."""
+"""Runs a job in another thread than its caller's, where signal handlers cannot raise inside it.
+
+A handler's exception may have any type, and much code would take it for an error of its own: the
+planner would fall back to a worse plan, and ``Path.exists`` would answer no. The calling thread
+only waits, and runs what must stay in it: the user's readers and callbacks.
+"""
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
 from contextlib import suppress
-from inspect import isawaitable
-from typing import Final, TypeVar
+from contextvars import copy_context
+from functools import partial
+from queue import Empty, SimpleQueue
+from threading import Thread, get_ident, local
+from typing import Any, Final, TypeVar
 
-import anyio
-from anyio.from_thread import BlockingPortal, start_blocking_portal
+from laminar.support.interrupts import is_interrupt
+from laminar.support.loop_thread import WAIT_S, Call, LoopThread, Reply
 
 _T = TypeVar("_T")
 
-WAIT_S: Final = 0.2
+ABANDON_S: Final = 1.0
+"""How long a cancelled caller waits for work that has had no effect yet, such as planning."""
+
+CLEAN_UP_MAX_S: Final = 30.0
+"""How long an interrupted caller waits for any other work to clean up."""
+
+_waiting = local()
 
 
-def result_of(task: Future[_T], on_wait: Callable[[], None] | None = None) -> _T:
-    """The result of a portal's task. An exception in this thread, such as Ctrl-C, cancels it."""
-    try:
-        # polars installs a SIGINT handler with SA_RESTART, which resumes an untimed wait.
-        while not task.done():
+class Caller:
+    """The thread that has made a blocking call, as the threads that do the work see it."""
+
+    def __init__(self) -> None:
+        self.cancellation: BaseException | None = None
+        """What the work raises at its next :meth:`check`."""
+        self.on_cancel: Callable[[], object] = lambda: None
+        """Set by the work, to end a wait. It is called in any thread."""
+        self.has_effects = False
+        """Set by the work before a :meth:`check` after which it may change something."""
+        self._identity = get_ident()
+        self._requests: SimpleQueue[Callable[[], object]] = SimpleQueue()
+        self._is_interrupted = False
+
+    def cancel(self, error: BaseException) -> None:
+        """Make the work raise ``error``, without waiting. For any thread, and signal handlers."""
+        self.cancellation = self.cancellation or error
+        self.on_cancel()
+
+    def check(self) -> None:
+        """Raise the cancellation, if there is one."""
+        if self.cancellation is not None:
+            raise self.cancellation
+
+    def run(self, function: Callable[[], _T]) -> _T:
+        """Have the caller run ``function``, and wait for its result.
+
+        The user's objects may belong to that thread, as an SQLite connection does.
+        """
+
+        def run_unless_cancelled() -> _T:
+            self.check()
+            return function()
+
+        return self._request(run_unless_cancelled)
+
+    def wrap(self, callback: Callable[[_T], object]) -> Callable[[_T], None]:
+        """Return a function that has the caller run ``callback``, also during a clean-up."""
+
+        def request(argument: _T) -> None:
+            with suppress(_Interrupted):  # the caller cancels the work instead
+                self._request(partial(callback, argument))
+
+        return request
+
+    def _request(self, function: Callable[[], _T]) -> _T:
+        if get_ident() == self._identity:
+            return function()
+        reply: Reply[_T] = Reply()
+        self._requests.put(partial(_answer, function, reply))
+        while not reply.wait(ABANDON_S):
+            if self._is_interrupted:  # it has left, or the interrupt has lost this request
+                raise _Interrupted
+        return reply.result()
+
+    def wait_for(self, work: Callable[[], _T]) -> _T:
+        """Run ``work`` in a new thread, and wait. An exception in this thread cancels it."""
+        outcome: Reply[_T] = Reply()
+
+        def run() -> None:
             try:
-                task.exception(WAIT_S)
-            except TimeoutError:
-                if on_wait is not None:
-                    on_wait()
-        return task.result()
-    except BaseException:
-        task.cancel()
-        raise
+                self.check()
+                outcome.send(work())
+            except BaseException as error:  # noqa: BLE001 - raised by result()
+                outcome.fail(error)
+            self._wake()
+
+        thread = Thread(target=copy_context().run, args=[run], name="laminar-call", daemon=True)
+        try:
+            thread.start()
+            self._serve(outcome)
+        except BaseException:
+            self._is_interrupted = True
+            self.cancel(_Interrupted())
+            self._serve(outcome, CLEAN_UP_MAX_S)
+            raise
+        if not outcome.has_arrived:
+            self._is_interrupted = True
+            self.check()
+        thread.join()
+        return outcome.result()
+
+    def _wake(self) -> None:
+        self._requests.put(lambda: None)
+
+    def _serve(self, outcome: Reply[Any], timeout_s: float = math.inf) -> None:
+        """Run requests until ``outcome`` has arrived, or cancelled work can be abandoned."""
+        deadline, abandon_at = time.monotonic() + timeout_s, math.inf
+        outer, _waiting.caller = getattr(_waiting, "caller", None), self
+        try:
+            while not outcome.has_arrived and (now := time.monotonic()) < deadline:
+                if self.cancellation is not None and not self.has_effects:
+                    abandon_at = min(abandon_at, now + ABANDON_S)
+                    if now > abandon_at:
+                        return
+                try:
+                    request = self._requests.get(timeout=WAIT_S)
+                except Empty:
+                    request = partial(outcome.wait, 0)
+                request()
+        finally:
+            _waiting.caller = outer
 
 
-def call_in(
-    portal: BlockingPortal,
-    function: Callable[[], object],
-    on_wait: Callable[[], None] | None = None,
-) -> object:
-    """Run ``function`` in the portal's thread. An exception in this thread cancels it.
+class _Interrupted(KeyboardInterrupt):
+    """Stands in for the caller's exception in other threads, which would alter its traceback."""
 
-    ``on_wait`` is called in this thread, several times a second.
-    """
-    scopes: list[anyio.CancelScope] = []
 
-    async def run() -> object:
-        with anyio.CancelScope() as scope:
-            scopes.append(scope)
-            result = function()
-            return await result if isawaitable(result) else result
-        return None
-
-    def cancel() -> None:
-        for scope in scopes:
-            scope.cancel()
-
+def _answer(function: Callable[[], _T], reply: Reply[_T]) -> None:
     try:
-        task = portal.start_task_soon(run)
-    except BaseException:
-        # Starting waits for the loop too. If that is interrupted, the task runs without a future
-        # to cancel it with. Tasks start in order, so this one finds its scope.
-        with suppress(RuntimeError):  # the portal has stopped
-            portal.start_task_soon(cancel)
-        raise
-    return result_of(task, on_wait)
+        reply.send(function())
+    except _Interrupted as error:  # the interrupt itself came before this request
+        reply.fail(error)
+    except BaseException as error:
+        if not isinstance(error, Exception) or is_interrupt(error):
+            reply.fail(_Interrupted())
+            raise
+        reply.fail(error)
 
 
-def run_in_thread(work: Callable[[], Awaitable[_T]]) -> _T:
-    """Run ``work`` on a new event loop. This thread may already have one, as in a notebook."""
-    with start_blocking_portal() as portal:
-        return result_of(portal.start_task_soon(work))
+def check_cancelled() -> None:
+    """Raise if this thread works for a call that was cancelled; see :meth:`Caller.run`."""
+    if (caller := getattr(_waiting, "caller", None)) is not None:
+        caller.check()
+
+
+def run_in_thread(work: Callable[[], Awaitable[_T]], caller: Caller | None = None) -> _T:
+    """Run ``work`` on a new event loop. This thread may already have one, as in a notebook.
+
+    An exception in this thread, such as Ctrl-C, cancels ``work``, and is raised once it has ended.
+    """
+    waiting = caller or Caller()
+    with LoopThread("laminar-job", "job") as thread:
+        call: Call[_T] = Call(thread, work)
+        call.on_end = waiting._wake
+        try:
+            call.start()
+            waiting._serve(call)
+        except BaseException:
+            waiting._is_interrupted = True
+            call.cancel()
+            waiting._serve(call)
+            raise
+    return call.result()

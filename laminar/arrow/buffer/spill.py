@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.mapped import MappedFile
 from laminar.errors import SpillError
+from laminar.support.forks import is_inherited, open_private, refuse_after_fork
 
 _log = logging.getLogger(__name__)
 
@@ -29,9 +30,10 @@ class SpillFile:
         self.folder = folder
         self.extents: dict[int, int] = {}
         """The end of each extent, by its start; the last one grows."""
-        self._file = TemporaryFile(dir=folder)  # noqa: SIM115 - closed by close()
+        self._file = open_private(lambda: TemporaryFile(dir=folder))  # noqa: SIM115 - see close()
         self._lock = Lock()  # a descriptor that is closed during a read may be reused
         self._reads_cached = hasattr(os, "RWF_NOWAIT")
+        refuse_after_fork(self, "spill file")
 
     def __str__(self) -> str:
         return f"a spill file in {self.folder}"
@@ -112,6 +114,8 @@ class SpillFile:
 
     def close(self) -> None:
         """Close the file, which deletes it."""
+        if is_inherited(self):
+            return
         with self._lock:
             self._file.close()
 

@@ -20,6 +20,8 @@ from laminar.arrow.buffer.disk_compression import DiskCompression
 from laminar.arrow.buffer.segments import PartitionIndex
 from laminar.arrow.buffer.spill import SpillFile
 from laminar.errors import ConfigError, SpillError
+from laminar.support.forks import is_inherited
+from laminar.support.interrupts import is_interrupt
 
 _log = logging.getLogger(__name__)
 
@@ -79,6 +81,8 @@ class SpillArea:
         """Free and remove all but the first ``keep`` of ``extents``."""
         while len(extents) > keep:
             file, start = extents.pop()
+            if is_inherited(file):
+                continue
             file.release(start)
             if not file.extents:
                 file.close()
@@ -137,6 +141,8 @@ class SpillArea:
 
     def _note_failure(self, folder: Path, error: OSError, failures: dict[Path, OSError]) -> None:
         """Skip ``folder``; raise if it was the last."""
+        if is_interrupt(error):  # such as a TimeoutError
+            raise error
         failures[folder] = error
         self._failed_at[folder] = time.monotonic()
         if len(failures) < len(self._folders):

@@ -8,14 +8,13 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Self
 
-from anyio.from_thread import start_blocking_portal
-
 from laminar.admin.dashboard import Dashboard
 from laminar.admin.overview import Activity, Headline, Overview, Recorder
 from laminar.admin.server import HttpServer
 from laminar.batch.request.options import DASHBOARD_ADDR
 from laminar.config import AdminConfig
 from laminar.errors import ConfigError, StreamBrokenError
+from laminar.support.loop_thread import Block, LoopThread
 
 
 class DashboardServer:
@@ -38,9 +37,9 @@ class DashboardServer:
         Raises :class:`~laminar.errors.ConfigError` if the address is invalid or taken.
         """
         with ExitStack() as stack:
-            portal = stack.enter_context(start_blocking_portal(name="laminar-dashboard"))
+            thread = stack.enter_context(LoopThread("laminar-dashboard", "dashboard"))
             try:
-                self.url = stack.enter_context(portal.wrap_async_context_manager(self._serve()))
+                self.url = stack.enter_context(Block(thread, self._serve()))
             except StreamBrokenError as error:
                 raise ConfigError(f"the dashboard {error}: change --dashboard-listen") from error
             self._exit_stack = stack.pop_all()

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
-
-import anyio
 
 from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
@@ -32,11 +30,11 @@ from laminar.node.config import NodeConfig
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
 from laminar.support.error_groups import root_cause
-from laminar.support.threads import run_in_thread
+from laminar.support.interrupts import passes_interrupts
+from laminar.support.threads import Caller, run_in_thread
 
-_T = TypeVar("_T")
 
-
+@passes_interrupts
 def run(
     job: Job,
     *,
@@ -85,7 +83,8 @@ def run(
     opened = open_store(store)
     log = StoreLog(opened, check_name(name))
     terminal = ProgressWriter(sys.stderr, LOG_INTERVAL_S)
-    notify = on_event or terminal.event
+    caller = Caller()
+    notify = caller.wrap(on_event) if on_event else terminal.event
     skipped_run: Progress | None = None
 
     def begin(host: Host) -> Callable[[], Supervisor] | None:
@@ -114,7 +113,7 @@ def run(
             checkpoints_in_flight_max=1,
             finishes=not available_now,
         )
-        report = on_progress or partial(show, terminal)
+        report = caller.wrap(on_progress) if on_progress else partial(show, terminal)
         return partial(
             Supervisor,
             name,
@@ -142,18 +141,12 @@ def run(
             host = cluster_host(
                 on, one_per_core(workers), scheduler=scheduler, advertise=advertise, options=network
             )
-        supervisor = begin(host)
+        supervisor = caller.wait_for(partial(begin, host))
         if supervisor is None:
             return skipped_run
         work = partial(_supervise, supervisor)
-    try:
-        progress = _in_loop(work)
-    except BaseExceptionGroup as group:  # the group means nothing to the job's author
-        raise root_cause(group).with_traceback(None) from None
-    except KeyboardInterrupt as interrupt:  # nor does the traceback of the cancelled task
-        raise interrupt.with_traceback(None) from None
-    finally:
-        terminal.close()
+    with closing(terminal):
+        progress = _run_to_end(work, caller)
     if progress is not None:
         if available_now:
             end_run(opened, name, progress.checkpoint)
@@ -188,16 +181,14 @@ def _report_finished(name: str, unread: Sequence[str], notify: Callable[[str], N
         )
 
 
+def _run_to_end(work: Callable[[], Awaitable[Progress | None]], caller: Caller) -> Progress | None:
+    try:
+        return run_in_thread(work, caller)
+    except BaseExceptionGroup as group:  # the group means nothing to the job's author
+        raise root_cause(group).with_traceback(None) from None
+    except KeyboardInterrupt as interrupt:  # nor does the traceback of the wait
+        raise interrupt.with_traceback(None) from None
+
+
 async def _supervise(supervisor: Callable[[], Supervisor]) -> Progress:
     return await supervisor().run()
-
-
-def _in_loop(work: Callable[[], Awaitable[_T]]) -> _T:
-    """Run ``work``, in a thread if an event loop is already running, as in notebooks."""
-    try:
-        anyio.current_time()
-    except RuntimeError:
-        pass  # running in this handler would chain its error to every failure of the job
-    else:
-        return run_in_thread(work)
-    return anyio.run(work)

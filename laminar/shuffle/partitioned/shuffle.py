@@ -48,9 +48,10 @@ from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.failure_class import classified
-from laminar.shuffle.offload import advance, in_thread, offload
+from laminar.shuffle.offload import advance, clean_up, in_thread, offload
 from laminar.shuffle.partitioned.collector import Collector, Rows
 from laminar.shuffle.partitioned.routing import Key, Routing
+from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.messages import Data, End
 
 _log = logging.getLogger(__name__)
@@ -126,6 +127,7 @@ class PartitionedShuffle:
         self._received = anyio.Event()
         self._thread = anyio.CapacityLimiter(1)  # the user's threads must not starve the receiver
         self._stack = AsyncExitStack()
+        refuse_after_fork(self, "shuffle")
 
     async def __aenter__(self) -> Self:
         if self._open or self._exchange.closed:
@@ -142,6 +144,8 @@ class PartitionedShuffle:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        if is_inherited(self):
+            return
         self._open = False
         self._fail(exc or ClosedError(f"shuffle {self.name!r} was closed before finish()"))
         try:
@@ -354,6 +358,5 @@ class PartitionedShuffle:
 
     async def _free(self) -> None:
         self._collector.discard()
-        if self._buffer is not None:
-            with anyio.CancelScope(shield=True):  # in a thread: the pool may be busy spilling
-                await in_thread(self._buffer.close, self._thread)
+        if self._buffer is not None:  # in a thread: the pool may be busy spilling
+            await clean_up(self._buffer.close, self._thread)

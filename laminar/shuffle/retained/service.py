@@ -23,7 +23,7 @@ from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ConfigError
 from laminar.model import NodeId, node_id
 from laminar.net.tasks import leave
-from laminar.shuffle.offload import advance, in_thread
+from laminar.shuffle.offload import StoppableSteps, advance, clean_up, in_thread
 from laminar.shuffle.partitioned.collector import Rows
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins
@@ -43,6 +43,7 @@ from laminar.shuffle.retained.server import BlockServer
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import RetainedStatistics
+from laminar.support.forks import refuse_after_fork
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
 
 _log = logging.getLogger(__name__)
@@ -87,7 +88,8 @@ class RetainedOutputs:
         self._tasks.start_soon(self.fetcher.receive_responses)
         self._tasks.start_soon(self.fetcher.monitor_holders)
         self._tasks.start_soon(self._expire_owners)
-        return self
+        refuse_after_fork(self.fetcher, "reader")
+        return refuse_after_fork(self, "node")
 
     async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
         self.fetcher.close()
@@ -209,11 +211,7 @@ class RetainedOutputs:
             options = options._replace(owner=common_owner(sources))
         async with self._writing(sources[0].name, options) as output:
             merge = Merge(self.store, output, schema)
-            try:
-                non_empty = [source for source in sources if source.rows]
-                await self._run_merge(merge, non_empty, schema)
-            finally:
-                await self._free(merge.temporaries)
+            await self._run_merge(merge, [source for source in sources if source.rows], schema)
             origin = origins.union(source._origins for source in sources)
             finish = partial(output.finish, schema, sources[0]._layout, origin, selected)
             return await in_thread(finish, None)
@@ -223,11 +221,20 @@ class RetainedOutputs:
     ) -> None:
         # A merge reads whole local outputs, so remote and partly selected sources are copied first.
         copies: dict[ShuffleOutput, Output] = {}
-        for source in sources:
-            if source.node != self.store.node or source._selected is not None:
-                copies[source] = merge.new_temporary()
-                await self._fetch_into(copies[source], source, schema, all_sources=sources)
-        await _run_steps(merge.steps(sources, copies))
+        steps = StoppableSteps(merge.steps(sources, copies))
+
+        def free_temporaries() -> None:
+            steps.stop()  # a step that has outlived its await may still add one
+            self.store.drop_all(merge.temporaries)
+
+        try:
+            for source in sources:
+                if source.node != self.store.node or source._selected is not None:
+                    copies[source] = merge.new_temporary()
+                    await self._fetch_into(copies[source], source, schema, all_sources=sources)
+            await _run_steps(steps)
+        finally:
+            await clean_up(free_temporaries, self._drop_limiter)
 
     # -- listing and freeing ---------------------------------------------------------------
 
@@ -286,8 +293,7 @@ class RetainedOutputs:
 
     async def _free(self, outputs: list[Output]) -> None:
         if outputs:
-            with anyio.CancelScope(shield=True):
-                await in_thread(partial(self.store.drop_all, outputs), self._drop_limiter)
+            await clean_up(partial(self.store.drop_all, outputs), self._drop_limiter)
 
     async def drop_shuffle(self, name: str) -> None:
         """Free this node's outputs of a shuffle; see :meth:`laminar.Node.drop_shuffle`."""
@@ -302,7 +308,7 @@ class RetainedOutputs:
         """Free one output of this node; see :meth:`laminar.Node.drop_output`."""
         if require_handle(output).node != self.store.node:
             raise ConfigError(f"{self.store.node} does not hold {output}: drop it on {output.node}")
-        await in_thread(partial(self.store.drop, output._location.id), self._drop_limiter)
+        await clean_up(partial(self.store.drop, output._location.id), self._drop_limiter)
 
     # -- reading ---------------------------------------------------------------------------
 

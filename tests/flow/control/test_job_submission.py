@@ -20,9 +20,9 @@ import pytest
 
 from laminar import flow
 from laminar.errors import ConfigError, CorruptObjectError, InputError, JobError, OutputError
-from laminar.flow.control.job_submission import _in_loop
 from laminar.flow.control.preparation import prepared
 from laminar.storage.local.folder_store import FolderStore
+from laminar.support.threads import run_in_thread
 
 
 @pytest.fixture
@@ -137,7 +137,7 @@ async def test_a_job_can_be_run_inside_a_running_event_loop():
     async def name():
         return anyio.get_current_task().name
 
-    assert _in_loop(name)
+    assert run_in_thread(name)
 
 
 def test_a_failure_outside_an_event_loop_has_no_unrelated_context():
@@ -145,7 +145,7 @@ def test_a_failure_outside_an_event_loop_has_no_unrelated_context():
         raise JobError("no luck")
 
     with pytest.raises(JobError) as caught:
-        _in_loop(fail)
+        run_in_thread(fail)
     assert caught.value.__context__ is None
 
 
@@ -159,7 +159,8 @@ def test_an_interrupt_is_raised_without_the_traceback_of_the_job(numbers):
     job = flow.read(flow.folder(numbers / "in")).write(flow.parquet(numbers / "out"))
     with pytest.raises(KeyboardInterrupt) as caught:
         flow.run(job, workers=1, store=numbers / "state", on_progress=interrupt)
-    assert "".join(traceback.format_exception(caught.value)).count("File ") == 2
+    printed = "".join(traceback.format_exception(caught.value))
+    assert printed.count("File ") == 4  # this test, and the entry point with its two helpers
 
 
 class Table:
