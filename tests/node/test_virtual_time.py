@@ -320,3 +320,25 @@ def test_isolated_embedded_node_logs_a_warning(caplog):
     (warning,) = [record for record in caplog.records if record.levelno >= logging.WARNING]
     assert warning.name == "laminar.node"
     assert warning.getMessage().startswith("no other node responds to a")
+
+
+# -- starting and stopping ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_joining_and_leaving_wait_for_no_timer(seed):
+    async def scenario(simulation):
+        hosts, addrs = Hosts(simulation), [f"10.0.0.{number}:1" for number in range(1, 5)]
+        async with AsyncExitStack() as stack:
+            members = [
+                await stack.enter_async_context(hosts.node(name, addr, addrs[0]))
+                for name, addr in zip("abc", addrs, strict=False)
+            ]
+            await anyio.sleep(3 + simulation.rng.random())
+            with anyio.fail_after(0.05):
+                async with hosts.node("job", addrs[3], addrs[0]) as job:
+                    await job.ready(4)
+                await anyio.sleep(0.02)
+            assert {node.members()["job"].state for node in members} == {MemberState.LEFT}
+
+    simulate(seed, scenario)

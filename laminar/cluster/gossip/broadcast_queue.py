@@ -35,6 +35,7 @@ class BroadcastQueue:
         """Multiplier for all pauses while this process is overloaded."""
         self._saved = float(BURST)
         """Tokens left in the bucket as of the last broadcast."""
+        self._hurried = False
         self._left: dict[NodeId, int] = {}
         self._changes: dict[NodeId, int] = {}
         self._unresponsive: dict[NodeId, None] = {}
@@ -50,8 +51,14 @@ class BroadcastQueue:
     @property
     def next_at(self) -> float:
         """The earliest time at which the rate limit allows a broadcast."""
+        if self._hurried:
+            return self._sent_at
         deficit = max(1.0 / PAUSES, (1 - self._saved) / TIMES_PER_INTERVAL)
         return self._sent_at + deficit * self._interval_s * self.stretch
+
+    def hurry(self) -> None:
+        """Exempt the next broadcast from the rate limit, because a caller waits for it."""
+        self._hurried = True
 
     def changed(self, node: NodeId, before: int) -> None:
         """Queue the changes to the slot of ``node`` after version ``before``."""
@@ -82,7 +89,7 @@ class BroadcastQueue:
             passed = (now - self._sent_at) / self._interval_s / self.stretch
             self._saved = min(BURST, self._saved + passed * TIMES_PER_INTERVAL)
         self._saved -= 1
-        self._sent_at = now
+        self._sent_at, self._hurried = now, False
         versions: dict[NodeId, int | None] = {node: self._changes.get(node) for node in self._left}
         silent = list(self._unresponsive)
         self._left = {node: left - 1 for node, left in self._left.items() if left > 1}

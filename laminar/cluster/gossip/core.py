@@ -46,10 +46,14 @@ JITTER = 0.05
 """Relative jitter of the round interval, to keep nodes from synchronizing."""
 
 YOUNG_ROUNDS = 2
-"""Initial rounds in which a node increments its heartbeat with each broadcast about itself."""
+"""Initial rounds in which a node greets the members that it discovers, and increments its heartbeat
+with each broadcast about itself."""
 
 LEAVING_ROUNDS = 5
 """Factor by which a leaving node speeds up its rounds, to exit sooner."""
+
+LEAVE_CHANGES = 2
+"""The changes that a leaving node pushes in each round: the end of its address, and its leave."""
 
 
 class GossipCore:
@@ -155,6 +159,7 @@ class GossipCore:
         """Announce a graceful leave. Keep ticking until :attr:`is_leave_acknowledged`."""
         if self._own.state is not MemberState.LEFT:
             self._round_due = now
+            self._broadcasts.hurry()
             self._view.write(LEFT_KEY, "1", now, None)
             self._view.become(self._own, MemberState.LEFT, self.health.uptime(now))
 
@@ -303,6 +308,8 @@ class GossipCore:
         view.collect(now)
         self._incarnation.begin_round(self._round, rng)
         self._detector.check_timeouts(now)
+        if self._own.state is MemberState.LEFT and not self._leave_acknowledged:
+            self._broadcasts.changed(self.node, max(0, self._own.keys.max_version - LEAVE_CHANGES))
         nodes = len(view.slots)
         per_round = self._sealer.payload_bytes_max // DIGEST_BYTES_TYPICAL
         view.expected_s = config.interval_s * (2 + nodes / per_round)
@@ -341,9 +348,11 @@ class GossipCore:
         if self._round <= YOUNG_ROUNDS and self.node in updates:
             self._own.heartbeat += 1  # so that peers that just discovered it see it as alive
         uptime = self.health.uptime(now)
+        # A leaving node has no time to wait until its pings are answered.
+        busy = () if self._own.state is MemberState.LEFT else self._detector.pings
         return [
             self._builder.push(addr, updates, unresponsive, now, uptime)
-            for addr in self._peers.sample(self._detector.pings, now, rng)
+            for addr in self._peers.sample(busy, now, rng)
         ]
 
     def greet(self, addr: str, now: float, rng: Random) -> Outgoing:
@@ -405,6 +414,8 @@ class GossipCore:
         if message.kind is Kind.PUSH and self._detector.pings.extra_intervals == 0:
             self._note_known(message)
         out = answer.finish(now, uptime, rng)
+        ungreeted = self._peers.take_ungreeted(now) if self._round <= YOUNG_ROUNDS else []
+        out += [self._builder.syn(addr, slot, False, uptime, rng) for addr, slot in ungreeted]
         self._queue_broadcasts()
         return out
 

@@ -294,6 +294,8 @@ class Answer:
         out: list[Outgoing] = []
         if kind is not Kind.DELTA:
             self._add_digests(writer, bool(deltas), uptime, rng)
+        elif (sender := self._view.slots.get(self._sender)) and sender.state is MemberState.LEFT:
+            writer.add(sender.digest)  # the acknowledgement for which it waits
         while True:
             while deltas:
                 rest = writer.add_delta(deltas[0])

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 from random import Random
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.gossip.slot import Slot
 from laminar.cluster.gossip.view import View
 from laminar.config import GossipConfig
 from laminar.model import NodeId
+
+GREETINGS_MAX: Final = 16
+"""The members that a new node contacts at once. It confirms the others by their heartbeats."""
 
 
 class Peer(NamedTuple):
@@ -32,6 +35,7 @@ class PeerSelection:
     def __init__(self, config: GossipConfig, view: View) -> None:
         self._config = config
         self._view = view
+        self._greeted: set[NodeId] = set()
 
     def choose(
         self, round_: int, busy: Container[NodeId], differ: bool, now: float, rng: Random
@@ -64,6 +68,18 @@ class PeerSelection:
         others = rng.sample(ring[1:], min(self._config.fanout_max - 1, len(ring[1:])))
         found = [self._view.locate(slot, now) for slot in ring[:1] + others]
         return [addr for addr in found if addr is not None]
+
+    def take_ungreeted(self, now: float) -> list[Peer]:
+        """Members that are known only from others. An answer confirms them before any round."""
+        found = []
+        for slot in self._view.others():
+            if len(self._greeted) >= GREETINGS_MAX:
+                break
+            is_new = slot.state is MemberState.JOINING and slot.node not in self._greeted
+            if is_new and (addr := self._view.locate(slot, now)) is not None:
+                self._greeted.add(slot.node)
+                found.append(Peer(addr, slot))
+        return found
 
     def is_first(self, now: float) -> bool:
         """Whether all seeds resolve to this node, so that there is no cluster to join."""
