@@ -34,6 +34,7 @@ from laminar.shuffle.inbound.connection import InboundConnection
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.inbox_registry import Inboxes
 from laminar.shuffle.inbound.items import Envelope
+from laminar.shuffle.inbound.memory_watcher import watch_memory
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.inbound.session_table import Peers
 from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
@@ -145,8 +146,7 @@ class ShuffleReceiver:
             raise ClosedError("a ShuffleReceiver can be entered only once")
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._inboxes.close("")
-        if self.config.network_budget_bytes:
-            self._tasks.start_soon(self._watch_budget)
+        self._tasks.start_soon(watch_memory, self.config, self._peers, self._inboxes)
         try:
             if self._own_acceptor:
                 await self._stack.enter_async_context(self.acceptor)
@@ -178,11 +178,6 @@ class ShuffleReceiver:
             finally:
                 if self._kv is not None:
                     await self._withdraw(self._kv)
-
-    async def _watch_budget(self) -> None:
-        while True:
-            await anyio.sleep(self.config.keepalive_interval_s / 4)
-            self._peers.budget.tick(self._inboxes.queued_channels)
 
     async def _withdraw(self, kv: ClusterKv) -> None:
         """Delete the published address, unless it is that of a later process with this id."""

@@ -67,6 +67,8 @@ class SendWindow:
         """What may be in flight without a grant."""
         # Positions in the DATA bodies that the current connection carries.
         self.granted = self._requested = self._sent = 0
+        self.emptied = 0
+        """The frames up to this one are in the peer's memory, and have no buffers here."""
 
     def has_capacity(self, charge: int, ahead: int = 0) -> bool:
         """Whether a DATA body of ``charge`` bytes may be queued after ``ahead`` pending bytes.
@@ -163,13 +165,18 @@ class SendWindow:
                 self.inflight_control -= 1
         self.consumed = max(self.consumed, sequence)
 
+    def drop_buffers(self) -> None:
+        """Free the memory of all frames, which the peer has received. They still await credit."""
+        self.retained = deque(frame._replace(buffers=(), body=None) for frame in self.retained)
+        self.emptied = self.next_sequence - 1
+
     def rewind(self, received: int, consumed: int) -> None:
         """Prepare a new connection: send again everything after ``received``.
 
         Raises :class:`~laminar.errors.ProtocolError` when the peer claims frames that were never
         sent, or denies some that it had consumed.
         """
-        if not max(consumed, self.consumed) <= received < self.next_sequence:
+        if not max(consumed, self.consumed, self.emptied) <= received < self.next_sequence:
             raise ProtocolError(
                 "resume",
                 f"received {received}, consumed {consumed} of a channel that has "

@@ -6,7 +6,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 from tests.seed_runner import Simulator, run_simulator, seed_parser
-from tests.simulation import budgets, disagreements, fetches, restarts, roles, world
+from tests.simulation import abandoned, budgets, disagreements, fetches, restarts, roles, world
 
 SHARES_MIN = {
     "delay": 0.75,
@@ -43,6 +43,7 @@ SCENARIOS = {
     "restarts": Scenario(restarts, 50, {"crash": 0.8, "failed": 0.4}),
     "roles": Scenario(roles, 500, {"failed": 0.3, "complete": 0.2, "restarted": 0.2}),
     "disagreements": Scenario(disagreements, 500, {"failed": 0.4, "complete": 0.2}),
+    "abandoned": Scenario(abandoned, 200, {"dropped": 0.3, "complete": 0.8}),
     "budgets": Scenario(budgets, 200, {"pause": 0.15, "overtaken": 0.15, "left": 0.1}),
     "fetches": Scenario(fetches, 500, {"spilled": 0.5, "output_lost": 0.3, "abandoned": 0.3}),
 }

@@ -10,10 +10,11 @@ from laminar.shuffle.exchange.input import ExchangeInput
 from laminar.shuffle.exchange.input_monitor import InputMonitor
 from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.budget import ReceiveBudget
+from laminar.shuffle.inbound.unopened import DroppedInputs, UnopenedExchanges
 from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.retained.fetcher import Fetcher
-from tests.simulation import budgets, disagreements, fetches, restarts, roles
+from tests.simulation import abandoned, budgets, disagreements, fetches, restarts, roles
 from tests.simulation.ledger import Violation
 from tests.simulation.test_planted_bugs import plant
 
@@ -36,6 +37,11 @@ def test_disagreements(seed):
     disagreements.run_seed(seed)
 
 
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_abandoned(seed):
+    abandoned.run_seed(seed)
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_budgets(seed):
     budgets.run_seed(seed)
@@ -54,6 +60,7 @@ def test_fetches(seed):
         partial(restarts.run_seed, stride=99),
         roles.run_seed,
         disagreements.run_seed,
+        abandoned.run_seed,
         budgets.run_seed,
         fetches.run_seed,
     ],
@@ -103,6 +110,21 @@ BUGS = {
         disagreements.run_seed,
         (Roles.observe, "self._one_way_peers.add(peer)", "pass"),
         {"loss"},
+    ),
+    "the rows of an unopened exchange are kept for ever": (
+        abandoned.run_seed,
+        (UnopenedExchanges.check, "return sorted(dropped)", "return []"),
+        {"blocked"},
+    ),
+    "a sender retains the rows of a closed exchange": (
+        abandoned.run_seed,
+        (OutboundChannel.free_if_flushed, "self.account.settle(0, inf)", "pass"),
+        {"blocked"},
+    ),
+    "a drop is forgotten with its notice": (
+        abandoned.run_seed,
+        (DroppedInputs.may_contain, "bool(bits)", "False"),
+        {"hang"},
     ),
     "the reserve serves inputs behind a barrier": (
         budgets.run_seed,

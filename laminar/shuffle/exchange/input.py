@@ -89,7 +89,7 @@ class ExchangeInput:
         about = label(item)
         if self._aligner.put(about.peer, item, about.size, last=about.last):
             return
-        sent = self.refuse(item)
+        sent = self.refuse(item) or (isinstance(item, Gone) and item.dropped)
         if sent and about.peer not in self._aligner.inputs and not self._stranger_reported:
             raise self._stranger_error(about.peer)
 
@@ -107,7 +107,7 @@ class ExchangeInput:
     def _has_rows(self, item: Item) -> bool:
         """Consume ``item``, and return whether it has rows, or stands for any."""
         if isinstance(item, Gone):
-            return False
+            return item.dropped
         try:
             _, message = self._inbox.open(item) or (None, None)
         except ProtocolError:

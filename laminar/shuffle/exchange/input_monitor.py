@@ -18,6 +18,7 @@ from laminar.model import NodeId
 from laminar.shuffle.exchange.absence import Absences, Presence
 from laminar.shuffle.exchange.output import ExchangeOutput
 from laminar.shuffle.inbound.inbox import Inbox
+from laminar.shuffle.inbound.inbox_registry import dropped_error
 from laminar.shuffle.inbound.items import label
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
@@ -69,6 +70,7 @@ class InputMonitor:
         with scope:
             while self._inbox.expected:
                 await anyio.sleep(self._absences.interval_s)
+                self._report_drops()
                 async with anyio.create_task_group() as tasks:
                     for peer in self._silent_inputs():
                         tasks.start_soon(self._probe, peer)
@@ -101,6 +103,13 @@ class InputMonitor:
                     self._probed.add(peer)
             link.session.announce_again(self._channel)
             link.wake_writer()
+
+    def _report_drops(self) -> None:
+        """Fail the inputs whose rows were dropped so long ago that no notice is left."""
+        for peer in self._silent_inputs():
+            if self._receiver._inboxes.dropped.may_contain(self._channel, peer):
+                self._inbox.put_gone([self._channel], peer, dropped_error(self._channel, peer))
+                self._close_probe(peer)
 
     def _report_absences(self) -> None:
         silent = self._silent_inputs()

@@ -22,6 +22,9 @@ ONE_WAY: Final = {"the direction": "one way"}
 """In the fingerprint of a channel whose sender may not wait for rows in return. The entry never has
 another value, so it is no mismatch for any release. Part of the protocol."""
 
+TWO_WAY: Final = {"the other direction": "awaited"}
+"""Replaces an empty fingerprint, which is not sent: a receiver recognises an exchange by it."""
+
 
 class Roles:
     """The view of ``local``. ``inputs`` is as the caller gave it."""
@@ -55,7 +58,7 @@ class Roles:
     def fingerprint_for(self, peer: NodeId, partitioner: Fingerprint) -> Fingerprint:
         """The fingerprint of the channel to ``peer``, given that of the ``partitioner``."""
         if self.is_destination and peer in self.inputs:
-            return partitioner
+            return partitioner or TWO_WAY
         return dict(islice({**ONE_WAY, **partitioner}.items(), FINGERPRINT_NAMES_MAX))
 
     def observe(self, peer: NodeId, fingerprint: Fingerprint) -> None:

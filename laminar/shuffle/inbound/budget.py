@@ -27,13 +27,18 @@ class ReceiveBudget:
         self.exclusive_bytes = memory.exclusive_bytes if config.network_budget_bytes else 0
         """What a channel may have in flight without a grant; 0 if it never needs one."""
         self.used_bytes = 0
-        self._pool_bytes = memory.receive_bytes * 3 // 4
+        self.pool_bytes = memory.receive_bytes * 3 // 4
         self._charged: dict[InboundChannel, int] = {}
         self._waiting: dict[InboundChannel, None] = {}
         """Channels whose request is not granted yet, oldest first."""
         self._reserves: dict[InboundChannel, tuple[Mailbox, int]] = {}
         """Channels with a grant from a reserve: whose it is, and the tick at which it was given."""
         self._ticks = 0
+
+    @property
+    def waiting(self) -> Collection[InboundChannel]:
+        """The channels whose request is not granted yet."""
+        return self._waiting.keys()
 
     def request(self, channel: InboundChannel, position: int) -> None:
         """The peer has frames up to ``position``, in bytes of ``channel``, ready to send."""
@@ -94,11 +99,11 @@ class ReceiveBudget:
 
     def _fits(self, channel: InboundChannel) -> bool:
         added = channel.requested - max(channel.granted, channel.bytes)
-        return self.used_bytes + added <= self._pool_bytes
+        return self.used_bytes + added <= self.pool_bytes
 
     def _grant_ahead(self, channel: InboundChannel) -> None:
         """Spare the next frames a round trip. Idle channels keep that, so it takes half at most."""
-        half = self._pool_bytes // 2
+        half = self.pool_bytes // 2
         share = min(channel.window.window_bytes, half // len(self._charged))
         added = min(share - self._charged[channel], half - self.used_bytes)
         if added > self.exclusive_bytes:

@@ -88,6 +88,8 @@ class InboundChannel:
         """Why the channel was closed locally; later frames are dropped and the peer gets STOP."""
         self.fingerprint: Mapping[str, str] | None = None
         """The fingerprint of the sending partitioner, if the peer has sent one."""
+        self.is_exchange = False
+        """Whether a fingerprint, or the summary in an end, has shown that an exchange sends it."""
         self.failure = ""
         """Why the peer's exchange failed."""
         self.exchange_closed = False

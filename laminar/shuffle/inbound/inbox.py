@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Self
 
@@ -39,6 +39,9 @@ logger = logging.getLogger(__name__)
 PREFETCH_BYTES = 2 << 20
 PREFETCH_ITEMS_MAX = 16
 """How far one thread switch decompresses ahead of the consumer."""
+
+DROP_NOTICES_MAX = 1024
+"""An exchange learns of older drops from ``DroppedInputs``, a keepalive interval later."""
 
 _new_arrival = tuple.__new__
 """Constructs a named tuple in half the time of calling its class."""
@@ -97,7 +100,8 @@ class Inbox:
         peer, before = channel.session.peer, len(self._queue)
         self._queue = deque(item for item in self._queue if item[0] is not channel)
         # A failure is kept for an exchange that is opened later. No window bounds those.
-        keep = channel.failure and sum(type(item) is Gone for item in self._queue) < CHANNELS_MAX
+        notices = (type(item) is Gone and not item.dropped for item in self._queue)
+        keep = channel.failure and sum(notices) < CHANNELS_MAX
         if keep or channel.frames > before - len(self._queue) or peer in self.expected:
             why = f"peer {peer} closed {channel.name!r} before its end"
             why += f": {channel.failure}" if channel.failure else ""
@@ -119,6 +123,26 @@ class Inbox:
         self.expected.pop(peer, None)
         self._queue.append(Gone(frozenset(channels), peer, news, life))
         self.wake()
+
+    def replace_rows(self, notices: Collection[Gone]) -> None:
+        """Replace what is queued for the channel and peer of each of ``notices`` with that notice.
+
+        Only the newest ``DROP_NOTICES_MAX`` such notices are kept.
+        """
+        replaced = {(notice.channels, notice.peer) for notice in notices}
+        items = [item for item in self._queue if _source_of(item) not in replaced]
+        items += notices
+        excess = sum(isinstance(item, Gone) and item.dropped for item in items) - DROP_NOTICES_MAX
+        self._queue.clear()
+        for item in items:
+            if excess > 0 and isinstance(item, Gone) and item.dropped:
+                excess -= 1
+            else:
+                self._queue.append(item)
+
+    def queued_channels(self) -> list[InboundChannel]:
+        """The channels that have a frame in the queue."""
+        return list({item.channel: None for item in self._queue if type(item) is Arrived})
 
     def drop_earlier(self, peer: NodeId, incarnation: int) -> None:
         """Drop queued frames and loss notices of ``peer`` from before ``incarnation``."""
@@ -352,3 +376,10 @@ class Inbox:
         self._last_touched = None
         if self._budget is not None:
             self._budget.serve(self)
+
+
+def _source_of(item: Queued) -> tuple[frozenset[str], NodeId] | None:
+    """The channels and the peer that ``item`` is from, unless it is local."""
+    if isinstance(item, Arrived):
+        return frozenset({item.channel.name}), item.channel.session.peer
+    return (item.channels, item.peer) if isinstance(item, Gone) else None

@@ -15,11 +15,14 @@ from laminar.shuffle.inbound.budget import ReceiveBudget
 from laminar.shuffle.inbound.channel import InboundChannel
 from laminar.shuffle.inbound.epoch_table import EpochTable
 from laminar.shuffle.inbound.inbox import Inbox
-from laminar.shuffle.inbound.items import origin_of
+from laminar.shuffle.inbound.items import Gone, origin_of
 from laminar.shuffle.inbound.session import InboundSession
+from laminar.shuffle.inbound.unopened import DroppedInputs
 from laminar.wire.channel_name import INTERNAL_CHANNELS, channel_of, split_epoch
 from laminar.wire.control import REFUSED
 from laminar.wire.messages import Close
+
+_NOT_OPENED = "it did not open the exchange in time, and needed the memory for another"
 
 
 class Inboxes:
@@ -31,6 +34,7 @@ class Inboxes:
         self._budget = budget
         self._claimed: dict[str, Inbox] = {}
         self._epochs = EpochTable()
+        self.dropped = DroppedInputs()
         self._drops: Counter[str] = Counter()
         """Drop counts of removed inboxes."""
         self._closed = closed
@@ -115,6 +119,39 @@ class Inboxes:
             if channel in session.channels:
                 prefix = REFUSED if inbox.refuses(session.peer) else ""
                 session.channels[channel].close(prefix + self._epochs.over(channel))
+
+    def blocked(
+        self, waiting: Collection[InboundChannel], sessions: Collection[InboundSession]
+    ) -> set[str]:
+        """The names of the ``waiting`` channels whose consumer has not begun to read them.
+
+        One that reads always gets grants, from its reserve.
+        """
+        return {
+            name
+            for name in {channel.name for channel in waiting} - INTERNAL_CHANNELS
+            if not any(
+                name in session.channels and session.channels[name].batches for session in sessions
+            )
+        }
+
+    def drop_unopened(self, names: Collection[str]) -> None:
+        """Drop the rows for the exchanges ``names``, and leave an error for their consumers."""
+        channels = [
+            channel for channel in self.unclaimed.queued_channels() if channel.name in names
+        ]
+        notices = []
+        for channel in channels:
+            name, peer = channel.name, channel.session.peer
+            self.dropped.add(name, peer)
+            error = dropped_error(name, peer)
+            notices.append(
+                Gone(frozenset({name}), peer, error, channel.session.incarnation, dropped=True)
+            )
+        self.unclaimed.replace_rows(notices)
+        self._drops["unopened"] += len(channels)
+        for channel in channels:
+            channel.close(_NOT_OPENED)
 
     def notify_closed(self, peer: NodeId, channel: str, error: RemoteError) -> None:
         """Notify a consumer that expects ``peer`` that it will send nothing on ``channel``."""
@@ -206,6 +243,16 @@ class Inboxes:
         opened = session.channels.keys() if session is not None else ()
         for name in sorted(self.awaiting(peer, incarnation).difference(opened)):
             self._claimed[name].put_gone([name], peer, error, incarnation)
+
+
+def dropped_error(channel: str, peer: NodeId) -> ChannelClosedError:
+    """The error of a consumer for an input whose rows were dropped."""
+    return ChannelClosedError(
+        f"the rows of peer {peer} for {channel!r} were dropped, because this node had not opened "
+        "that exchange and a later one needed the memory: repeat it in a higher epoch, and open it "
+        "sooner or raise network_memory_bytes",
+        peer=peer,
+    )
 
 
 def _too_late(peer: NodeId) -> str:

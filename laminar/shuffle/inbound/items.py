@@ -31,6 +31,8 @@ class Gone(NamedTuple):
     news: RemoteError | Close
     incarnation: int
     """The incarnation that ended; 0 if unknown."""
+    dropped: bool = False
+    """Whether it stands for rows that this node dropped, because their exchange was not opened."""
 
 
 class Arrived(NamedTuple):

@@ -187,6 +187,7 @@ class InboundSession:
                 continue
             if kind == Kind.END:
                 channel.ended = True
+                channel.is_exchange |= len(body) > 0
                 self._budget.update(channel)
             channel.bytes += charge
             if channel.mailbox is None:
@@ -212,7 +213,7 @@ class InboundSession:
             self._reset(*control.decode_reset(body))
         elif frame.kind == Kind.FINGERPRINT:
             channel = self._channel(frame.channel)
-            channel.fingerprint = control.decode_fingerprint(body)
+            channel.fingerprint, channel.is_exchange = control.decode_fingerprint(body), True
             if channel.mailbox is not None:
                 channel.mailbox.put_fingerprint(channel)
         elif frame.kind == Kind.REQUEST and self._version >= VERSION_GRANTS:

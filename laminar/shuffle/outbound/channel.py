@@ -45,6 +45,9 @@ BATCH_OVERHEAD_BYTES = 128
 COLUMN_BYTES_MIN = 512
 """However short the budget is, a frame may have this much for each column."""
 
+HOARDED_BYTES_MIN = 16 << 10
+"""A released channel keeps less than this until it is consumed: the budget has room for that."""
+
 _NO_SCHEMA = pa.schema([])
 _RecordBatch = pa.RecordBatch
 
@@ -160,7 +163,19 @@ class OutboundChannel:
     def settle(self) -> None:
         """Update the budget after frames were queued or consumed."""
         window = self.window
-        self.account.settle(window.retained_bytes + self._pending_bytes_max, window.consumed)
+        if not window.emptied:
+            self.account.settle(window.retained_bytes + self._pending_bytes_max, window.consumed)
+
+    @property
+    def hoards(self) -> bool:
+        """Whether the channel has no users left, and retains frames that are worth freeing."""
+        return self.released and not self.window.emptied and self.used_bytes > HOARDED_BYTES_MIN
+
+    def free_if_flushed(self) -> None:
+        """The latest flush is confirmed: free the frames of an ended channel that it covers."""
+        if self._flush_mark == self.window.next_sequence:
+            self.window.drop_buffers()
+            self.account.settle(0, inf)
 
     def free(self) -> None:
         """Drop the frames of a removed channel; an error's traceback may keep the channel alive."""

@@ -147,6 +147,13 @@ class ChannelTable:
         if loss is not None and (not stop_reason or stop_reason.startswith(REFUSED)):
             self.losses.add_released(name, loss)
 
+    def free_flushed(self) -> bool:
+        """Free the released channels that the latest flush covers; return if no other is left."""
+        hoarding = [channel for channel in self.public if channel.hoards]
+        for channel in hoarding:
+            channel.free_if_flushed()
+        return not any(channel.hoards for channel in hoarding)
+
     def supersede(self, exchange: str, epoch: int) -> None:
         """Stop reporting losses in the epochs of ``exchange`` before ``epoch``."""
         for name in (*self.by_name, *self.losses.channels()):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import TypeAlias
 
 import anyio
@@ -20,7 +20,7 @@ from laminar.errors import (
     RemoteError,
     StreamError,
 )
-from laminar.model import Incarnation, NodeId
+from laminar.model import Incarnation, NodeId, node_uri
 from laminar.net.interfaces import source_host
 from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
 from laminar.net.stream import ByteStream, Network, receive_exactly
@@ -167,7 +167,7 @@ class Connector:
             session.incarnation = self._incarnation()
         try:
             with handshaking(stream, budget):
-                session.check_certificate(await certified(stream))
+                check_certificate(self._config.cluster, session.peer, await certified(stream))
                 nonce = self._rng.randbytes(NONCE_BYTES)
                 await stream.send_vectored([encode_preface(), session.hello(nonce)])
                 session.on_preface(await receive_exactly(stream, PREFACE.size))
@@ -183,6 +183,16 @@ class Connector:
             raise
         self.failing = False
         return stream, decoder
+
+
+def check_certificate(cluster: str, peer: NodeId, uris: Collection[str] | None) -> None:
+    """Check that the certificate with these ``uris`` is that of ``peer``; None without TLS.
+
+    Raises :class:`~laminar.errors.ProtocolError` when it is not.
+    """
+    uri = node_uri(cluster, peer)
+    if uris is not None and uri not in uris:
+        raise ProtocolError("certificate", f"the certificate of {peer} lacks {uri}")
 
 
 def _no_data(channel: int, length: int) -> None:

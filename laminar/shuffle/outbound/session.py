@@ -16,7 +16,7 @@ are notified (:mod:`laminar.shuffle.outbound.loss_reports`).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from enum import Enum
 
 from laminar.arrow.codec import Piece
@@ -28,7 +28,7 @@ from laminar.errors import (
     ProtocolError,
     RemoteError,
 )
-from laminar.model import Incarnation, NodeId, node_uri
+from laminar.model import Incarnation, NodeId
 from laminar.security.keyring import Keyring
 from laminar.shuffle.network_memory import UNLIMITED
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedPiece, check_message
@@ -129,6 +129,7 @@ class OutboundSession:
     def hand_over(self, name: str) -> None:
         """Release an ended channel; see :meth:`ChannelTable.hand_over`."""
         self._table.hand_over(name)
+        self._free_released()
 
     def supersede(self, exchange: str, epoch: int) -> None:
         """Stop reporting losses in the epochs of ``exchange`` before ``epoch``."""
@@ -145,6 +146,15 @@ class OutboundSession:
         """Release a channel that has no users left; see :meth:`ChannelTable.release`."""
         self._table.release(name, drop=drop, failure=failure)
         self._confirm_consumed()
+        self._free_released()
+
+    def _free_released(self) -> None:
+        """Free the released channels once the peer has them: it may never consume them.
+
+        A pending flush comes first, because another would make it wait for later frames.
+        """
+        if self.flushed >= self._flush_wanted and not self._table.free_flushed():
+            self.request_flush()
 
     def offer(self, message: Sendable, *, in_turn: bool = False) -> bool:
         """Queue ``message`` if its channel has room for all of it now.
@@ -247,15 +257,6 @@ class OutboundSession:
 
     # -- the connection ------------------------------------------------------------------
 
-    def check_certificate(self, certified: Collection[str] | None) -> None:
-        """Check that the certificate with these URIs is the peer's; None without TLS.
-
-        Raises :class:`~laminar.errors.ProtocolError` when it is not.
-        """
-        uri = node_uri(self._config.cluster, self.peer)
-        if certified is not None and uri not in certified:
-            raise ProtocolError("certificate", f"the certificate of {self.peer} lacks {uri}")
-
     def hello(self, nonce: bytes = b"") -> bytes:
         """Start a new connection, and return its HELLO frame.
 
@@ -336,6 +337,7 @@ class OutboundSession:
             if frame.sequence > self._flush_sent:
                 raise ProtocolError("order", f"a Pong for Ping {frame.sequence}, never sent")
             self.flushed = max(self.flushed, frame.sequence)
+            self._free_released()
         elif frame.kind == Kind.PING:
             self._pong = frame.sequence
         elif frame.kind == Kind.RATE:

@@ -4,6 +4,7 @@ import pytest
 
 from laminar.errors import ConfigError, HandshakeRefusedError, PeerLostError, ProtocolError
 from laminar.security.keyring import key_id
+from laminar.shuffle.outbound.connector import check_certificate
 from laminar.shuffle.outbound.session import State
 from laminar.wire import control
 from laminar.wire.authentication import Challenger
@@ -110,12 +111,11 @@ class TestHandshake:
         assert caught.value.reason == "order"
 
     def test_certificate_must_name_the_dialled_peer(self):
-        out = session(cluster="c")
-        out.check_certificate(None)
-        out.check_certificate({"laminar://c/you", "laminar://c/them"})
+        check_certificate("c", "you", None)
+        check_certificate("c", "you", {"laminar://c/you", "laminar://c/them"})
         for uris in (set(), {"laminar://c/them"}, {"laminar://d/you"}):
             with pytest.raises(ProtocolError) as caught:
-                out.check_certificate(uris)
+                check_certificate("c", "you", uris)
             assert caught.value.reason == "certificate"
 
     def test_close_during_the_handshake_is_a_refusal(self):
