@@ -32,7 +32,7 @@ from laminar.errors import (
 )
 from laminar.model import Incarnation, NodeId
 from laminar.net.interfaces import source_host
-from laminar.net.link_failure import LinkEnds, Symptom
+from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
 from laminar.net.stream import ByteStream
 from laminar.net.tasks import leave
 from laminar.support.backoff import backoff_s
@@ -202,6 +202,20 @@ class Bus:
         }
         answered = [peer for peer, connection in self._probed.items() if connection.probe_host(now)]
         return [peer for peer in answered if before.get(peer) is self._probed[peer]]
+
+    def address_of(self, peer: NodeId) -> str | None:
+        """The address of the member ``peer``, if it publishes one."""
+        return self._addrs.get(peer)
+
+    async def is_refused(self, peer: NodeId, addr: str) -> bool:
+        """Probe ``peer`` once; return whether its host says that nothing listens at ``addr``."""
+        try:
+            answer = await self._dial(peer, addr, Purpose.PROBE, DialBudget(self._shuffle))
+        except Exception as error:  # noqa: BLE001 - no error may affect other peers
+            _log.debug("no connection to %s at %s: %r", peer, addr, error)
+            return symptom_of(error) is Symptom.REFUSED
+        answer.stream.close()
+        return False
 
     def busy(self) -> list[NodeId]:
         """Disconnected members whose host accepts connections but whose process is silent."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from enum import IntEnum
+from enum import Enum, IntEnum
 from typing import Final, Literal
 
 from laminar.config.checks import (
@@ -22,6 +22,20 @@ from laminar.errors import ConfigError
 from laminar.support.deprecation import deprecated
 
 NETWORK_MEMORY_BYTES: Final = 192 * MIB
+
+
+class _DefaultSeconds(float, Enum):
+    """Like :class:`_Default`, for a float."""
+
+    CLOSE_TIMEOUT_S = 10.0
+
+    def __repr__(self) -> str:
+        return str(self.value)
+
+    __str__ = __repr__
+
+    def __format__(self, format_spec: str) -> str:
+        return format(self.value, format_spec)
 
 
 class _Default(IntEnum):
@@ -156,8 +170,9 @@ class ShuffleConfig:
     """Bytes sent after which a connection is replaced. An AES-GCM key is limited to 2**24.5 records
     of up to 16 KiB (RFC 8446, 5.5)."""
 
-    close_timeout_s: float = 10.0
-    """Graceful close timeout for an unreachable peer. A busy peer gets ``busy_timeout_s``."""
+    close_timeout_s: float = _DefaultSeconds.CLOSE_TIMEOUT_S
+    """Graceful close timeout for an unreachable peer. A busy peer gets ``busy_timeout_s``. Unless
+    you set it, a peer whose host is silent, as in an outage, gets ``reconnect_timeout_s``."""
 
     stall_warning_s: float = 30.0
     """A send, barrier alignment or checkpoint that waits this long logs what it waits for."""
@@ -228,6 +243,11 @@ class ShuffleConfig:
         if self.owner_grace_s is _Default.OWNER_GRACE_S:
             return max(self.owner_grace_s, 2 * self.reconnect_timeout_s)
         return self.owner_grace_s
+
+    @property
+    def close_outlasts_outages(self) -> bool:
+        """Whether ``close_timeout_s`` has its default, which does not cut an outage short."""
+        return self.close_timeout_s is _DefaultSeconds.CLOSE_TIMEOUT_S
 
     @property
     def validates_values(self) -> bool:

@@ -30,6 +30,7 @@ from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import Network, remote_host
 from laminar.net.tasks import leave
 from laminar.security.keyring import Keyring
+from laminar.shuffle.inbound.closing import close_connections, outlast_outage
 from laminar.shuffle.inbound.connection import InboundConnection
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.inbox_registry import Inboxes
@@ -43,7 +44,7 @@ from laminar.support.deprecation import deprecated
 from laminar.support.time_slice import sleep_awake
 from laminar.wire import control
 from laminar.wire.acceptor import Accepted, Acceptor
-from laminar.wire.close_frame import LAST_FRAME_TIMEOUT_S
+from laminar.wire.dial_budget import LAST_ATTEMPT_S
 from laminar.wire.messages import Close, Hello, Purpose
 
 _log = logging.getLogger(__name__)
@@ -99,6 +100,8 @@ class ShuffleReceiver:
         self._peer_states = PeerStates(self.config.peers_max)
         self._members_alive: Callable[[], dict[NodeId, bool]] = dict
         """Whether each known member of the cluster is running; set by a node."""
+        self._is_suspect: Callable[[NodeId, str], bool] = lambda _peer, _channel: False
+        """Whether a node will report the death of a member to that exchange, unless it returns."""
         self._drops: Counter[str] = Counter()
         self._tasks: TaskGroup | None = None
         self._stack = AsyncExitStack()
@@ -166,9 +169,13 @@ class ShuffleReceiver:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self.acceptor.stop()
         try:
-            await self._close_senders()
+            try:
+                if exc_type is None:
+                    await outlast_outage(self._peers.sessions.values(), self._connections)
+            finally:
+                self.acceptor.stop()
+            await close_connections(self._connections)
         finally:
             if self._tasks is not None:
                 self._tasks.cancel_scope.cancel()
@@ -194,16 +201,6 @@ class ShuffleReceiver:
                 own,
                 why,
             )
-
-    async def _close_senders(self) -> None:
-        """Send the final credit and CLOSE to every sender, on a best-effort basis."""
-        with anyio.move_on_after(LAST_FRAME_TIMEOUT_S):
-            connections = list(self._connections.values())
-            self._connections.clear()  # their ends are no failures of the peers
-            for connection in connections:
-                connection.send_close()
-            for connection in connections:
-                await connection.closed.wait()
 
     # -- receiving -----------------------------------------------------------------------
 
@@ -328,17 +325,21 @@ class ShuffleReceiver:
         unaffected.
         """
         node = node_id(peer)
+        self._report_death(node, incarnation, restarted, self._inboxes.awaiting(node, incarnation))
+
+    def _report_death(
+        self, node: NodeId, incarnation: int, restarted: bool, channels: frozenset[str]
+    ) -> None:
+        """Like :meth:`peer_died`, for those consumers of ``channels`` that still wait."""
+        channels &= self._inboxes.awaiting(node, incarnation)
         connection, session = self._connections.get(node), self._peers.sessions.get(node)
         if connection is not None and connection.session.incarnation <= incarnation:
-            connection.session.awaiting = self._inboxes.awaiting(node, incarnation)
+            connection.session.awaiting = channels
             connection.cut()
             return
-        error: RemoteError = PeerLostError(f"peer {node} died, according to other nodes", peer=node)
-        if restarted:
-            error = PeerRestartedError(
-                f"peer {node} restarted, according to other nodes", peer=node
-            )
-        self._inboxes.notify_dead(node, incarnation, session, error)
+        kind, what = (PeerRestartedError, "restarted") if restarted else (PeerLostError, "died")
+        error = kind(f"peer {node} {what}, according to other nodes", peer=node)
+        self._inboxes.notify_dead(channels, node, incarnation, session, error)
 
     def heard(self) -> dict[NodeId, float]:
         """When each connected peer was last heard from; see :meth:`ShuffleSender.heard`."""
@@ -434,7 +435,7 @@ class ShuffleReceiver:
             if self._connections.get(session.peer) is not connection:
                 return  # a newer connection has taken over
             del self._connections[session.peer]
-            session.detach()
+            session.disconnected(fell_silent=connection.watchdog.dead)
         if isinstance(outcome, Close):
             self._end(session, PeerState.LEFT, outcome.reason, outcome)
         elif isinstance(outcome, ProtocolError):
@@ -472,7 +473,7 @@ class ShuffleReceiver:
             session.awaiting = self._inboxes.awaiting(session.peer, session.incarnation)
         with anyio.CancelScope() as scope:
             self._returns[session.peer] = scope
-            await sleep_awake(self.config.reconnect_timeout_s)
+            await sleep_awake(self.config.reconnect_timeout_s + LAST_ATTEMPT_S)
         # A reconnection removes the scope, possibly in the same loop iteration as the timeout.
         if self._returns.get(session.peer) is scope:
             del self._returns[session.peer]

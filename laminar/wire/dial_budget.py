@@ -12,6 +12,9 @@ from laminar.config import ShuffleConfig
 ATTEMPT_S_MIN = 0.001
 """A rounding error would otherwise remain of the budget, and time out every attempt at once."""
 
+LAST_ATTEMPT_S = 0.09
+"""The time for the peer's host to accept the attempt that begins when the budget is spent."""
+
 
 class DialBudget:
     """Time for the attempts to connect to one peer, until one succeeds.
@@ -31,7 +34,7 @@ class DialBudget:
         """Whether the host accepted the latest attempt, but the network dropped the handshake."""
         self._absent_s = config.reconnect_timeout_s - spent_s
         self._busy_s = config.busy_timeout_s
-        self._tried = self._unanswered = False
+        self._tried = self._unanswered = self._extended = False
 
     @property
     def truncated(self) -> bool:
@@ -61,6 +64,18 @@ class DialBudget:
             self._busy_s -= seconds
         else:
             self._absent_s -= seconds
+
+    def within(self, pause_s: float) -> float:
+        """As much of a backoff of ``pause_s`` as the budget has left."""
+        return max(0.0, min(pause_s, self._busy_s if self.accepted else self._absent_s))
+
+    def allow_last_attempt(self) -> bool:
+        """Add a short attempt to a spent budget, once: the link may have healed since the last."""
+        if self._extended or self._busy_s <= 0:
+            return False
+        self._extended = self._unanswered = True
+        self._absent_s = LAST_ATTEMPT_S
+        return True
 
     @property
     def busy(self) -> bool:

@@ -203,7 +203,8 @@ def test_exchange_fails_if_an_input_is_gone_before_connecting(how):
                 if how == "restarts":
                     await stack.enter_async_context(hosts.node("b", ELSEWHERE, A))
                 error = PeerRestartedError if how == "restarts" else PeerLostError
-                with anyio.fail_after(20), pytest.raises(error, match="peer b"):
+                limit_s = 45 if how == "dies" else 20  # silence may be an outage
+                with anyio.fail_after(limit_s), pytest.raises(error, match="peer b"):
                     await anext(before)
                 after = a.exchange("after", SinglePartitioner("a"), inputs=nodes)
                 with anyio.move_on_after(100 if how == "restarts" else 30) as waiting:
@@ -328,7 +329,7 @@ def test_isolated_embedded_node_logs_a_warning(caplog):
 @pytest.mark.parametrize("seed", range(4))
 def test_joining_and_leaving_wait_for_no_timer(seed):
     async def scenario(simulation):
-        hosts, addrs = Hosts(simulation), [f"10.0.0.{number}:1" for number in range(1, 5)]
+        hosts, addrs = Hosts(simulation), [f"127.0.0.{number}:1" for number in range(1, 5)]
         async with AsyncExitStack() as stack:
             members = [
                 await stack.enter_async_context(hosts.node(name, addr, addrs[0]))

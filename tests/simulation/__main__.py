@@ -6,7 +6,16 @@ from types import ModuleType
 from typing import NamedTuple
 
 from tests.seed_runner import Simulator, run_simulator, seed_parser
-from tests.simulation import abandoned, budgets, disagreements, fetches, restarts, roles, world
+from tests.simulation import (
+    abandoned,
+    budgets,
+    disagreements,
+    fetches,
+    outages,
+    restarts,
+    roles,
+    world,
+)
 
 SHARES_MIN = {
     "delay": 0.75,
@@ -44,6 +53,7 @@ SCENARIOS = {
     "roles": Scenario(roles, 500, {"failed": 0.3, "complete": 0.2, "restarted": 0.2}),
     "disagreements": Scenario(disagreements, 500, {"failed": 0.4, "complete": 0.2}),
     "abandoned": Scenario(abandoned, 200, {"dropped": 0.3, "complete": 0.8}),
+    "outages": Scenario(outages, 200, {"false_death": 0.2, "renewed": 0.02}),
     "budgets": Scenario(budgets, 200, {"pause": 0.15, "overtaken": 0.15, "left": 0.1}),
     "fetches": Scenario(fetches, 500, {"spilled": 0.5, "output_lost": 0.3, "abandoned": 0.3}),
 }

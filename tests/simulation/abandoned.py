@@ -107,6 +107,7 @@ class World:
     async def run(self) -> None:
         process = self.cluster.process
         async with process("consumer") as consumer, process(RESIDENTS[0]), process(RESIDENTS[1]):
+            consumer.receiver._peer_states._dead_max = 0  # as after a thousand more producers
             async with anyio.create_task_group() as tasks:
                 for query in self.plan.queries:
                     if query.open_s < inf:

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from laminar.node.membership.suspicions import Suspicions
 from laminar.shuffle.exchange.completeness import Completeness
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.exchange.input import ExchangeInput
@@ -13,8 +14,10 @@ from laminar.shuffle.inbound.budget import ReceiveBudget
 from laminar.shuffle.inbound.unopened import DroppedInputs, UnopenedExchanges
 from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
+from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.fetcher import Fetcher
-from tests.simulation import abandoned, budgets, disagreements, fetches, restarts, roles
+from laminar.wire.dial_budget import DialBudget
+from tests.simulation import abandoned, budgets, disagreements, fetches, outages, restarts, roles
 from tests.simulation.ledger import Violation
 from tests.simulation.test_planted_bugs import plant
 
@@ -42,6 +45,12 @@ def test_abandoned(seed):
     abandoned.run_seed(seed)
 
 
+@pytest.mark.parametrize("seed", [*range(len(outages.FEATURES)), 73])
+def test_outages(seed):
+    """In seed 73, a node leaves during the outage, and forgets its destinations meanwhile."""
+    outages.run_seed(seed)
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_budgets(seed):
     budgets.run_seed(seed)
@@ -61,6 +70,7 @@ def test_fetches(seed):
         roles.run_seed,
         disagreements.run_seed,
         abandoned.run_seed,
+        outages.run_seed,
         budgets.run_seed,
         fetches.run_seed,
     ],
@@ -126,6 +136,26 @@ BUGS = {
         (DroppedInputs.may_contain, "bool(bits)", "False"),
         {"hang"},
     ),
+    "a death needs no proof": (
+        outages.run_seed,
+        (Suspicions._confirm, "if is_awaited and", "if is_awaited or"),
+        {"reporting"},
+    ),
+    "a new incarnation is always a restart": (
+        outages.run_seed,
+        (Suspicions._note_running, "is_restart(suspect.incarnation, incarnation)", "True"),
+        {"reporting"},
+    ),
+    "a receiver closes although its credit is lost": (
+        outages.run_seed,
+        (ShuffleReceiver.__aexit__, "if exc_type is None:", "if False:"),
+        {"reporting"},
+    ),
+    "the last backoff ends the dialling": (
+        outages.run_seed,
+        (DialBudget.allow_last_attempt, "if self._extended or", "if True or"),
+        {"reporting"},
+    ),
     "the reserve serves inputs behind a barrier": (
         budgets.run_seed,
         (
@@ -187,7 +217,9 @@ def test_a_bug_can_still_be_planted(monkeypatch, name):
 @pytest.mark.parametrize(("run", "patch", "invariants"), BUGS.values(), ids=BUGS)
 def test_a_planted_bug_is_found(monkeypatch, run, patch, invariants):
     plant(monkeypatch, *patch)
-    seeds = range({roles.run_seed: 200, disagreements.run_seed: 1000}.get(run, 40))
+    seeds = range(
+        {roles.run_seed: 200, disagreements.run_seed: 1000, outages.run_seed: 300}.get(run, 40)
+    )
     with pytest.raises(Violation) as caught:
         list(map(run, seeds))
     assert caught.value.invariant in invariants

@@ -1,7 +1,7 @@
 import pytest
 
 from laminar import ShuffleConfig
-from laminar.wire.dial_budget import DialBudget
+from laminar.wire.dial_budget import LAST_ATTEMPT_S, DialBudget
 
 CONFIG = ShuffleConfig(dial_timeout_s=5, reconnect_timeout_s=30, busy_timeout_s=600)
 
@@ -59,3 +59,15 @@ def test_a_truncated_attempt_uses_up_the_budget(left_s, now):
         budget.failed((now + budget.timeout_s) - now if budget.truncated else 0.0, silent=True)
     assert budget.exceeded_s == config.reconnect_timeout_s
     assert budget.timeout_s == config.dial_timeout_s
+
+
+def test_a_spent_budget_allows_one_short_attempt():
+    budget = DialBudget(CONFIG, 29.5)
+    budget.failed(0.0, silent=False)
+    budget.spend(budget.within(2.0))
+    assert budget.exceeded_s == 30
+    assert budget.allow_last_attempt()
+    assert (budget.exceeded_s, budget.timeout_s) == (None, LAST_ATTEMPT_S)
+    budget.failed(LAST_ATTEMPT_S, silent=True)
+    assert budget.exceeded_s == 30
+    assert not budget.allow_last_attempt()

@@ -8,18 +8,18 @@ or has changed its address.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, closing
 
 import anyio
 
 from laminar.bus.bus import Bus
-from laminar.cluster.gossip.member import Member, MemberState
+from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.errors import NodeIdTakenError
-from laminar.model import Incarnation, NodeId
+from laminar.model import NodeId
 from laminar.node.membership.evidence import Evidence, Silent
 from laminar.node.membership.interface import Membership
-from laminar.node.membership.member_table import UNKNOWN
+from laminar.node.membership.suspicions import Suspicions
 from laminar.shuffle.peer_events import PeerEvent, PeerState
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
@@ -120,22 +120,13 @@ class PeerTracker:
 
         Exchanges wait for inputs that never connected: only the membership knows that they died.
         """
-        incarnations: dict[NodeId, Incarnation] = {}
-        async with self._membership.watch_members() as members:
-            async for member in members:
-                self._report_incarnation(member, incarnations)
-
-    def _report_incarnation(self, member: Member, incarnations: dict[NodeId, Incarnation]) -> None:
-        """``incarnations`` has an entry for each member that was alive until now; 0 if unknown."""
-        before = incarnations.pop(member.node, None)
-        if member.state.gone:
-            if member.incarnation != UNKNOWN:  # or else it may yet start: see input_timeout_s
-                self._receiver.peer_died(member.node, member.incarnation)
-            return
-        incarnations[member.node] = member.incarnation
-        self._sender.peer_restarted(member.node, member.incarnation)
-        if before and before < member.incarnation and member.node != self._own:
-            self._receiver.peer_died(member.node, before, restarted=True)
+        async with anyio.create_task_group() as tasks, self._membership.watch_members() as members:
+            with closing(Suspicions(self._bus, self._sender, self._receiver, tasks)) as suspicions:
+                async for member in members:
+                    if not member.state.gone:
+                        self._sender.peer_restarted(member.node, member.incarnation)
+                    if member.node != self._own:
+                        suspicions.member_changed(member)
 
 
 def _taken(node: NodeId, addr: str) -> NodeIdTakenError:

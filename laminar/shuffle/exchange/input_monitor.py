@@ -139,6 +139,9 @@ class InputMonitor:
         link = self._sender._links.get(peer)
         if member_alive or self._receiver.is_alive(peer) or (link and link.busy):
             return Presence.RUNNING
+        has_own_timeout = self._receiver.config.input_timeout_s is not None
+        if not has_own_timeout and self._receiver._is_suspect(peer, self._channel):
+            return Presence.RUNNING  # until the node confirms its death, with a clearer error
         if link or member_alive is not None or peer in self._receiver._peer_states:
             return Presence.ABSENT
         return Presence.UNKNOWN

@@ -234,14 +234,19 @@ class Inboxes:
             inbox.put_gone(names, peer, cause, incarnation)
 
     def notify_dead(
-        self, peer: NodeId, incarnation: int, session: InboundSession | None, error: RemoteError
+        self,
+        channels: frozenset[str],
+        peer: NodeId,
+        incarnation: int,
+        session: InboundSession | None,
+        error: RemoteError,
     ) -> None:
-        """Report the death of ``incarnation`` on expected channels that it never opened.
+        """Report the death of ``incarnation`` on the claimed ``channels`` that it never opened.
 
         Opened channels are reported when ``session`` ends, unless the peer reconnects.
         """
         opened = session.channels.keys() if session is not None else ()
-        for name in sorted(self.awaiting(peer, incarnation).difference(opened)):
+        for name in sorted(channels.difference(opened)):
             self._claimed[name].put_gone([name], peer, error, incarnation)
 
 

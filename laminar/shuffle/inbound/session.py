@@ -40,6 +40,9 @@ from laminar.wire.messages import (
 CONTROL_MESSAGE_BYTES_MAX = 256
 """Largest body of a barrier, watermark or end, of which many may be held."""
 
+RECEIPT_TOKEN = 1
+"""In the PING that follows the last credit of a closing receiver; keepalives have 0."""
+
 EXCHANGE_CLOSED = "it has closed the exchange, and this process has none of its output"
 """The reason in a RESET from a receiver that has no failed link to report. Part of the protocol."""
 
@@ -81,6 +84,11 @@ class InboundSession:
         """Tells the driver of the current connection that :meth:`take` has something."""
         self.ended = False
         """Whether the peer is gone; its frames may still be queued."""
+        self.fell_silent = False
+        """Whether the last connection timed out, instead of being closed by the peer's host."""
+        self.on_settled: Callable[[], None] = _no_op
+        """Called when a receipt arrives, or the peer has closed its connection or is gone."""
+        self._receipt_due = False
         self._budget = budget or ReceiveBudget(config)
         self._mailbox_of = mailbox_of
         self._by_number: dict[int, InboundChannel] = {}
@@ -143,10 +151,18 @@ class InboundSession:
             channel.connected_at, channel.grant_due = None, False
             self._budget.update(channel)
 
+    def disconnected(self, *, fell_silent: bool) -> None:
+        """The current connection has ended."""
+        self.fell_silent = fell_silent
+        self.detach()
+        if not fell_silent:
+            self.on_settled()
+
     def end(self) -> None:
         """The peer is gone."""
         self.ended = True
         self.detach()
+        self.on_settled()
 
     def admit(self, number: int, length: int) -> None:
         """Check the credit for a large DATA body before memory is allocated for it.
@@ -224,6 +240,8 @@ class InboundSession:
             self.meter = LinkMeter()
         elif frame.kind == Kind.CLOSE:
             return control.decode_close(body)
+        elif frame.kind == Kind.PONG and frame.sequence == RECEIPT_TOKEN:
+            self.on_settled()
         elif frame.kind != Kind.PONG:
             raise ProtocolError("order", f"unexpected {KIND_NAMES[frame.kind]} frame from a sender")
         return None
@@ -296,6 +314,12 @@ class InboundSession:
         """Request a keepalive PING."""
         self._ping = True
 
+    def request_receipt(self) -> None:
+        """Send all credit, and a PING whose answer shows that the peer has it."""
+        self.schedule_all_credit()
+        self._receipt_due = True
+        self.wake()
+
     def report_rate(self, bytes_per_s: float | None) -> None:
         """Schedule a result of :attr:`meter` for the peer."""
         if bytes_per_s is not None:
@@ -338,7 +362,7 @@ class InboundSession:
     @property
     def has_work(self) -> bool:
         """Whether :meth:`take` would return something."""
-        due = self._pong is not None or self._rate is not None
+        due = self._pong is not None or self._rate is not None or self._receipt_due
         return bool(self.credit_due or self._resets or self._losses or self._ping or due)
 
     def take(self) -> list[bytes]:
@@ -368,6 +392,9 @@ class InboundSession:
         self.credit_due.clear()
         replies += [_stop(number, "") for number in self._resets]
         self._resets.clear()
+        if self._receipt_due:
+            self._receipt_due = False
+            replies.append(encode_frame(Kind.PING, sequence=RECEIPT_TOKEN))
         if self._pong is not None:  # last, so that a flush knows of a refusal when it returns
             replies.append(encode_frame(Kind.PONG, sequence=self._pong))
             self._pong = None

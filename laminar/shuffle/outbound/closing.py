@@ -6,7 +6,7 @@ import logging
 
 import anyio
 
-from laminar.errors import LaminarError, PeerLostError
+from laminar.errors import LaminarError, PeerLostError, PeerUnreachableError
 from laminar.shuffle.fan_out import collect
 from laminar.shuffle.outbound.connection import Link
 
@@ -14,14 +14,19 @@ _log = logging.getLogger(__name__)
 
 
 async def close_link(link: Link, limit_s: float, failures: dict[str, LaminarError]) -> None:
-    """Flush and close one link within ``limit_s``, extended while the peer is busy."""
+    """Flush and close one link within ``limit_s``, extended while the peer is busy or cut off."""
     peer = link.session.peer
     flushed = close_sent = False
+    missing = ""  # what the peer lacked when the close was extended for an outage
     while True:
         with anyio.move_on_after(limit_s):
             if not flushed:
                 await collect(failures, peer, link.final_flush)
                 flushed = True
+                if missing and isinstance(cause := failures.get(peer), PeerUnreachableError):
+                    failures[peer] = PeerLostError(
+                        f"{cause}. It may be missing {missing}", peer=peer
+                    )
             await link.close("the sender is done")
             return
         if flushed:
@@ -30,6 +35,9 @@ async def close_link(link: Link, limit_s: float, failures: dict[str, LaminarErro
             continue  # the peer was just lost; the next flush reports it
         if link.stalled:
             continue  # the link recovers or fails within its own timeouts
+        if not link.busy and link.connector.outlasts_close:
+            missing = link.session.unconsumed or "an empty channel"
+            continue  # likewise
         if not link.busy:
             why = f": {link.last_error}" if link.last_error and not link.alive else ""
             failures[peer] = error = PeerLostError(

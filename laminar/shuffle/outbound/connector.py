@@ -37,6 +37,8 @@ _log = logging.getLogger(__name__)
 
 Connected: TypeAlias = tuple[ByteStream, FrameDecoder]
 
+_OUTAGE_SYMPTOMS = Symptom.NO_ANSWER, Symptom.NO_ROUTE, Symptom.UNRESOLVED
+
 
 class Connector:
     """Makes the connections of ``session``. ``receive`` reads frames and passes them to it."""
@@ -84,6 +86,11 @@ class Connector:
         """Whether the connector is dialling, and the peer's host refused the last attempt."""
         return self.failing and self._last_symptom is Symptom.REFUSED
 
+    @property
+    def outlasts_close(self) -> bool:
+        """Whether a closing sender lets the dialling go on after ``close_timeout_s``."""
+        return self._config.close_outlasts_outages and self._last_symptom in _OUTAGE_SYMPTOMS
+
     def restart(self) -> None:
         """Cancel the current attempt and renew the budget, because the target is stale."""
         if self._attempt is not None and (self._session.is_established or self.failing):
@@ -95,7 +102,8 @@ class Connector:
         ``stalled_s``, for which the previous connection was stalled, counts towards the timeout.
         """
         failures, self.budget = 0, DialBudget(self._config, stalled_s)
-        while (exceeded_s := self.budget.exceeded_s) is None:
+        self._last_symptom = Symptom.NO_ANSWER
+        while (exceeded_s := self.budget.exceeded_s) is None or self.budget.allow_last_attempt():
             with anyio.CancelScope() as self._attempt:
                 connected = await self._try_to_connect(self.budget, failures)
                 if connected is not None:
@@ -139,10 +147,9 @@ class Connector:
             if isinstance(error, ProtocolError) and error.reason == "release":
                 raise HandshakeRefusedError(f"peer {self._session.peer} {TOO_OLD}") from error
             self._note_failure(error, budget, resolved=resolved)
-        pause = self.pause_s(failures)
+        pause = budget.within(self.pause_s(failures))
         budget.spend(pause)
-        if budget.exceeded_s is None:
-            await anyio.sleep(pause)
+        await anyio.sleep(pause)
         return None
 
     def _note_failure(self, error: Exception, budget: DialBudget, *, resolved: bool) -> None:
