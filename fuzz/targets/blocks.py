@@ -15,7 +15,8 @@ from fuzz.cursor import ByteCursor
 from fuzz.guidance import note
 from fuzz.invariants import expect
 from fuzz.targets.arrow import ENTRY, LIMIT_BYTES, _columns, _use
-from laminar.arrow.buffer.blocks import Block, BlockDecoder, BlockSlice, encode
+from laminar.arrow.buffer.blocks import Block, BlockSlice, encode
+from laminar.arrow.buffer.decoding import BlockDecoder
 from laminar.arrow.buffer.segments import joined, sized
 from laminar.arrow.compression.codec import Level, compress, decompress, original_size
 from laminar.arrow.concatenation import Concatenator

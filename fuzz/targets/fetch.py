@@ -18,7 +18,8 @@ import pyarrow as pa
 from fuzz.cursor import ByteCursor
 from fuzz.invariants import expect
 from fuzz.targets.arrow import ENTRY
-from laminar.arrow.buffer.blocks import BlockDecoder, BlockSlice
+from laminar.arrow.buffer.blocks import BlockSlice
+from laminar.arrow.buffer.decoding import BlockDecoder
 from laminar.errors import ProtocolError
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import messages

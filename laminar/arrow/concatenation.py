@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator, Set
+from functools import cached_property
 from typing import Any, Final
 
 import pyarrow as pa
@@ -10,7 +11,7 @@ import pyarrow.types as pat
 
 from laminar.arrow.codec import any_type, concat, copied, empty_batch, size_of
 from laminar.arrow.compaction import columns_to_trim, trim
-from laminar.arrow.dictionaries import pruned
+from laminar.arrow.dictionaries import dictionaries_in, index_schema
 from laminar.arrow.views import with_views, without_views
 from laminar.partition.gather import is_view, unused_view_bytes
 
@@ -21,20 +22,14 @@ _TEXT_IDS: Final = (pa.string().id, pa.large_string().id)
 
 
 class Concatenator:
-    """Inspects ``schema`` once, for any number of its batches.
+    """Inspects ``schema`` once, for any number of its batches."""
 
-    With ``prunes``, large dictionaries may lose the values that a batch does not use.
-    """
-
-    def __init__(
-        self, schema: pa.Schema, unified_bytes_max: int = UNIFIED_BYTES_MAX, *, prunes: bool = False
-    ) -> None:
+    def __init__(self, schema: pa.Schema, unified_bytes_max: int = UNIFIED_BYTES_MAX) -> None:
         self.schema = schema
         self.grain_bytes = 2048 + 8 * size_of(empty_batch(schema))
         """The size below which a batch costs more in metadata and calls than in its rows."""
         kinds = schema.types
         self._encoded = [n for n, kind in enumerate(kinds) if any_type(kind, pat.is_dictionary)]
-        self._pruned = self._encoded if prunes else []
         self._untrimmed = [n for n in columns_to_trim(schema) if not is_view(kinds[n])]
         self._views = [n for n, kind in enumerate(kinds) if is_view(kind)]
         self._unifies = all(_may_be_unified(kinds[n]) for n in self._encoded)
@@ -45,6 +40,11 @@ class Concatenator:
     def has_dictionaries(self) -> bool:
         """Whether any column, at any depth, is dictionary-encoded."""
         return bool(self._encoded)
+
+    @cached_property
+    def index_schema(self) -> pa.Schema:
+        """The schema with indices in place of dictionary-encoded arrays."""
+        return index_schema(self.schema) if self._encoded else self.schema
 
     def size_of(self, batch: pa.RecordBatch) -> int:
         """About the size of the rows of ``batch``, even if it is a slice of a view array."""
@@ -67,20 +67,15 @@ class Concatenator:
         """``batch`` in a form that is serialized with only its own rows."""
         return trim(with_views(batch, self.schema, self._views), self._untrimmed)
 
-    def prune(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """``batch`` without the unused values of large dictionaries, if pruning is allowed."""
-        return pruned(batch, self._pruned) if self._pruned else batch
-
     def join(self, batches: list[pa.RecordBatch]) -> list[pa.RecordBatch]:
         """``batches`` as one batch, or separate if that is impossible or costs too much."""
         if len(batches) < 2:
             return batches
         if self._views and any(batch.schema != batches[0].schema for batch in batches):
             batches = list(map(self.trim, batches))  # for_sorting() has converted only some
-        if self._encoded and not self.share_dictionaries(batches):
-            batches = list(map(self.prune, batches))
-            if not self._is_worth_unifying(batches):
-                return batches
+        is_unified = self._encoded and not self.share_dictionaries(batches)
+        if is_unified and not self._is_worth_unifying(batches):
+            return batches
         try:
             return [concat(batches)]
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowCapacityError):
@@ -93,11 +88,25 @@ class Concatenator:
         )
         return {buffer.address: buffer.size for buffer in buffers}
 
+    def dictionary_address(self, batch: pa.RecordBatch, among: Set[int]) -> Hashable | None:
+        """A key that is equal for batches whose dictionaries are the same memory.
+
+        Returns ``None`` unless all that memory is ``among`` these addresses.
+        """
+        key = []
+        for array in self._dictionaries(batch):
+            addresses = [buffer.address for buffer in array.buffers() if buffer]
+            # The children of a nested array have offsets of their own.
+            if array.type.num_fields or not among >= set(addresses):
+                return None
+            key.append((len(array), array.offset, *addresses))
+        return tuple(key)
+
     def _dictionaries(self, batch: pa.RecordBatch) -> list[Any]:
         if self._unifies:  # then no dictionary is nested
             columns: Iterator[Any] = map(batch.column, self._encoded)
             return [column.dictionary for column in columns]
-        return [found for n in self._encoded for found in _dictionaries_in(batch.column(n))]
+        return [found for n in self._encoded for found in dictionaries_in(batch.column(n))]
 
     def share_dictionaries(self, batches: list[pa.RecordBatch]) -> bool:
         """Whether all ``batches`` have identical dictionaries."""
@@ -131,16 +140,3 @@ def _is_identical(left: Any, right: Any) -> bool:
     return [buffer or b"" for buffer in left.buffers()] == [
         buffer or b"" for buffer in right.buffers()
     ]
-
-
-def _dictionaries_in(array: Any) -> Iterator[Any]:
-    kind = array.type
-    if isinstance(kind, pa.BaseExtensionType):
-        yield from _dictionaries_in(array.storage)
-    elif pat.is_dictionary(kind):
-        yield array.dictionary
-    elif pat.is_struct(kind) or pat.is_union(kind):
-        for index in range(kind.num_fields):
-            yield from _dictionaries_in(array.field(index))
-    elif kind.num_fields:
-        yield from _dictionaries_in(array.values)

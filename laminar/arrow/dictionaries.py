@@ -1,83 +1,108 @@
-"""Removes from large dictionaries the values that the rows of a batch do not use.
+"""Separates the dictionaries of a batch from its indices, and puts them together again.
 
-Invariant: no value, null or type changes, and the remaining values keep their order. An ordered
-dictionary stays whole, because its unused values define how the values of other batches compare.
+Arrow IPC stores a dictionary-encoded array exactly like its indices. A batch can therefore be
+decoded and validated with the *index schema*, at a cost that does not depend on its dictionaries.
+A dictionary within the values of another dictionary counts as part of those values.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.codec import any_type, size_of
-from laminar.partition.gather import bitmap_of, buffer_of, gather, valid_rows
+from laminar.arrow.codec import any_type
 
-WHOLE_BYTES: Final = 4 << 10
-"""A dictionary up to this size always stays whole."""
-
-_ENUM_KEY: Final = b"_PL_ENUM_VALUES2"
-"""Field metadata with the categories of a polars Enum, to which the indices refer."""
+_LIST_CONSTRUCTORS: Final[dict[int, Any]] = {
+    constructor(pa.int8()).id: constructor
+    for constructor in (pa.list_, pa.large_list, pa.list_view, pa.large_list_view)
+}
 
 
-def pruned(batch: pa.RecordBatch, columns: Iterable[int]) -> pa.RecordBatch:
-    """Prune the dictionaries of ``columns`` that are larger than the rows of ``batch``."""
-    whole_bytes = 0
-    for index in columns:
-        column = batch.column(index)
-        if getattr(column, "dictionary", column).get_total_buffer_size() <= WHOLE_BYTES:
-            continue
-        field, whole_bytes = batch.schema.field(index), whole_bytes or size_of(batch)
-        rewritten = _pruned(column, field, max(WHOLE_BYTES, whole_bytes))
-        if rewritten is not column:
-            batch = batch.set_column(index, field, rewritten)
-    return batch
-
-
-def _pruned(array: Any, field: Any, whole_bytes: int) -> Any:
+def dictionaries_in(array: Any) -> Iterator[Any]:
+    """Yield the dictionaries of ``array``, depth first."""
     kind = array.type
-    if not len(array) or array.get_total_buffer_size() <= whole_bytes:
+    if isinstance(kind, pa.BaseExtensionType):
+        yield from dictionaries_in(array.storage)
+    elif pat.is_dictionary(kind):
+        yield array.dictionary
+    else:
+        for child in _children(array):
+            yield from dictionaries_in(child)
+
+
+def _children(array: Any) -> list[Any]:
+    kind = array.type
+    if pat.is_struct(kind) or pat.is_union(kind):
+        return [array.field(index) for index in range(kind.num_fields)]
+    if pat.is_run_end_encoded(kind):
+        return [array.run_ends, array.values]
+    return [array.values] if kind.num_fields else []
+
+
+def index_schema(schema: pa.Schema) -> pa.Schema:
+    """Return ``schema`` with each dictionary type replaced by the type of its indices."""
+    return pa.schema(map(_index_field, schema))
+
+
+def _index_field(field: Any) -> Any:
+    if not any_type(field.type, pat.is_dictionary):
+        return field
+    return field.with_type(_index_type(field.type))
+
+
+def _index_type(kind: Any) -> Any:
+    if isinstance(kind, pa.BaseExtensionType):
+        return _index_type(kind.storage_type)
+    if pat.is_dictionary(kind):
+        return kind.index_type
+    fields = [_index_field(kind.field(index)) for index in range(kind.num_fields)]
+    if pat.is_struct(kind):
+        return pa.struct(fields)
+    if pat.is_union(kind):
+        return pa.union(fields, kind.mode, kind.type_codes)
+    if pat.is_run_end_encoded(kind):
+        return pa.run_end_encoded(kind.run_end_type, fields[1].type)
+    if pat.is_map(kind):
+        key, item = fields[0].type
+        return pa.map_(key, item, kind.keys_sorted)
+    if pat.is_fixed_size_list(kind):
+        return pa.list_(fields[0], kind.list_size)
+    return _LIST_CONSTRUCTORS[kind.id](fields[0])
+
+
+def with_dictionaries(
+    indices: pa.RecordBatch, schema: pa.Schema, dictionaries: Sequence[Any], *, check_bounds: bool
+) -> pa.RecordBatch:
+    """Give ``schema`` to a batch that was just decoded with its index schema.
+
+    ``dictionaries`` are in the order of :func:`dictionaries_in`. With ``check_bounds``, an index
+    beyond its dictionary raises ``pyarrow.ArrowIndexError``.
+    """
+    remaining = iter(dictionaries)
+    columns = [
+        _restored(column, kind, remaining, check_bounds)
+        for column, kind in zip(indices.columns, schema.types, strict=True)
+    ]
+    return pa.RecordBatch.from_arrays(columns, schema=schema)
+
+
+def _restored(array: Any, kind: Any, dictionaries: Iterator[Any], check_bounds: bool) -> Any:
+    if array.type == kind:
         return array
     if isinstance(kind, pa.BaseExtensionType):
-        return array  # the extension may give the indices a meaning
+        storage = _restored(array, kind.storage_type, dictionaries, check_bounds)
+        return pa.ExtensionArray.from_storage(kind, storage)
     if pat.is_dictionary(kind):
-        is_fixed = kind.ordered or _ENUM_KEY in (field.metadata or ())
-        if is_fixed or array.dictionary.get_total_buffer_size() <= whole_bytes:
-            return array
-        return _with_used_values(array)
-    if not any_type(kind, pat.is_dictionary) or pat.is_run_end_encoded(kind):
-        return array
-    return _with_pruned_children(array, whole_bytes)
-
-
-def _with_pruned_children(array: Any, whole_bytes: int) -> Any:
-    kind = array.type
-    copy: Any = gather(array, np.arange(len(array)))  # a slice has the children of its parent
-    if pat.is_struct(kind) or pat.is_union(kind):
-        children = [copy.field(index) for index in range(kind.num_fields)]
-    else:
-        children = [copy.values]
+        values = next(dictionaries)
+        if check_bounds:
+            pa.DictionaryArray.from_arrays(array, values, safe=True)
+        return pa.DictionaryArray.from_buffers(kind, len(array), array.buffers(), values)
     children = [
-        _pruned(child, kind.field(index), whole_bytes) for index, child in enumerate(children)
+        _restored(child, kind.field(index).type, dictionaries, check_bounds)
+        for index, child in enumerate(_children(array))
     ]
-    buffers = copy.buffers()[: kind.num_buffers]
-    return pa.Array.from_buffers(kind, len(copy), buffers, children=children)
-
-
-def _with_used_values(array: Any) -> Any:
-    indices, rows = array.indices, len(array)
-    dtype = np.dtype(str(indices.type))
-    codes = np.frombuffer(indices.buffers()[1], dtype, rows, indices.offset * dtype.itemsize)
-    valid = valid_rows(indices)
-    used, positions = np.unique(codes[valid], return_inverse=True)
-    if len(used) and not 0 <= used[0] <= used[-1] < len(array.dictionary):
-        return array  # invalid indices, which the reader's validation reports
-    new_codes = np.zeros(rows, dtype)
-    new_codes[valid] = positions
-    validity = bitmap_of(valid) if indices.null_count else None
-    new_indices: Any = pa.Array.from_buffers(indices.type, rows, [validity, buffer_of(new_codes)])
-    values = gather(array.dictionary, used.astype(np.int64))
-    return pa.DictionaryArray.from_arrays(new_indices, values, safe=False)
+    buffers = array.buffers()[: kind.num_buffers]
+    return pa.Array.from_buffers(kind, len(array), buffers, children=children)

@@ -32,6 +32,23 @@ from laminar.io.output_options import OutputOptions
 from tests.compute.queries import ALL, KEYS, expected, found, write_inputs
 
 
+@pytest.mark.parametrize("partitions", [1, 16])
+async def test_a_function_sees_the_categories_and_codes_of_its_input(compute, tmp_path, partitions):
+    codes = [number * 7 % 1500 for number in range(3000)]
+    products = pd.Categorical.from_codes(codes, [f"product {-n}" for n in range(2000)])
+    pd.DataFrame({"k": codes, "product": products}).to_feather(tmp_path / "products.arrow")
+
+    def encode(rows):
+        frame = rows.read_pandas()
+        column = frame["product"].cat
+        return frame[["k"]].assign(code=column.codes.astype(int), count=len(column.categories))
+
+    await compute(encode, {"rows": tmp_path / "products.arrow"}, partitions=partitions)
+    result = found(tmp_path / "out").to_pydict()
+    assert result["k"] == result["code"] == sorted(codes)
+    assert set(result["count"]) == {2000}
+
+
 async def test_spilled_inputs_give_the_same_result(compute, tmp_path, monkeypatch):
     monkeypatch.setattr(FunctionProgram, "settings", lambda *_: JobSettings(200_000))
     inputs = write_inputs(tmp_path, 10_000)

@@ -15,7 +15,7 @@ from fuzz.replay import inputs, mutants
 from fuzz.targets import NAMES, target
 from fuzz.targets.arrow import ENTRY, LIMIT_BYTES
 from fuzz.targets.control import PAIRS
-from laminar.arrow.buffer.blocks import BlockDecoder
+from laminar.arrow.buffer.decoding import BlockDecoder
 from laminar.arrow.codec import BatchDecoder
 from laminar.arrow.compression import codec as compression
 from laminar.cluster.gossip import core as gossip_core

@@ -16,8 +16,7 @@ from __future__ import annotations
 import sys
 from array import array
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate
+from collections.abc import Hashable, Iterable, Iterator, Sequence, Set
 from typing import Final, NamedTuple, Protocol
 
 import numpy as np
@@ -25,12 +24,10 @@ import pyarrow as pa
 from xxhash import xxh3_64_intdigest
 
 from laminar.arrow.buffer.segments import Numbers, PartitionIndex
-from laminar.arrow.codec import BatchDecoder, split_rows, stream_buffers
+from laminar.arrow.codec import split_rows, stream_buffers
 from laminar.arrow.compression.codec import decompress, original_size
 from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ProtocolError
-from laminar.partition.gather import gather_rows
-from laminar.partition.gather import ranges as concatenated_ranges
 
 BLOCK_BYTES: Final = 1 << 20
 """The size that blocks are cut to, unless a row is larger."""
@@ -40,9 +37,6 @@ ALIGNMENT: Final = 8
 
 END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 """Arrow's marker after the last IPC message."""
-
-GATHERED_SLICES_MIN: Final = 8
-"""With more slices per block, gathering their rows is faster than slicing the blocks."""
 
 BLOCK_OVERHEAD_BYTES: Final = 320
 """The memory of a resident block beside its bytes."""
@@ -76,6 +70,11 @@ class Block(NamedTuple):
     def identity(self) -> tuple[int, int]:
         """A key that is equal only for the same stored block, while its place exists."""
         return id(self.place), self.offset
+
+    @property
+    def content(self) -> tuple[int, int]:
+        """A key that is equal for blocks with the same bytes."""
+        return self.checksum, self.size_bytes
 
     @property
     def is_ready(self) -> bool:
@@ -137,16 +136,6 @@ def _neighbours(blocks: Iterable[Block]) -> list[list[Block]]:
         groups[-1].append(block)
         place, end = block.place, block.offset + block.stored_bytes
     return groups
-
-
-def distinct_blocks(slices: Iterable[BlockSlice]) -> dict[tuple[int, int], Block]:
-    """The blocks and headers of ``slices`` by identity, each header before its first block."""
-    blocks = {}
-    for block, header, _, _ in slices:
-        if header is not None:
-            blocks[header.identity] = header
-        blocks[block.identity] = block
-    return blocks
 
 
 _NUMBERS: Final = len(Block._fields) - 1
@@ -245,45 +234,45 @@ def select(
 
 
 def encode(
-    batches: Iterable[pa.RecordBatch], concatenator: Concatenator, block_bytes: int
+    batches: Iterable[pa.RecordBatch],
+    concatenator: Concatenator,
+    block_bytes: int,
+    kept_addresses: Set[int] = frozenset(),
 ) -> Iterator[Block]:
-    """``batches`` as the blocks of one run, in buffers of their own."""
+    """``batches`` as the blocks of one run, in buffers of their own.
+
+    ``kept_addresses`` are those of dictionary buffers that outlive the encoding. Such dictionaries
+    are encoded once, even if the batches alternate between them.
+    """
     if concatenator.grain_bytes > BLOCK_BYTES:  # thousands of fields: a block would be metadata
         block_bytes = max(block_bytes, 2 * concatenator.grain_bytes)
-    headers: dict[tuple[int, int], int] = {}
+    header_by_content: dict[tuple[int, int], int] = {}
+    header_by_address: dict[Hashable, int] = {}
     count = header = 0
     previous: pa.RecordBatch | None = None
     for batch in batches:
         for piece in split_rows(batch, block_bytes, sys.maxsize):
-            rows = concatenator.prune(concatenator.trim(piece.rows))
+            rows = concatenator.trim(piece.rows)
             data = rows.serialize()
-            if concatenator.has_dictionaries and not (
-                previous and concatenator.share_dictionaries([previous, rows])
-            ):
+            if concatenator.has_dictionaries:
+                address = concatenator.dictionary_address(rows, kept_addresses)
+                if address in header_by_address:
+                    header = header_by_address[address]
+                elif not (previous and concatenator.share_dictionaries([previous, rows])):
+                    block = resident(_header_of(rows, data.size), 0, 0)
+                    header = header_by_content.setdefault(block.content, count + 1)
+                    if header > count:
+                        count += 1
+                        yield block
+                if address is not None:
+                    header_by_address[address] = header
                 previous = rows
-                block = _resident(_header_of(rows, data.size), 0, 0)
-                header = headers.setdefault((block.checksum, block.size_bytes), count + 1)
-                if header > count:
-                    count += 1
-                    yield block
             count += 1
-            yield _resident(data, rows.num_rows, header)
+            yield resident(data, rows.num_rows, header)
 
 
-def excerpt(found: BlockSlice, concatenator: Concatenator, *, keeps_header: bool) -> BlockSlice:
-    """The rows of ``found`` as a block of their own. Raises as :meth:`Block.load` does."""
-    rows = concatenator.trim(BlockDecoder(concatenator.schema).decode(found))
-    header = found.header
-    if header is None or keeps_header:
-        data = rows.serialize()
-    else:
-        rows = concatenator.prune(rows)
-        data = rows.serialize()
-        header = _resident(_header_of(rows, data.size), 0, 0)
-    return BlockSlice(_resident(data, rows.num_rows, 0), header, 0, rows.num_rows)
-
-
-def _resident(data: pa.Buffer, rows: int, header: int) -> Block:
+def resident(data: pa.Buffer, rows: int, header: int) -> Block:
+    """The block that consists of ``data``."""
     return Block(data, 0, data.size, data.size, xxh3_64_intdigest(memoryview(data)), rows, header)
 
 
@@ -291,77 +280,3 @@ def _header_of(batch: pa.RecordBatch, batch_bytes: int) -> pa.Buffer:
     """The messages that precede ``batch`` in an IPC stream."""
     buffers, size = stream_buffers([batch])
     return pa.py_buffer(b"".join(buffers)[: size - batch_bytes - len(END_OF_STREAM)])
-
-
-class BlockDecoder:
-    """Decodes the slices of one read."""
-
-    def __init__(self, schema: pa.Schema, *, validate_full: bool = False) -> None:
-        self._schema = schema
-        self._decoder = BatchDecoder(0, validate_full=validate_full)
-        self._decoder.expect(schema)
-        self._header: int | None = None
-        """The checksum of the header that the decoder has read."""
-
-    def decode(self, found: BlockSlice) -> pa.RecordBatch:
-        """The rows of ``found``. Raises as :meth:`Block.load` does."""
-        block, header = found[:2]
-        if header is None or header.checksum == self._header:
-            batch = self._decoder.decode(block.load(), False)
-        else:
-            batch = self._decoder.decode(b"".join([header.load(), block.load()]), True)
-            self._header = header.checksum
-        if batch.num_rows != block.rows:
-            raise ProtocolError("arrow", f"a block has {batch.num_rows} of its {block.rows} rows")
-        if self._header is not None:
-            batch = self._checked(batch)
-        return _sliced(batch, found)
-
-    def decode_all(
-        self, slices: Sequence[BlockSlice], concatenator: Concatenator
-    ) -> list[pa.RecordBatch]:
-        """The rows of ``slices``, in order. Each block is read and decoded once."""
-        if len(slices) == 1:
-            return [self.decode(slices[0])]
-        blocks = distinct_blocks(slices)
-        blocks = dict(zip(blocks, in_memory(blocks.values()), strict=True))
-        keys = [found.block.identity for found in slices]
-        decoded: dict[tuple[int, int], pa.RecordBatch] = {}
-        for key, (block, header, _, _) in dict(zip(keys, slices, strict=True)).items():
-            loaded_header = header and blocks[header.identity]
-            decoded[key] = self.decode(BlockSlice(blocks[key], loaded_header, 0, block.rows))
-        if len(slices) > GATHERED_SLICES_MIN * len(decoded) and len(self._schema):
-            whole, *separate = concatenator.join(list(decoded.values()))
-            if not separate:
-                bases = dict(
-                    zip(decoded, accumulate(map(len, decoded.values()), initial=0), strict=False)
-                )
-                starts, stops = np.array([found[2:] for found in slices], np.int64).T
-                firsts = starts + [bases[key] for key in keys]
-                return [gather_rows(whole, concatenated_ranges(firsts, stops - starts))]
-        return [_sliced(decoded[key], found) for key, found in zip(keys, slices, strict=True)]
-
-    def _checked(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """A header has a schema of its own."""
-        if not (batch.schema.equals(self._schema) or batch.schema.equals(stored(self._schema))):
-            raise ProtocolError("schema", "a block has another schema")
-        return with_schema(batch, self._schema)
-
-
-def _sliced(batch: pa.RecordBatch, found: BlockSlice) -> pa.RecordBatch:
-    rows = found.stop - found.start
-    return batch if rows == found.block.rows else batch.slice(found.start, rows)
-
-
-def stored(schema: pa.Schema) -> pa.Schema:
-    """``schema`` as IPC reads it: with the storage of extension types that are not registered."""
-    return pa.ipc.read_schema(schema.serialize())
-
-
-def with_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """Restore the metadata of ``schema``, and its unregistered extension types."""
-    if batch.schema.equals(schema, check_metadata=True):
-        return batch
-    if not batch.num_columns:  # it would lose its rows
-        return batch.replace_schema_metadata(schema.metadata)
-    return pa.RecordBatch.from_arrays(batch.columns, schema=schema)

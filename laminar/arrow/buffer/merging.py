@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from laminar.arrow.buffer.blocks import BlockDecoder, BlockSlice, Run
+from laminar.arrow.buffer.blocks import BlockSlice, Run
+from laminar.arrow.buffer.decoding import BlockDecoder, HeaderCache
 from laminar.arrow.buffer.segments import Numbers, Step
 from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ProtocolError, SpillError
@@ -77,8 +78,9 @@ def merge_steps(
     for run in runs:
         sizes[run.index.partitions] += run.partition_bytes()
     read_bytes = min(READ_BYTES_MAX, memory.ahead_bytes // len(chain_starts(runs)))
+    cache = HeaderCache(memory.ahead_bytes)
     cursors = [
-        _Cursor(run, position, concatenator, read_bytes) for position, run in enumerate(runs)
+        _Cursor(run, position, concatenator, cache, read_bytes) for position, run in enumerate(runs)
     ]
     for window in windows(sizes, memory.window_bytes):
         reached = np.flatnonzero((firsts < window.stop) & (lasts >= window.start)).tolist()
@@ -94,11 +96,21 @@ def merge_steps(
 def bounded(
     batches: Iterator[pa.RecordBatch], concatenator: Concatenator, group_bytes: int
 ) -> Iterator[list[pa.RecordBatch]]:
-    """Group consecutive batches; a group ends with the batch that reaches ``group_bytes``."""
-    group, size = [], 0
+    """Group consecutive batches; a group ends with the batch that reaches ``group_bytes``.
+
+    The dictionaries of its first batch do not count, because a smaller group would need them too.
+    """
+    group: list[pa.RecordBatch] = []
+    size = 0
+    counted: set[int] = set()
     for batch in batches:
+        dictionaries = concatenator.dictionary_buffers(batch)
+        if not group:
+            counted = set(dictionaries)
         group.append(batch)
-        size += concatenator.size_of(batch) + sum(concatenator.dictionary_buffers(batch).values())
+        size += concatenator.size_of(batch)
+        size += sum(dictionaries[address] for address in dictionaries.keys() - counted)
+        counted.update(dictionaries)
         if size >= group_bytes:
             yield group
             group, size = [], 0
@@ -110,8 +122,14 @@ class _Cursor:
     """The position of a merge in one run."""
 
     def __init__(
-        self, run: Run, position: int, concatenator: Concatenator, read_bytes: int
+        self,
+        run: Run,
+        position: int,
+        concatenator: Concatenator,
+        cache: HeaderCache,
+        read_bytes: int,
     ) -> None:
+        self._cache = cache
         self._index, self._position = run.index, position
         self._concatenator, self._read_bytes = concatenator, read_bytes
         self._unread = run.slices(0, int(run.index.starts[-1]))
@@ -134,14 +152,16 @@ class _Cursor:
     def _read(self) -> None:
         slices: list[BlockSlice] = []
         size = 0
+        cached_headers = self._cache.headers
         for found in self._unread:
-            if found.header and not (slices and slices[-1].block.header == found.block.header):
+            is_same_header = slices and slices[-1].block.header == found.block.header
+            if found.header and not (is_same_header or found.header.checksum in cached_headers):
                 size += found.header.size_bytes
             slices.append(found)
             size += found.block.size_bytes
             if size >= self._read_bytes:
                 break
-        decoder = BlockDecoder(self._concatenator.schema)
+        decoder = BlockDecoder(self._concatenator.schema, self._cache)
         try:
             self._ahead += decoder.decode_all(slices, self._concatenator)
         except (ProtocolError, SpillError) as error:

@@ -25,7 +25,8 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer import blocks
-from laminar.arrow.buffer.blocks import Block, BlockDecoder, Run, select, with_schema
+from laminar.arrow.buffer.blocks import Block, Run, select
+from laminar.arrow.buffer.decoding import BlockDecoder, with_schema
 from laminar.arrow.buffer.row_buffer import COLUMN_OVERHEAD_BYTES
 from laminar.arrow.buffer.segments import (
     Numbers,
@@ -39,7 +40,7 @@ from laminar.arrow.buffer.segments import (
     slices,
     totals,
 )
-from laminar.arrow.buffer.spill_area import Extent, SpillArea
+from laminar.arrow.buffer.spill_area import SpillArea, SpilledBlocks
 from laminar.arrow.buffer.usage import Usage
 from laminar.arrow.codec import Piece, size_of
 from laminar.arrow.concatenation import Concatenator
@@ -163,7 +164,7 @@ class PartitionBuffer:
         self._fixed = FixedSchema(schema)
         self._is_retained = _retained is not None
         self._usages = [pool._usage] if _retained is None else [pool._usage, _retained]
-        self._concatenator = Concatenator(schema, prunes=self._is_retained)
+        self._concatenator = Concatenator(schema)
         self._shared_bytes = self._concatenator.grain_bytes
         """The size of the blocks that small partitions share."""
         self._read_share = 0.0
@@ -172,7 +173,7 @@ class PartitionBuffer:
         self._runs: list[Run] = []
         """The older rows. A run may move to the disk at any time."""
         self._spilled_runs = 0
-        self._extents: list[Extent] = []
+        self._on_disk = SpilledBlocks()
         self._segments: list[Segment] = []
         self._segment_bytes = 0
         self._settled = self._settled_bytes = 0
@@ -322,27 +323,31 @@ class PartitionBuffer:
         """Write the oldest resident run, or else the segments."""
         write = self._pool._area.write
         with self._lock:
+            spilled_before = self.spilled_bytes
             if self._spilled_runs < len(self._runs):
                 resident = self._runs[self._spilled_runs]
-                run = write(resident.index, resident, self.schema, self._extents)
-                self.spilled_bytes += run.stored_bytes
+                run = write(resident.index, resident, self.schema, self._on_disk)
+                self.spilled_bytes = self._on_disk.size_bytes
                 self._add_memory(-resident.memory_bytes)
                 resident.move_to(run)
             elif self._segments:
-                run = write(*self._encoded(), self.schema, self._extents)
-                self._runs.append(run)
-                self.spilled_bytes += run.stored_bytes
+                self._runs.append(write(*self._encoded(), self.schema, self._on_disk))
+                self.spilled_bytes = self._on_disk.size_bytes
                 self._drop_segments()
             else:
                 return
             self._spilled_runs += 1
-            self._pool.spilled_bytes += run.stored_bytes
+            self._pool.spilled_bytes += self.spilled_bytes - spilled_before
 
     def _seal(self, bytes_min: int = 1) -> None:
         """For retained output: encode the segments in memory, if they have ``bytes_min``."""
         with self._lock:
             self._check_open()
-            if self._segment_bytes < bytes_min:
+            if not self._segments:
+                return
+            # Every run has a header, so the first dictionaries are no reason to end this one.
+            dictionaries = self._concatenator.dictionary_buffers(self._segments[0].batch)
+            if self._segment_bytes - sum(dictionaries.values()) < bytes_min:
                 return
             self._runs.append(Run(*self._encoded()))
             self._drop_segments()
@@ -358,7 +363,9 @@ class PartitionBuffer:
         index, batches = merge_blocks(
             self._segments, self._concatenator, blocks.BLOCK_BYTES, self._shared_bytes
         )
-        return index, blocks.encode(batches, self._concatenator, blocks.BLOCK_BYTES)
+        return index, blocks.encode(
+            batches, self._concatenator, blocks.BLOCK_BYTES, self._dictionaries
+        )
 
     # -- reading ---------------------------------------------------------------------------
 
@@ -410,7 +417,7 @@ class PartitionBuffer:
                 for usage in self._usages:
                     usage.remove(self)
                 self._runs, self.memory_bytes = [], 0
-                self._pool._area.release(self._extents)
+                self._pool._area.release(self._on_disk.extents)
 
     def _check_open(self) -> None:
         if self._error is not None:

@@ -10,6 +10,7 @@ import logging
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,7 +32,7 @@ FILES_MAX: Final = 64
 RETRY_S: Final = 30.0
 """For this long after a failure, a folder is tried only if the others fail too."""
 
-
+SHARED_HEADER_BYTES_MIN: Final = 64 << 10
 UNCOMPRESSED_SHARE: Final = 0.5
 """Blocks are compressed once this share of the free space that a disk had has been used."""
 
@@ -41,6 +42,16 @@ class Extent(NamedTuple):
 
     file: SpillFile
     start: int
+
+
+@dataclass(slots=True)
+class SpilledBlocks:
+    """What one buffer has on disk."""
+
+    extents: list[Extent] = field(default_factory=list)
+    size_bytes: int = 0
+    headers: dict[tuple[int, int], Block] = field(default_factory=dict)
+    """The large headers by their content, which later runs refer to instead of storing a copy."""
 
 
 class SpillArea:
@@ -67,15 +78,20 @@ class SpillArea:
         index: PartitionIndex,
         blocks: Iterable[Block],
         schema: pa.Schema,
-        extents: list[Extent],
+        spilled: SpilledBlocks,
     ) -> Run:
-        """Store ``blocks``, and add their space to the ``extents`` of their buffer."""
-        before = len(extents)
+        """Store ``blocks``, and add them to those that their buffer has ``spilled``."""
+        extents_before = len(spilled.extents)
+        new_headers: dict[tuple[int, int], Block] = {}
         try:
-            return Run(index, self._written(blocks, schema, extents))
+            run = Run(index, self._written(blocks, schema, spilled, new_headers))
         except BaseException:
-            self.release(extents, before)
+            self.release(spilled.extents, extents_before)
             raise
+        spilled.headers |= new_headers
+        for file, start in spilled.extents[extents_before:]:
+            spilled.size_bytes += file.extents[start] - start
+        return run
 
     def release(self, extents: list[Extent], keep: int = 0) -> None:
         """Free and remove all but the first ``keep`` of ``extents``."""
@@ -89,7 +105,11 @@ class SpillArea:
                 self._files.remove(file)
 
     def _written(
-        self, blocks: Iterable[Block], schema: pa.Schema, extents: list[Extent]
+        self,
+        blocks: Iterable[Block],
+        schema: pa.Schema,
+        spilled: SpilledBlocks,
+        new_headers: dict[tuple[int, int], Block],
     ) -> Iterator[Block]:
         recently = time.monotonic() - RETRY_S
         folders = sorted(
@@ -100,11 +120,15 @@ class SpillArea:
         file: SpillFile | None = None
         plain_bytes = 0
         for block in blocks:
+            is_header = block.rows == 0
+            if is_header and block.content in spilled.headers:
+                yield spilled.headers[block.content]
+                continue
             data = block.stored(0, block.stored_bytes)
             while True:
                 try:
                     if file is None:
-                        file = self._begin(folders[len(failures)], extents)
+                        file = self._begin(folders[len(failures)], spilled.extents)
                         plain_bytes = self._uncompressed_room(file)
                     plain_bytes -= data.size
                     compressed = self.compression.compress(
@@ -117,7 +141,10 @@ class SpillArea:
                 except OSError as error:
                     file = None
                     self._note_failure(folders[len(failures)], error, failures)
-            yield Block(file, offset, len(content), *block[3:])
+            written = Block(file, offset, len(content), *block[3:])
+            if is_header and block.size_bytes >= SHARED_HEADER_BYTES_MIN:
+                new_headers[block.content] = written
+            yield written
 
     def _uncompressed_room(self, file: SpillFile) -> int:
         """The bytes that the disk of ``file`` may still take without compression."""

@@ -11,7 +11,7 @@ and are resent. If a probe cannot be delivered, the link times out and the holde
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from itertools import count, takewhile
 from typing import Final, NamedTuple
@@ -19,6 +19,7 @@ from weakref import WeakSet
 
 import anyio
 
+from laminar.arrow.buffer.decoding import Header, HeaderCache
 from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import ClosedError, LaminarError, ProtocolError, RemoteError
 from laminar.model import NodeId
@@ -45,6 +46,9 @@ from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
 from laminar.wire.frames import Body
 
 _log = logging.getLogger(__name__)
+
+HEADERS_KEPT_S: Final = 60.0
+"""The cached dictionaries are freed after this time without a read."""
 
 LOSS_CHECK_TIMEOUT_S: Final = 0.5
 """How long a read with a lost output waits to learn which of its other outputs are lost."""
@@ -94,11 +98,13 @@ class _PendingRequest(NamedTuple):
 
     read: Read
     parts: list[Part]
+    known_headers: Mapping[int, Header]
+    """The headers that the holder need not send. They are kept here until it has answered."""
 
     def resolve(self, response: Message) -> None:
         """Pass the answer for each part to the read. Raises ``ProtocolError``."""
         block_bytes_max = max(part.output._location.largest_bytes for part in self.parts)
-        selections = decode_response(response, block_bytes_max)
+        selections = decode_response(response, block_bytes_max, self.known_headers)
         if len(selections) != len(self.parts):
             raise ProtocolError("fetch", f"{len(selections)} answers for {len(self.parts)} parts")
         for part, selection in zip(self.parts, selections, strict=True):
@@ -162,6 +168,10 @@ class Fetcher:
         self._request_numbers = count(first_number)
         self._budget_bytes = NetworkMemory.of(sender.config).prefetch_bytes
         self._bytes_per_read = self._budget_bytes // 2
+        self.header_cache = HeaderCache(2 * self._budget_bytes)
+        """The dictionaries of recent reads, which later reads neither fetch nor decode again."""
+        self._idle_s = 0.0
+        """The time since a read last started or was in progress."""
         self._reads: WeakSet[Read] = WeakSet()
         """The active reads. The set is weak, so that an abandoned reader returns its budget."""
         self._holders: dict[NodeId, _Holder] = {}
@@ -192,6 +202,7 @@ class Fetcher:
         if self._closed:
             read.fail(self._closed_error())
         else:
+            self._idle_s = 0.0
             self._reads.add(read)
             self._prefetch(read)
 
@@ -262,7 +273,9 @@ class Fetcher:
             else:
                 remote_parts.append(part)
         for group in group_into_requests(remote_parts, part_size(self._bytes_per_read)):
-            self._send(group[0].output.node, _PendingRequest(read, group))
+            self._send(
+                group[0].output.node, _PendingRequest(read, group, self.header_cache.headers)
+            )
         read.wake()
 
     def _send_probe(self, peer: NodeId) -> None:
@@ -272,10 +285,12 @@ class Fetcher:
         holder = self._holders.setdefault(peer, _Holder())
         number = next(self._request_numbers)
         holder.last_number = number
-        part_requests = []
+        frame_bytes = 2 * self._sender.config.piece_bytes
+        message = Request([], frame_bytes)
         if pending is not None:
             holder.pending[number] = pending
             part_requests = [part.request for part in pending.parts]
+            message = Request(part_requests, frame_bytes, tuple(pending.known_headers))
         try:
             link, channel = channel_to(self._sender, peer, FETCH_CHANNEL)
         except RemoteError as error:
@@ -285,8 +300,7 @@ class Fetcher:
             for request in self._holders.pop(peer).pending.values():
                 request.read.fail(error)
         else:
-            frame_bytes = 2 * self._sender.config.piece_bytes
-            for body in encode_request(number, Request(part_requests, frame_bytes), frame_bytes):
+            for body in encode_request(number, message, frame_bytes):
                 channel.push_bytes([body], len(body), None)
             schedule(link, channel)
 
@@ -296,7 +310,7 @@ class Fetcher:
         requests = [holder.pending.pop(number) for number in numbers]
         if not holder.pending:
             del self._holders[peer]
-        for read, parts in requests:
+        for read, parts, _ in requests:
             if read.failure is None:
                 self._request_parts(read, parts)
 
@@ -345,6 +359,9 @@ class Fetcher:
             await anyio.sleep(tick_s)
             # Not inlined: a local variable here would keep an abandoned read alive.
             self._check_holders(tick_s)
+            self._idle_s = 0.0 if self._reads else self._idle_s + tick_s
+            if self._idle_s >= HEADERS_KEPT_S:
+                self.header_cache.clear()
 
     def _check_holders(self, tick_s: float) -> None:
         config = self._sender.config
@@ -407,7 +424,7 @@ class Fetcher:
         if holder is None:
             return
         reason = str(error)
-        for read, parts in holder.pending.values():
+        for read, parts, _ in holder.pending.values():
             for part in parts:
                 read.plan.resolve(part, Selection.of_lost_output(reason))
         for read in dict.fromkeys(request.read for request in holder.pending.values()):
@@ -420,6 +437,7 @@ class Fetcher:
         """Fail the reads in progress, and refuse new reads."""
         self._closed = True
         self._holders.clear()
+        self.header_cache.clear()
         for read in self._reads:
             if not read.plan.done:
                 read.fail(self._closed_error())

@@ -14,13 +14,15 @@ The input is untrusted: decoding raises :class:`~laminar.errors.ProtocolError`.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
 from typing import Annotated, Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 from msgspec import Meta, Struct
 
 from laminar.arrow.buffer.blocks import ALIGNMENT, END_OF_STREAM, Block, BlockSlice
+from laminar.arrow.buffer.decoding import Header
 from laminar.arrow.compression.layout import Chunks
 from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ProtocolError
@@ -35,6 +37,7 @@ the description. That size is 0 in all frames but the last."""
 # The limits of one request.
 PARTS_MAX: Final = 256
 PARTITIONS_MAX: Final = 4096
+KNOWN_HEADERS_MAX: Final = 256
 REQUEST_BYTES_MAX: Final = 128 << 10
 
 # The limits of one part of a response.
@@ -45,8 +48,8 @@ PART_DESCRIPTION_BYTES_MAX: Final = 128 * SLICES_MAX
 Ranges: TypeAlias = list[tuple[Unsigned, Unsigned]]
 """Half-open ranges of partitions, as (first, stop)."""
 
-BlockDescription: TypeAlias = tuple[Positive, Positive, Unsigned, Unsigned]
-"""(stored bytes, uncompressed bytes, checksum, rows)."""
+BlockDescription: TypeAlias = tuple[Unsigned, Positive, Unsigned, Unsigned]
+"""(stored bytes, uncompressed bytes, checksum, rows). A known header has no stored bytes."""
 
 SliceDescription: TypeAlias = tuple[Positive, Unsigned, Unsigned, Positive]
 """(block number, header number or 0, start row, stop row). Blocks are numbered from 1."""
@@ -74,7 +77,7 @@ class PartRequest(Struct, frozen=True, array_like=True):
         return sum(max(1, stop - first) for first, stop in self.ranges)
 
 
-class Request(Struct, frozen=True):
+class Request(Struct, frozen=True, omit_defaults=True):
     """The parts that a reader requests from one holder.
 
     A request without parts is a *probe*: its response shows that all earlier responses were sent.
@@ -83,6 +86,8 @@ class Request(Struct, frozen=True):
     parts: Annotated[list[PartRequest], Meta(max_length=PARTS_MAX)]
     frame_bytes: Positive
     """The size of the largest frame that the reader wants."""
+    known_headers: Annotated[tuple[Unsigned, ...], Meta(max_length=KNOWN_HEADERS_MAX)] = ()
+    """The checksums of headers that the reader has. Holders before 0.6.0 ignore this field."""
 
     def __post_init__(self) -> None:
         if sum(part.partitions for part in self.parts) > PARTITIONS_MAX:
@@ -135,6 +140,8 @@ class Message(NamedTuple):
     description: bytes
     """The MessagePack at the end of ``content``."""
 
+
+_NO_HEADERS: Final[Mapping[int, Header]] = MappingProxyType({})
 
 decode_request: Final = control.decoder(Request)
 _decode_response: Final = control.decoder(Response)
@@ -209,10 +216,12 @@ class Reassembler:
         return Message(number, content, description)
 
 
-def decode_response(message: Message, block_bytes_max: int) -> list[Selection]:
+def decode_response(
+    message: Message, block_bytes_max: int, known_headers: Mapping[int, Header] = _NO_HEADERS
+) -> list[Selection]:
     """Decode the answer to each requested part. Checksums are verified later, as blocks load."""
     response = _decode_response(message.description)
-    blocks = _extract_blocks(message.content, response.blocks, block_bytes_max)
+    blocks = _extract_blocks(message.content, response.blocks, block_bytes_max, known_headers)
     selections = []
     for part in response.parts:
         slices = [_resolve_slice(description, blocks) for description in part.slices]
@@ -221,13 +230,19 @@ def decode_response(message: Message, block_bytes_max: int) -> list[Selection]:
 
 
 def _extract_blocks(
-    content: Chunks, descriptions: list[BlockDescription], block_bytes_max: int
+    content: Chunks,
+    descriptions: list[BlockDescription],
+    block_bytes_max: int,
+    known_headers: Mapping[int, Header],
 ) -> list[Block]:
     blocks = []
     offset = 0
     for stored_bytes, size, checksum, rows in descriptions:
+        if stored_bytes == 0 and checksum in known_headers:
+            blocks.append(known_headers[checksum].block)
+            continue
         end = offset + stored_bytes
-        if end > content.size or not stored_bytes <= size <= block_bytes_max:
+        if end > content.size or not 0 < stored_bytes <= size <= block_bytes_max:
             raise ProtocolError("fetch", f"a block of {stored_bytes:,} and {size:,} bytes")
         data = pa.py_buffer(content.view(offset, end))
         blocks.append(Block(data, 0, stored_bytes, size, checksum, rows, 0))

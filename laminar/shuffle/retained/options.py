@@ -7,7 +7,7 @@ from typing import NamedTuple, Self
 
 import pyarrow as pa
 
-from laminar.arrow.buffer.blocks import stored
+from laminar.arrow.buffer.decoding import stored
 from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.arrow.buffer.segments import Numbers
 from laminar.arrow.fixed_schema import check_schema_argument

@@ -10,7 +10,8 @@ from typing import Final, Self
 import anyio
 import pyarrow as pa
 
-from laminar.arrow.buffer.blocks import BlockDecoder, BlockSlice
+from laminar.arrow.buffer.blocks import BlockSlice
+from laminar.arrow.buffer.decoding import BlockDecoder
 from laminar.arrow.buffer.segments import joined
 from laminar.arrow.codec import Piece
 from laminar.arrow.concatenation import Concatenator
@@ -118,7 +119,9 @@ class ShuffleReader:
         for output, slices in deliveries:
             validate = self._trusted_node is not None and output.node != self._trusted_node
             if validate not in decoders:
-                decoders[validate] = BlockDecoder(self.schema, validate_full=validate)
+                decoders[validate] = BlockDecoder(
+                    self.schema, self._fetcher.header_cache, validate_full=validate
+                )
             try:
                 batches = decoders[validate].decode_all(slices, self._concatenator)
             except (ProtocolError, SpillError) as error:
@@ -136,8 +139,8 @@ class ShuffleReader:
 def _are_blocks_ready(deliveries: Sequence[Delivery]) -> bool:
     """Return whether all blocks can be decoded without blocking the event loop."""
     for _, slices in deliveries:
-        for block_slice in slices:
-            if not block_slice.block.is_ready:
+        for block, header, _, _ in slices:
+            if not block.is_ready or (header is not None and not header.is_ready):
                 return False
     return True
 

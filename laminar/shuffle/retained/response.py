@@ -11,7 +11,7 @@ the holder no more memory than its channel's allowance.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -23,10 +23,10 @@ from laminar.arrow.buffer.blocks import (
     Block,
     BlockSlice,
     Run,
-    excerpt,
     in_memory,
     select,
 )
+from laminar.arrow.buffer.decoding import excerpt
 from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ProtocolError, SpillError
 from laminar.shuffle.retained.messages import (
@@ -66,11 +66,16 @@ def select_slices(runs: Sequence[Run], part: PartRequest, concatenator: Concaten
         for block in (block_slice.header, block_slice.block):
             if block is None:
                 continue
-            identity = block.identity
-            if identity not in counted_blocks:  # a block is sent once for all its slices
-                counted_blocks.add(identity)
+            key = _key_of(block)
+            if key not in counted_blocks:  # a block is sent once for all its slices
+                counted_blocks.add(key)
                 size += block.size_bytes
     return Selection(first_position, slices, complete=True, concatenator=concatenator)
+
+
+def _key_of(block: Block) -> tuple[int, int]:
+    """Identify a block within a response. Equal headers of several runs or outputs are one."""
+    return block.identity if block.rows else block.content
 
 
 class ResponseFrame(NamedTuple):
@@ -88,7 +93,6 @@ class _BlockEntry:
     __slots__ = (
         "block",
         "concatenator",
-        "dependent_blocks",
         "first_row",
         "header",
         "is_spilled",
@@ -111,8 +115,6 @@ class _BlockEntry:
         self.first_row = 0
         """The row of the stored block at which the excerpt begins; 0 without an excerpt."""
         self.header: _BlockEntry | None = None
-        self.dependent_blocks = 0
-        """For a header: the number of blocks in the response that use it."""
         self.concatenator: Concatenator | None = None
         """The concatenator for an excerpt; ``None`` for a header, and once an excerpt was tried."""
 
@@ -123,35 +125,19 @@ class _BlockEntry:
         unused_share = 1 - (self.stop - self.start) / self.block.rows
         if unused_share < 0.5:
             return False
-        size = self.block.size_bytes
-        if self.header and self.header.dependent_blocks == 1:
-            size += self.header.block.size_bytes
-        return unused_share * size >= EXCERPT_GRAINS_MIN * self.concatenator.grain_bytes
+        saved_bytes = unused_share * self.block.size_bytes
+        return saved_bytes >= EXCERPT_GRAINS_MIN * self.concatenator.grain_bytes
 
     def try_excerpt(self, concatenator: Concatenator) -> None:
-        """Replace the block by its needed rows, and prune a header that no other block uses."""
+        """Replace the block by its needed rows."""
         self.concatenator = None
-        stored_header = None
-        own_header = None
-        if self.header is not None:
-            stored_header = self.header.stored_block
-            if self.header.dependent_blocks == 1:
-                own_header = self.header
-        needed = BlockSlice(self.block, stored_header, self.start, self.stop)
         try:
-            encoded = excerpt(needed, concatenator, keeps_header=own_header is None)
+            encoded = excerpt(BlockSlice(self.block, None, self.start, self.stop), concatenator)
         except (ProtocolError, SpillError):
             return  # the stored block is sent, and whichever side loads it reports the failure
-
-        # The reader accepts no more than the stored sizes.
-        if encoded.block.stored_bytes > self.block.stored_bytes:
-            return
-        if own_header and encoded.header:
-            if encoded.header.stored_bytes > own_header.block.stored_bytes:
-                return
-            own_header.block = encoded.header
-        self.block = encoded.block
-        self.first_row = self.start
+        if encoded.stored_bytes <= self.block.stored_bytes:  # the reader accepts no more
+            self.block = encoded
+            self.first_row = self.start
 
     def describe_slice(self, block_slice: BlockSlice) -> SliceDescription:
         """Translate a slice of the stored block to the rows of the block that was sent."""
@@ -162,19 +148,25 @@ class _BlockEntry:
 
 
 class ResponseWriter:
-    """Encodes the response to request ``number``. Call :meth:`next_frame` until :attr:`done`."""
+    """Encodes the response to request ``number``. Call :meth:`next_frame` until :attr:`done`.
 
-    def __init__(self, number: int, selections: Sequence[Selection]) -> None:
+    A header whose checksum is among ``known_headers`` is described, but not sent.
+    """
+
+    def __init__(
+        self, number: int, selections: Sequence[Selection], known_headers: Container[int] = ()
+    ) -> None:
         self.done = False
         self.failures: dict[int, str] = {}
         """The error message of each block that could not be read, by block number."""
         self._request_number = number
         self._selections = selections
+        self._known_headers = known_headers
         self._entries: dict[tuple[int, int], _BlockEntry] = {}
-        """The distinct blocks by their identity, in the order of sending."""
+        """The distinct blocks by their key, in the order of sending."""
         self._slice_entries = [self._add_selection(selection) for selection in selections]
         """For each selection, the entry of each of its slices."""
-        self._unsent = deque(self._entries.values())
+        self._unsent = deque(entry for entry in self._entries.values() if entry.block.stored_bytes)
         self._tail = b""
         """The end-of-stream marker and the description, which follow the last block."""
         # The bytes already sent of the whole message, of the first unsent block, and of the tail.
@@ -190,27 +182,23 @@ class ResponseWriter:
             entry.stop = max(entry.stop, block_slice.stop)
             entry.concatenator = selection.concatenator
             if block_slice.header is not None and entry.header is None:
-                # The header is sent after its block, because an excerpt may replace the header.
                 entry.header = self._entry_of(block_slice.header)
-                entry.header.dependent_blocks += 1
             entries.append(entry)
         return entries
 
     def _entry_of(self, block: Block) -> _BlockEntry:
-        identity = block.identity
-        if identity not in self._entries:
-            self._entries[identity] = _BlockEntry(len(self._entries) + 1, block)
-        return self._entries[identity]
+        key = _key_of(block)
+        if key not in self._entries:
+            if block.rows == 0 and block.checksum in self._known_headers:
+                block = block._replace(place=_NO_DATA, stored_bytes=0)
+            self._entries[key] = _BlockEntry(len(self._entries) + 1, block)
+        return self._entries[key]
 
     def load_cached(self, frame_bytes: int) -> bool:
         """Load the next frame's blocks from the page cache; ``False`` if it may need the disk."""
         entries = self._entries_of_next_frame(frame_bytes)
         _load_blocks(entries, frame_bytes, wait=False)
-        for entry in entries:
-            needs_stored_header = entry.header is not None and entry.is_worth_an_excerpt
-            if needs_stored_header or not isinstance(entry.block.place, pa.Buffer):
-                return False
-        return True
+        return all(isinstance(entry.block.place, pa.Buffer) for entry in entries)
 
     def next_frame(self, frame_bytes: int) -> ResponseFrame:
         """Encode the next frame. A block is split only if it is larger than a frame."""

@@ -54,6 +54,7 @@ def test_a_read_fetches_about_the_bytes_of_its_values(
     options = {"partition": np.arange(ROWS) % partitions, "partitions": partitions}
     output = a.write_shuffle("s", rows, memory_limit=0, **options)
     output = a.merge_outputs([output]) if merges else output
+    b.read_shuffle(output, 1).read_all()  # fetches the dictionaries
     for partition in (0, 7, partitions - 1):
         before = b.statistics().retained.fetched_bytes
         found = b.read_shuffle(output, partition).read_all()
@@ -63,14 +64,6 @@ def test_a_read_fetches_about_the_bytes_of_its_values(
         ]
         assert b.statistics().retained.fetched_bytes - before < 3 * text.nbytes / partitions
     a.drop_shuffle("s")
-
-
-@pytest.mark.parametrize(("categories", "ordered"), [(20, False), (5000, True)])
-def test_small_and_ordered_dictionaries_keep_all_categories(nodes, categories, ordered):
-    names = pa.array([f"name {-n}" for n in range(categories)])
-    column = pa.DictionaryArray.from_arrays([7, 3, None], names, ordered=ordered)
-    output = nodes[0].merge_outputs([nodes[0].write_shuffle("s", pa.table({"name": column}))])
-    assert nodes[1].read_shuffle(output).read_all()["name"].chunks == [column]
 
 
 def test_views_of_one_long_value_stay_small(nodes):
