@@ -159,7 +159,7 @@ class _Cursor:
                 size += found.header.size_bytes
             slices.append(found)
             size += found.block.size_bytes
-            if size >= self._read_bytes:
+            if size + found.block.size_bytes > self._read_bytes:  # the next one would not fit
                 break
         decoder = BlockDecoder(self._concatenator.schema, self._cache)
         try:

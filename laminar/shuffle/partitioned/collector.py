@@ -180,7 +180,8 @@ class Collector:
             return True
 
     def _cut(self, batch: pa.RecordBatch) -> Iterable[tuple[pa.RecordBatch, int]]:
-        bytes_max = max(PIECE_BYTES, self._step_bytes)
+        # With a margin, the column of partition numbers does not cause one more, smaller step.
+        bytes_max = max(PIECE_BYTES, self._step_bytes + self._step_bytes // 16)
         if (size := self._concatenator.size_of(batch)) <= bytes_max:
             return ((batch, size),)
         return split_rows(batch, bytes_max, sys.maxsize)

@@ -44,8 +44,7 @@ class RowWriter:
             partition_bytes=STEP_PARTITION_BYTES,
             are_immutable=hints.are_immutable,
         )
-        # A full step is a little smaller than a run, and should still become one.
-        self._seal_at_bytes = run_bytes(output.pool) * 7 // 8
+        self._run_bytes = run_bytes(output.pool)
 
     def write(self, rows: Rows, partition: Placing | None) -> Iterator[bool]:
         """Add ``rows`` piece by piece. After each piece, yield whether a step was due."""
@@ -94,7 +93,10 @@ class RowWriter:
                 if batch.num_rows:
                     borrowed = not self._collector.may_keep(batch)
                     buffer._add_rows(*self._routing.incoming(batch), borrowed=borrowed)
-                    buffer._seal(self._seal_at_bytes)
+                    # A run is complete when another step like this one would not fit. Two
+                    # large steps in one run would have to be sorted a second time.
+                    step_bytes = buffer._concatenator.size_of(batch)
+                    buffer._seal(max(1, self._run_bytes - step_bytes))
 
     def _open_buffer(self, schema: pa.Schema) -> PartitionBuffer:
         self._routing.partitioner.check(schema)
