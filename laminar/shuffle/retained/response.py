@@ -150,11 +150,18 @@ class _BlockEntry:
 class ResponseWriter:
     """Encodes the response to request ``number``. Call :meth:`next_frame` until :attr:`done`.
 
-    A header whose checksum is among ``known_headers`` is described, but not sent.
+    A header whose checksum is among ``known_headers`` is described, but not sent. The reader
+    verifies every block. With ``verifies``, spilled blocks are also verified here, which is
+    required before anything parses them.
     """
 
     def __init__(
-        self, number: int, selections: Sequence[Selection], known_headers: Container[int] = ()
+        self,
+        number: int,
+        selections: Sequence[Selection],
+        known_headers: Container[int] = (),
+        *,
+        verifies: bool = True,
     ) -> None:
         self.done = False
         self.failures: dict[int, str] = {}
@@ -162,6 +169,7 @@ class ResponseWriter:
         self._request_number = number
         self._selections = selections
         self._known_headers = known_headers
+        self._verifies = verifies
         self._entries: dict[tuple[int, int], _BlockEntry] = {}
         """The distinct blocks by their key, in the order of sending."""
         self._slice_entries = [self._add_selection(selection) for selection in selections]
@@ -257,8 +265,8 @@ class ResponseWriter:
         """Return the next bytes of a block, or zeros after a failure that the description names."""
         block = entry.block
         try:
-            if size == block.size_bytes and entry.is_spilled:
-                return block.load()  # verifies the checksum, because compression parses the block
+            if self._verifies and entry.is_spilled and size == block.size_bytes:
+                return block.load()
             return block.stored(self._block_offset, size)
         except ProtocolError as error:
             self.failures[entry.number] = f"{entry.stored_block.place} is damaged: {error.detail}"

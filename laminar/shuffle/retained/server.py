@@ -112,7 +112,8 @@ class BlockServer:
         """Send the response frame by frame, as the channel gets room."""
         config = self._sender.config
         selections = [self._store.select(part) for part in request.parts]
-        response = ResponseWriter(number, selections, request.known_headers)
+        may_compress = config.compression is not None  # which parses the blocks
+        response = ResponseWriter(number, selections, request.known_headers, verifies=may_compress)
         schema = None
         if selections and selections[0].concatenator:
             schema = selections[0].concatenator.schema
