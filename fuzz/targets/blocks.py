@@ -39,7 +39,8 @@ def check(data: bytes) -> None:
             if flags & HEADER:
                 header = block
             else:
-                batches += [decoder.decode(BlockSlice(block, header, at, rows)) for at in (0, 1)]
+                for start in (0, 1):  # the second time, the decoder knows the header
+                    batches.append(decoder.decode(BlockSlice(block, header, start, rows)))
     except ProtocolError as error:
         note(str(error))
     for batch in joined(sized(batches), concatenator, LIMIT_BYTES):
