@@ -14,7 +14,7 @@ import pyarrow as pa
 from laminar.arrow.readers import RepeatableReader, remembered
 from laminar.blocking.portal import checked_timeout
 from laminar.errors import ClosedError, LaminarError
-from laminar.shuffle.retained.read_plan import Delivery
+from laminar.shuffle.retained.parts import Delivery
 from laminar.shuffle.retained.reader import ShuffleReader
 from laminar.support.forks import is_inherited
 from laminar.support.interrupts import is_interrupt
@@ -96,9 +96,12 @@ class _Scans:
             raise
 
     def prefetch(self) -> None:
-        self._thread.post(self._unused[0]._start)
+        if not self._unused[0]._read.ready_rows:
+            self._thread.post(self._unused[0]._start)
 
     def _fetch(self, reader: ShuffleReader) -> list[Delivery]:
+        if ready_rows := reader._read.take_ready_rows():
+            return ready_rows
         reply = self._thread.ask(partial(_reply_with_rows, reader), self._timeout_s)
         if not reply.has_arrived:
             awaited = self._thread.call(reader._read.plan.awaited) or "its outputs"

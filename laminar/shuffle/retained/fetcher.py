@@ -38,8 +38,9 @@ from laminar.shuffle.retained.messages import (
     decode_response,
     encode_request,
 )
-from laminar.shuffle.retained.parts import Part, group_into_requests, part_size
-from laminar.shuffle.retained.read_plan import Delivery, ReadPlan, output_lost_error
+from laminar.shuffle.retained.parts import Delivery, Part, group_into_requests, part_size
+from laminar.shuffle.retained.read_ahead import ReadAhead
+from laminar.shuffle.retained.read_plan import ALL_ROWS, ReadPlan, output_lost_error
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
@@ -57,8 +58,10 @@ LOSS_CHECK_TIMEOUT_S: Final = 0.5
 class Read:
     """A read in progress: its plan, its error, and the signal that wakes its consumer."""
 
-    def __init__(self, plan: ReadPlan) -> None:
+    def __init__(self, plan: ReadPlan, ready_rows: list[Delivery] | None = None) -> None:
         self.plan = plan
+        self.ready_rows = ready_rows or []
+        """All rows of the read, if an earlier read has fetched them. The plan then has none."""
         self.failure: LaminarError | None = None
         self.on_progress: Callable[[], object] | None = None
         """A one-shot callback of :meth:`wake`, for a consumer without a task on the event loop."""
@@ -68,6 +71,11 @@ class Read:
     def is_healthy(self) -> bool:
         """Whether the read has neither failed nor found a lost output."""
         return self.failure is None and not self.plan.lost
+
+    def take_ready_rows(self) -> list[Delivery]:
+        """Remove and return :attr:`ready_rows`, in any thread."""
+        rows, self.ready_rows = self.ready_rows, []
+        return rows
 
     def wake(self) -> None:
         """Notify the consumer that rows may have arrived, or that the read has failed."""
@@ -89,6 +97,7 @@ class Read:
         """End the read. The consumer gets the first error at every later call."""
         if self.failure is None:
             self.failure = error
+        self.ready_rows = []
         self.plan.release()
         self.wake()
 
@@ -170,6 +179,7 @@ class Fetcher:
         self._bytes_per_read = self._budget_bytes // 2
         self.header_cache = HeaderCache(2 * self._budget_bytes)
         """The dictionaries of recent reads, which later reads neither fetch nor decode again."""
+        self._read_ahead = ReadAhead(self._budget_bytes // 2)
         self._idle_s = 0.0
         """The time since a read last started or was in progress."""
         self._reads: WeakSet[Read] = WeakSet()
@@ -189,13 +199,24 @@ class Fetcher:
         """Plan a read, in any thread. Raises ``ClosedError`` and ``ConfigError``."""
         if self._closed:
             raise self._closed_error()
+        parts = None
+        if wanted is not None and len(wanted) == 1 and rows == ALL_ROWS and outputs:
+            ready_rows, parts = self._read_ahead.plan(outputs, wanted.item())
+            if ready_rows and not any(map(self._is_known_to_be_lost, outputs)):
+                return Read(ReadPlan(outputs, wanted, self._bytes_per_read, parts=()), ready_rows)
         sender = self._sender
         peers = {output.node for output in outputs} - {sender.local_id}
         new_peers = [peer for peer in peers if peer not in sender._links]
         if new_peers:
             sockets = 2 * len(new_peers) if sender._uses_sockets else 0
             reserve_descriptors(sockets, f"reading from {len(new_peers):,} more nodes")
-        return Read(ReadPlan(outputs, wanted, self._bytes_per_read, rows))
+        return Read(ReadPlan(outputs, wanted, self._bytes_per_read, rows, parts))
+
+    def _is_known_to_be_lost(self, output: ShuffleOutput) -> bool:
+        location = output._location
+        if location.node == self._sender.local_id:
+            return self._store.runs_of(location.id) is None
+        return self._absent_holders.is_lost(location.node, location.incarnation)
 
     def start(self, read: Read) -> None:
         """Start prefetching for ``read``."""
@@ -220,6 +241,8 @@ class Fetcher:
 
     def take_nowait(self, read: Read) -> list[Delivery] | None:
         """Return the next rows like :meth:`take`, or ``None`` where that would wait or raise."""
+        if read.ready_rows:
+            return read.take_ready_rows()
         plan = read.plan
         while read.is_healthy:
             deliveries = plan.take()
@@ -258,6 +281,7 @@ class Fetcher:
 
     def _prefetch(self, read: Read) -> None:
         reserved_bytes = sum(active.plan.reserved_bytes for active in self._reads)
+        reserved_bytes += self._read_ahead.reserved_bytes
         self._request_parts(read, read.plan.to_request(self._budget_bytes - reserved_bytes))
 
     def _request_parts(self, read: Read, parts: list[Part]) -> None:
@@ -359,6 +383,7 @@ class Fetcher:
             await anyio.sleep(tick_s)
             # Not inlined: a local variable here would keep an abandoned read alive.
             self._check_holders(tick_s)
+            self._read_ahead.expire()
             self._idle_s = 0.0 if self._reads else self._idle_s + tick_s
             if self._idle_s >= HEADERS_KEPT_S:
                 self.header_cache.clear()
@@ -437,6 +462,7 @@ class Fetcher:
         """Fail the reads in progress, and refuse new reads."""
         self._closed = True
         self._holders.clear()
+        self._read_ahead.clear()
         self.header_cache.clear()
         for read in self._reads:
             if not read.plan.done:

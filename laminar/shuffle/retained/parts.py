@@ -10,10 +10,11 @@ of one output share a part, and a large partition is split by rows. With parts o
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeAlias
 
+from laminar.arrow.buffer.blocks import BlockSlice
 from laminar.arrow.buffer.segments import Numbers
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.messages import (
@@ -34,6 +35,9 @@ PARTS_AHEAD_MAX: Final = 8
 
 PART_PARTITIONS_MAX: Final = 1024
 
+Delivery: TypeAlias = tuple[ShuffleOutput, list[BlockSlice]]
+"""Fetched rows of one output, not yet decoded."""
+
 
 @dataclass(slots=True, eq=False)
 class Part:
@@ -49,6 +53,8 @@ class Part:
     """Whether no earlier answer has rows of the same partitions."""
     selection: Selection | None = None
     """The holder's answer, once it has arrived."""
+    on_whole_answer: Callable[[list[BlockSlice]], object] | None = None
+    """Called with all ``group_rows``, including the unwanted ones, if one answer has them."""
 
     @classmethod
     def existence_check(cls, output: ShuffleOutput) -> Part:
@@ -102,15 +108,8 @@ def split_into_parts(
 def _group_partitions(
     output: ShuffleOutput, wanted: Numbers | None, target_bytes: int
 ) -> Iterator[_PartitionGroup]:
-    partitions, row_counts, sizes = output._partition_stats(wanted)
-    (non_empty,) = row_counts.nonzero()
     group = _PartitionGroup([])
-    for partition, rows, size in zip(
-        partitions[non_empty].tolist(),
-        row_counts[non_empty].tolist(),
-        sizes[non_empty].tolist(),
-        strict=True,
-    ):
+    for partition, rows, size in _non_empty_partitions(output, wanted):
         is_full = group.size_bytes + size > target_bytes or group.partitions == PART_PARTITIONS_MAX
         if is_full and group.ranges:
             yield group
@@ -124,6 +123,20 @@ def _group_partitions(
         group.size_bytes += size
     if group.ranges:
         yield group
+
+
+def _non_empty_partitions(
+    output: ShuffleOutput, wanted: Numbers | None
+) -> Iterable[tuple[int, int, int]]:
+    """Return the number, the row count and the size of each wanted partition that has rows."""
+    if wanted is not None and len(wanted) == 1 and output._selected is None:
+        partition = wanted.item()  # the usual read; arrays would cost ten times as much
+        rows = output._rows.item(partition)
+        return [(partition, rows, output._sizes.item(partition))] if rows else []
+    stats = output._partition_stats(wanted)
+    (non_empty,) = stats[1].nonzero()
+    partitions, row_counts, sizes = (values[non_empty].tolist() for values in stats)
+    return zip(partitions, row_counts, sizes, strict=True)
 
 
 def _split_group(

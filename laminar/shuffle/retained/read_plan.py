@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,10 +22,7 @@ from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import NAMED_MAX, OutputLostError
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.messages import Selection
-from laminar.shuffle.retained.parts import Part, part_size, split_into_parts
-
-Delivery: TypeAlias = tuple[ShuffleOutput, list[BlockSlice]]
-"""Fetched rows of one output, not yet decoded."""
+from laminar.shuffle.retained.parts import Delivery, Part, part_size, split_into_parts
 
 ALL_ROWS: Final = range(sys.maxsize)
 
@@ -33,7 +30,7 @@ ALL_ROWS: Final = range(sys.maxsize)
 class ReadPlan:
     """A read of the ``wanted`` partitions of ``outputs``, about ``prefetch_bytes`` ahead.
 
-    ``rows`` restricts the read to the rows at these positions.
+    ``rows`` restricts the read to the rows at these positions. ``parts`` replace the usual ones.
     """
 
     def __init__(
@@ -42,6 +39,7 @@ class ReadPlan:
         wanted: Numbers | None,
         prefetch_bytes: int,
         rows: range = ALL_ROWS,
+        parts: Iterable[Part] | None = None,
     ) -> None:
         self.outputs = outputs
         self.reserved_bytes = 0
@@ -50,7 +48,9 @@ class ReadPlan:
         """The outputs that cannot be read, each with the reason."""
         self._prefetch_bytes = prefetch_bytes
         self._part_bytes = part_size(prefetch_bytes)
-        self._later_parts = split_into_parts(outputs, wanted, rows, self._part_bytes)
+        if parts is None:
+            parts = split_into_parts(outputs, wanted, rows, self._part_bytes)
+        self._later_parts = iter(parts)
         self._next_part = next(self._later_parts, None)
         """The first part that has not been requested."""
         self._requested: deque[Part] = deque()
@@ -129,6 +129,8 @@ class ReadPlan:
             delivered_bytes += part.request.bytes_max
             deliveries.append((part.output, _trim_to_wanted_rows(part, selection)))
             if selection.complete:
+                if part.on_whole_answer is not None and part.is_first:
+                    part.on_whole_answer(selection.slices)
                 self._requested.popleft()
                 self.reserved_bytes -= part.request.bytes_max
             else:

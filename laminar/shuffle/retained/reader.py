@@ -20,7 +20,7 @@ from laminar.model import NodeId
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.fetcher import Fetcher, Read
 from laminar.shuffle.retained.handle import ShuffleOutput
-from laminar.shuffle.retained.read_plan import Delivery
+from laminar.shuffle.retained.parts import Delivery
 from laminar.support.time_slice import TimeSlice
 
 JOINED_BYTES_MAX: Final = 128 << 10
@@ -104,7 +104,8 @@ class ShuffleReader:
     @property
     def _is_complete(self) -> bool:
         # Check the failure last: another thread may fail the read, which also empties its plan.
-        return self._read.plan.done and self._read.failure is None
+        read = self._read
+        return read.plan.done and not read.ready_rows and read.failure is None
 
     def _start(self) -> None:
         self._fetcher.start(self._read)

@@ -1,0 +1,185 @@
+"""Reads small partitions ahead for a caller that reads one partition after another. Pure.
+
+A read has a fixed cost on both nodes, which exceeds that of a few hundred KiB of rows. If reads of
+the same outputs advance by a constant *stride*, one of them is therefore widened to the partitions
+that would follow. The next reads take those rows without a request::
+
+    partition read    0    4    8        12    16                20    24    28
+    fetched           0    4    8, 12          16, 20, 24, 28
+
+Invariant: a read gets the same rows either way, because outputs never change. A sequence fetches at
+most as many partitions ahead as it has read, and its rows are kept only while its reads continue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import numpy as np
+
+from laminar.arrow.buffer.blocks import BlockSlice
+from laminar.arrow.buffer.segments import Numbers
+from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.retained.messages import PartRequest
+from laminar.shuffle.retained.parts import Delivery, Part
+
+SEQUENCES_MAX: Final = 4
+"""The number of sequences that are followed, as a join alternates between its inputs."""
+
+PARTITIONS_AHEAD_MAX: Final = 64
+
+
+@dataclass(slots=True)
+class _Window:
+    """The partitions that one widened read fetches for later reads."""
+
+    size_bytes: int
+    missing_outputs: int
+    """The number of outputs whose rows have not arrived."""
+    rows: dict[int, list[Delivery]]
+    """The rows of each partition, in the order of the outputs."""
+
+    def add(self, output: ShuffleOutput, slices: list[BlockSlice], row_counts: list[int]) -> None:
+        """Divide ``slices`` among the partitions. The first row count is the widened read's own."""
+        _, *groups = _cut(slices, row_counts)
+        for deliveries, group in zip(self.rows.values(), groups, strict=True):
+            if group:
+                deliveries.append((output, group))
+        self.missing_outputs -= 1
+
+
+@dataclass(slots=True)
+class _Sequence:
+    """The reads of single partitions of one list of outputs."""
+
+    last_partition: int
+    stride: int = 0
+    steps: int = 0
+    """How many reads in a row have advanced by ``stride``."""
+    is_idle: bool = False
+    window: _Window = field(default_factory=lambda: _Window(0, 0, {}))
+
+
+class ReadAhead:
+    """The sequences of a node's reads, which together keep up to ``bytes_max``.
+
+    Any thread may call it. A race can cost a read its rows from the window, but changes no rows.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self._window_bytes_max = bytes_max // SEQUENCES_MAX
+        self._sequences: dict[tuple[bytes, ...], _Sequence] = {}
+        """The sequences by the ids of their outputs, oldest first. A change replaces the dict."""
+
+    @property
+    def reserved_bytes(self) -> int:
+        """The size of the rows that may be kept for later reads."""
+        windows = [sequence.window for sequence in self._sequences.values()]
+        return sum([window.size_bytes for window in windows if window.rows])
+
+    def plan(
+        self, outputs: Sequence[ShuffleOutput], partition: int
+    ) -> tuple[list[Delivery] | None, list[Part] | None]:
+        """Record a read. Return its rows if they are here, or else its parts if it is widened."""
+        key = tuple([output._location.id for output in outputs])
+        sequence = self._sequences.get(key)
+        if sequence is None:
+            newest = list(self._sequences.items())[1 - SEQUENCES_MAX :]
+            self._sequences = dict([*newest, (key, _Sequence(partition))])
+            return None, None
+
+        stride = partition - sequence.last_partition
+        if stride == 0:  # an engine may scan a reader twice
+            return None, None
+        sequence.steps = sequence.steps + 1 if stride == sequence.stride else 1
+        sequence.last_partition, sequence.stride, sequence.is_idle = partition, stride, False
+        window = sequence.window
+        if not window.missing_outputs and (rows := window.rows.pop(partition, None)):
+            return rows, None
+        if sequence.steps < 2 or stride < 0:
+            return None, None
+        return None, self._widen(sequence, outputs, partition)
+
+    def _widen(
+        self, sequence: _Sequence, outputs: Sequence[ShuffleOutput], partition: int
+    ) -> list[Part] | None:
+        """Replace the window of ``sequence``, if another partition fits, and return its parts."""
+        count = min(sequence.steps, PARTITIONS_AHEAD_MAX)
+        stop = min(partition + count * sequence.stride, outputs[0].partitions)
+        partitions = np.arange(partition, stop, sequence.stride)
+        sizes = []
+        own_bytes = 0
+        for output in outputs:
+            # An output without rows of this partition must not fail the read if it is lost.
+            if output._selected is not None or not output._rows[partition]:
+                return None
+            sizes.append(_response_sizes(output, partitions, sequence.stride))
+            own_bytes += sizes[-1][0]
+            if 2 * own_bytes > self._window_bytes_max:
+                return None
+        total_sizes = np.sum(sizes, axis=0)
+        count = int(total_sizes.searchsorted(self._window_bytes_max, "right"))
+        if count < 2:
+            return None
+
+        numbers = partitions[:count].tolist()
+        later_rows: dict[int, list[Delivery]] = {number: [] for number in numbers[1:]}
+        sequence.window = window = _Window(int(total_sizes[count - 1]), len(outputs), later_rows)
+        return [
+            _widened_part(output, numbers, int(output_sizes[count - 1]), window)
+            for output, output_sizes in zip(outputs, sizes, strict=True)
+        ]
+
+    def expire(self) -> None:
+        """Forget the sequences without a read since the previous call, and free their rows."""
+        active = {key: known for key, known in self._sequences.items() if not known.is_idle}
+        for sequence in active.values():
+            sequence.is_idle = True
+        self._sequences = active
+
+    def clear(self) -> None:
+        """Forget all sequences."""
+        self._sequences = {}
+
+
+def _response_sizes(output: ShuffleOutput, partitions: Numbers, stride: int) -> Numbers:
+    """Estimate the size of a response for each prefix of ``partitions``."""
+    location = output._location
+    gaps = np.arange(1, len(partitions) + 1) if stride > 1 else 1
+    own_sizes = np.cumsum(output._sizes[partitions], dtype=np.int64)
+    sizes: Numbers = own_sizes + gaps * location.shared_bytes + location.header_bytes
+    return np.minimum(sizes, location.stored_bytes)
+
+
+def _widened_part(
+    output: ShuffleOutput, partitions: list[int], size_bytes: int, window: _Window
+) -> Part:
+    """Build a part that requests ``partitions``, delivers the first, and keeps the others."""
+    row_counts = output._rows[partitions].tolist()
+    rows = sum(row_counts)
+    ranges = [(partition, partition + 1) for partition in partitions]
+    request = PartRequest(output._location.id, ranges, 0, rows, size_bytes)
+    keep = partial(window.add, output, row_counts=row_counts)
+    return Part(output, request, rows, range(row_counts[0]), is_first=True, on_whole_answer=keep)
+
+
+def _cut(slices: list[BlockSlice], row_counts: list[int]) -> list[list[BlockSlice]]:
+    """Cut ``slices`` into consecutive groups with ``row_counts``, which cover all their rows."""
+    groups = []
+    remaining = slices[::-1]
+    for row_count in row_counts:
+        group = []
+        missing = row_count
+        while missing:
+            block_slice = remaining.pop()
+            stop = block_slice.start + missing
+            if stop < block_slice.stop:
+                remaining.append(block_slice._replace(start=stop))
+                block_slice = block_slice._replace(stop=stop)
+            group.append(block_slice)
+            missing -= block_slice.stop - block_slice.start
+        groups.append(group)
+    return groups
