@@ -40,7 +40,7 @@ from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
-from laminar.support.forks import is_inherited
+from laminar.support.forks import is_inherited, unless_forked
 from laminar.support.interrupts import passes_interrupts
 from laminar.support.loop_thread import Block, Call, LoopThread, result_of
 
@@ -95,7 +95,7 @@ class BlockingNode:
         with ExitStack() as stack:
             # When it stops, calls that still wait in other threads raise ClosedError.
             self._thread = thread = stack.enter_context(_loop_thread())
-            stop_when_dropped = weakref.finalize(self, _stop_unless_inherited, thread)
+            stop_when_dropped = weakref.finalize(self, unless_forked(thread.stop_soon))
             stop_when_dropped.atexit = False  # the program's own exit hooks may still use it
             stack.callback(stop_when_dropped.detach)
             self._node = stack.enter_context(Block(thread, thread.call(self._make)))
@@ -324,11 +324,6 @@ class BlockingNode:
 
 def _loop_thread() -> LoopThread:
     return LoopThread("laminar", "node", use_uvloop=find_spec("uvloop") is not None)
-
-
-def _stop_unless_inherited(thread: LoopThread) -> None:
-    if not is_inherited(thread):
-        thread.stop_soon()
 
 
 async def _close_unentered(shuffle: PartitionedShuffle) -> None:

@@ -48,7 +48,7 @@ from laminar.context.state import ContextState
 from laminar.errors import ClosedError, ConfigError, JobCancelledError
 from laminar.query.script import Parameters
 from laminar.support.exits import at_exit, cancel_at_exit
-from laminar.support.forks import inherited_error
+from laminar.support.forks import inherited_error, unless_forked
 from laminar.support.interrupts import passes_interrupts
 from laminar.support.threads import Caller
 
@@ -117,9 +117,7 @@ class Context:
             if self._is_persistent:
                 state.job_runner.start_workers()
             state.job_runner.pools.caller.check()
-            self._finalizer = weakref.finalize(
-                self, _close_unless_forked, self._pid, cleanup.pop_all()
-            )
+            self._finalizer = weakref.finalize(self, unless_forked(cleanup.pop_all().close))
         # The finalizer's own exit hook may run after Arrow's, which ends all access to buckets.
         atexit.register(self._finalizer)
         at_exit(self._finalizer)  # for a child of multiprocessing
@@ -455,9 +453,3 @@ def _optional_data(inputs: Mapping[str, Data] | None) -> dict[str, Data]:
     if inputs is None:
         return {}
     return checked_data(inputs)
-
-
-def _close_unless_forked(creator_pid: int, cleanup: ExitStack) -> None:
-    # A forked child has a copy of the context, but neither its thread nor its workers.
-    if os.getpid() == creator_pid:
-        cleanup.close()

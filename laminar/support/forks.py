@@ -33,6 +33,23 @@ class HasDescriptor(Protocol):
         """The descriptor; -1 or ``ValueError`` once it is closed."""
 
 
+class Descriptor:
+    """The result of ``os.open``, for :func:`open_private`. Unlike a file, it may be a folder."""
+
+    def __init__(self, path: os.PathLike[str], flags: int) -> None:
+        self._number = os.open(path, flags, 0o666)
+
+    def fileno(self) -> int:
+        """The descriptor; -1 once it is closed."""
+        return self._number
+
+    def close(self) -> None:
+        """Close the descriptor."""
+        with no_fork():
+            number, self._number = self._number, -1
+            os.close(number)
+
+
 _T = TypeVar("_T")
 _File = TypeVar("_File", bound=HasDescriptor)
 
@@ -75,6 +92,17 @@ def refuse_after_fork(instance: _T, noun: str, *properties: str) -> _T:
 def is_inherited(instance: object) -> bool:
     """Whether ``instance`` was passed to :func:`refuse_after_fork` in an ancestor process."""
     return id(instance) in _inherited_objects
+
+
+def unless_forked(clean_up: Callable[[], object]) -> Callable[[], None]:
+    """Return a function that calls ``clean_up`` in this process, and does nothing in a child."""
+    pid = os.getpid()
+
+    def call() -> None:
+        if os.getpid() == pid:
+            clean_up()
+
+    return call
 
 
 def inherited_error(noun: str) -> ClosedError:
