@@ -52,7 +52,10 @@ def node_config(name: str, key: bytes, *seeds: str) -> NodeConfig:
 
 
 def worker_node(seed: Seed) -> BlockingNode:
-    """The node of this process, which must run one task at a time. It outlives the tasks."""
+    """The node of this process, which must run one task at a time.
+
+    It outlives the tasks, and leaves the cluster when the process exits.
+    """
     if seed not in NODES:
         for earlier in [other for other, node in NODES.items() if not node.list_outputs()]:
             NODES.pop(earlier).__exit__(None, None, None)

@@ -13,6 +13,7 @@ from typing import Generic, Self, TypeVar
 import anyio
 
 from laminar.errors import ClosedError
+from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.time_slice import TimeSlice
 
 K = TypeVar("K", bound=Hashable)
@@ -28,6 +29,7 @@ class Watcher(Generic[T]):
         self._closed = False
         self._wake: anyio.Event | None = None
         self._slice = TimeSlice()
+        refuse_after_fork(self, "watch")
 
     def wake(self) -> None:
         """Signal that an event may be pending."""
@@ -37,8 +39,9 @@ class Watcher(Generic[T]):
 
     def close(self) -> None:
         """Close the iterator: readers get :class:`~laminar.errors.ClosedError`."""
-        self._closed = True
-        self.wake()
+        if not is_inherited(self):
+            self._closed = True
+            self.wake()
 
     def __aiter__(self) -> Self:
         """Return the iterator itself."""

@@ -122,6 +122,18 @@ print(child.exitcode, os.listdir("tmp"))
     assert run_program(program, tmp_path).stdout.splitlines() == ["1 1", "0 []"]
 
 
+@pytest.mark.nightly
+def test_a_worker_of_the_join_example_exits(tmp_path):
+    program = """
+import laminar
+from examples.tpch_join import Seed, node_config, worker_node
+
+with laminar.connect(node_config("driver", key := bytes(32))) as driver:
+    print(len(worker_node(Seed(driver.local_addr, key)).ready(2)))
+"""
+    assert output_of(program, tmp_path) == ["2"]
+
+
 def test_a_node_that_is_dropped_without_leaving_its_block_stops():
     node = laminar.connect(config_of("a")).__enter__()
     thread = node._thread

@@ -85,7 +85,7 @@ ASYNC = """
 import anyio, multiprocessing
 from tests.node.clusters import cluster
 
-def child(a, exchange, reader, address, send_to, kv):
+def child(a, exchange, reader, address, send_to, kv, watch):
     run = lambda call, *arguments: lambda: anyio.run(call, *arguments, backend="asyncio")
     message = laminar.Data(ROWS.to_batches()[0])
     assert_refused(
@@ -96,17 +96,18 @@ def child(a, exchange, reader, address, send_to, kv):
         iterate=lambda: anyio.run(type(exchange).__anext__, exchange),
         read=run(reader.read_all),
         kv=lambda: kv.write,
+        watch=run(anext, watch),
     )
     anyio.run(a.__aexit__, None, None, None)
     print(a.id, a.local_addr == address)
 
 async def main():
-    async with cluster("a", "b") as (a, b):
+    async with cluster("a", "b") as (a, b), a.watch_members() as watch:
         output = await b.write_shuffle("o", ROWS)
         async with a.exchange("x", laminar.SinglePartitioner("b"), inputs=["a"]) as exchange:
             await exchange.send(ROWS)
             reader = a.read_shuffle(output)
-            arguments = a, exchange, reader, a.local_addr, a.sender.send_to, a.kv
+            arguments = a, exchange, reader, a.local_addr, a.sender.send_to, a.kv, watch
             process = multiprocessing.get_context("fork").Process(target=child, args=arguments)
             await anyio.to_thread.run_sync(process.start)
             await anyio.to_thread.run_sync(process.join)
