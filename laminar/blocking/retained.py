@@ -16,7 +16,7 @@ from laminar.blocking.portal import checked_timeout
 from laminar.errors import ClosedError, LaminarError
 from laminar.shuffle.retained.parts import Delivery
 from laminar.shuffle.retained.reader import ShuffleReader
-from laminar.support.forks import is_inherited
+from laminar.support.forks import inherited_error, is_inherited
 from laminar.support.interrupts import is_interrupt
 from laminar.support.loop_thread import LoopThread, Reply
 
@@ -81,6 +81,8 @@ class _Scans:
         self._closed = False
 
     def batches(self) -> Iterator[pa.RecordBatch]:
+        if is_inherited(self._thread):  # its rows may have been read ahead
+            raise inherited_error("reader")
         if self._closed:
             raise ClosedError("this reader is closed: read inside its with block")
         try:

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from laminar.support.interrupts import raise_if_interrupt
+
 MEMORY_LIMITS: Final = {1: "memory.limit_in_bytes", 2: "memory.max"}
 """The file with the limit, by version of the interface."""
 
@@ -46,5 +48,6 @@ def text_of(path: Path) -> str:
     """A file of the kernel; empty if it does not exist here, or is hidden from this process."""
     try:
         return path.read_text()
-    except OSError:
+    except OSError as error:
+        raise_if_interrupt(error)
         return ""

@@ -32,6 +32,12 @@ def is_interrupt(error: BaseException) -> bool:
     return False
 
 
+def raise_if_interrupt(error: BaseException) -> None:
+    """For an ``except`` clause that would handle an interrupt as if it were its own error."""
+    if is_interrupt(error):
+        raise error
+
+
 def passes_interrupts(function: Callable[_P, _T]) -> Callable[_P, _T]:
     """Make a blocking entry point raise an interrupt itself, not an error made from it."""
 

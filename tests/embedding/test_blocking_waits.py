@@ -12,6 +12,7 @@ import pytest
 
 import laminar
 from laminar import CheckpointBarrier, ConfigError, NodeConfig, ShuffleConfig, SinglePartitioner
+from laminar.arrow.buffer.spill import SpillFile
 from laminar.support.interrupts import passes_interrupts
 from laminar.support.loop_thread import Call, LoopThread, Reply, result_of
 from tests.embedding.signals import INTERRUPTS, interrupt, interrupted_by
@@ -203,6 +204,16 @@ def test_an_interrupted_write_to_disk_is_no_disk_failure(make_error, tmp_path, m
             patch.setattr("os.pwrite", lambda *_: (patch.undo(), interrupt()))
             node.write_shuffle("s", ROWS, memory_limit=0, spill_dir=folders)
         assert_idle_and_usable(node)
+
+
+def test_an_interrupted_read_from_disk_is_no_lost_output(monkeypatch):
+    with laminar.connect(NodeConfig("a")) as node:
+        output = node.write_shuffle("s", ROWS, memory_limit=0)
+        with monkeypatch.context() as patch, interrupted_by(TimeoutError()):
+            patch.setattr(SpillFile, "read_cached", lambda *_: None)
+            patch.setattr("os.preadv", lambda *_: interrupt())
+            node.read_shuffle(output).read_all()
+        assert node.read_shuffle(output).read_all() == ROWS
 
 
 @pytest.mark.parametrize("use_uvloop", [False, True])

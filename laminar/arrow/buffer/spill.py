@@ -17,6 +17,7 @@ import pyarrow as pa
 from laminar.arrow.buffer.mapped import MappedFile
 from laminar.errors import SpillError
 from laminar.support.forks import is_inherited, open_private, refuse_after_fork
+from laminar.support.interrupts import raise_if_interrupt
 
 _log = logging.getLogger(__name__)
 
@@ -63,6 +64,7 @@ class SpillFile:
                 while rest and (count := os.preadv(self._file.fileno(), [rest], offset)):
                     rest, offset = rest[count:], offset + count
         except (OSError, ValueError) as error:  # ValueError: it is closed
+            raise_if_interrupt(error)
             raise SpillError(f"cannot read {self}: {error}; check that disk") from error
         if rest:
             raise SpillError(f"{self} is truncated; check that disk")
@@ -110,6 +112,7 @@ class SpillFile:
                 with mmap.mmap(self._file.fileno(), size, offset=start) as mapped:
                     mapped.madvise(mmap.MADV_REMOVE)
         except (OSError, ValueError) as error:
+            raise_if_interrupt(error)
             _log.info("%s keeps %d unused bytes until it is closed: %s", self, size, error)
 
     def close(self) -> None:

@@ -22,7 +22,7 @@ from laminar.arrow.buffer.segments import PartitionIndex
 from laminar.arrow.buffer.spill import SpillFile
 from laminar.errors import ConfigError, SpillError
 from laminar.support.forks import is_inherited
-from laminar.support.interrupts import is_interrupt
+from laminar.support.interrupts import raise_if_interrupt
 
 _log = logging.getLogger(__name__)
 
@@ -168,8 +168,7 @@ class SpillArea:
 
     def _note_failure(self, folder: Path, error: OSError, failures: dict[Path, OSError]) -> None:
         """Skip ``folder``; raise if it was the last."""
-        if is_interrupt(error):  # such as a TimeoutError
-            raise error
+        raise_if_interrupt(error)
         failures[folder] = error
         self._failed_at[folder] = time.monotonic()
         if len(failures) < len(self._folders):
