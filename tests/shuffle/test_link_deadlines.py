@@ -92,6 +92,23 @@ def test_a_cut_link_fails_within_the_reconnect_timeout_of_its_report(one_way, en
     simulate(seed, scenario)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_a_link_that_heals_during_the_last_backoff_resumes(seed):
+    async def scenario(simulation):
+        network = simulation.network
+        async with AsyncExitStack() as stack:
+            sender, receiver = await open_link(stack, network, CONFIG)
+            network.refuse("a", "b")
+            network.reset_connections("a", "b")
+            await sender.send_to("b", Data(numbered(40, 1)))
+            await anyio.sleep(CONFIG.reconnect_timeout_s - 0.01)
+            network.heal("a", "b")
+            await sender.flush()
+            assert sum(len(data.batch) for _, data in receiver.drain_available()) == 41
+
+    simulate(seed, scenario)
+
+
 @pytest.mark.parametrize("fault", ["refused", "large packets"])
 def test_both_consumers_of_a_one_way_link_fail(fault):
     inject, remedy = FAULTS[fault]

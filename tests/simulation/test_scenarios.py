@@ -16,7 +16,6 @@ from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.fetcher import Fetcher
-from laminar.wire.dial_budget import DialBudget
 from tests.simulation import abandoned, budgets, disagreements, fetches, outages, restarts, roles
 from tests.simulation.ledger import Violation
 from tests.simulation.test_planted_bugs import plant
@@ -151,11 +150,6 @@ BUGS = {
         (ShuffleReceiver.__aexit__, "if exc_type is None:", "if False:"),
         {"reporting"},
     ),
-    "the last backoff ends the dialling": (
-        outages.run_seed,
-        (DialBudget.allow_last_attempt, "if self._extended or", "if True or"),
-        {"reporting"},
-    ),
     "the reserve serves inputs behind a barrier": (
         budgets.run_seed,
         (
@@ -217,9 +211,7 @@ def test_a_bug_can_still_be_planted(monkeypatch, name):
 @pytest.mark.parametrize(("run", "patch", "invariants"), BUGS.values(), ids=BUGS)
 def test_a_planted_bug_is_found(monkeypatch, run, patch, invariants):
     plant(monkeypatch, *patch)
-    seeds = range(
-        {roles.run_seed: 200, disagreements.run_seed: 1000, outages.run_seed: 300}.get(run, 40)
-    )
+    seeds = range({roles.run_seed: 200, disagreements.run_seed: 1000}.get(run, 40))
     with pytest.raises(Violation) as caught:
         list(map(run, seeds))
     assert caught.value.invariant in invariants
