@@ -96,11 +96,11 @@ print(time.monotonic())
 def test_an_exit_hook_of_the_program_can_use_the_node_even_if_it_was_registered_first(tmp_path):
     program = """
 import atexit
-atexit.register(lambda: print(node.list_outputs(), node.__exit__(None, None, None)))
+atexit.register(lambda: print(list(node.members()), node.__exit__(None, None, None)))
 import laminar
 node = laminar.connect(laminar.NodeConfig("a")).__enter__()
 """
-    assert output_of(program, tmp_path) == ["[] None"]
+    assert output_of(program, tmp_path) == ["['a'] None"]
 
 
 def test_an_open_context_in_a_child_of_multiprocessing_deletes_its_files(tmp_path):
