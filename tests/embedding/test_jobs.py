@@ -17,6 +17,7 @@ import laminar
 from laminar import JobCancelledError, flow
 from laminar.batch.output import publisher
 from laminar.query import planning
+from laminar.query.engine import Engine
 from laminar.support import threads
 from tests.embedding.signals import INTERRUPTS, interrupt, interrupted_by
 
@@ -112,8 +113,26 @@ def test_cancel_leaves_the_call_that_waits_for_its_turn(context, tmp_path):
     assert_unchanged(context)
 
 
-@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(300), marks=pytest.mark.nightly)])
-def test_an_interrupt_at_any_moment_of_a_query_reaches_the_caller(context, seeds):
+@pytest.mark.parametrize("make_error", INTERRUPTS)
+def test_the_planner_does_not_take_an_interrupt_for_its_own_failure(
+    context, make_error, monkeypatch, caplog
+):
+    """It would fall back to running the query in one task."""
+
+    def interrupt_once(engine, plan):
+        patch.undo()
+        interrupt()
+        return engine.schema_of(plan)
+
+    with monkeypatch.context() as patch, interrupted_by(make_error()):
+        patch.setattr(Engine, "schema_of", interrupt_once)
+        context.sql("create table never as select k % 7 as r, count(*) as n from t group by 1")
+    assert_unchanged(context)
+    assert not caplog.records
+
+
+@pytest.mark.nightly
+def test_an_interrupt_at_any_moment_of_a_query_reaches_the_caller(context):
     def query():
         rows = context.sql("select k % 7 as r, count(*) as n from t group by 1 order by 1")
         assert rows.read_all()["n"].to_pylist() == [15, 15, 14, 14, 14, 14, 14]
@@ -121,7 +140,7 @@ def test_an_interrupt_at_any_moment_of_a_query_reaches_the_caller(context, seeds
     began = time.monotonic()
     query()
     duration_s = time.monotonic() - began
-    for seed in seeds:
+    for seed in range(300):
         timer = threading.Timer(random.Random(seed).uniform(0.01, duration_s + 0.01), interrupt)
         with interrupted_by(INTERRUPTS[seed % len(INTERRUPTS)]()):
             timer.start()
