@@ -243,12 +243,18 @@ class World:
             require(found.to_pylist() == expected, "order", f"{name}: a merge has other rows")
 
     async def read(self, name: str, usable=lambda _: True) -> None:
-        rng, began_s = self.rng, anyio.current_time()
+        rng = self.rng
         tasks = rng.sample(self.model, rng.randint(1, len(self.model)))
         chosen = {it: rows for rows, handles in tasks if usable(it := rng.choice(handles))}
         wanted = rng.sample(range(PARTITIONS), rng.randint(1, PARTITIONS))
-        if not chosen:
-            return
+        if chosen and len(wanted) == PARTITIONS:  # one at a time, so that the node reads ahead
+            for partition in range(PARTITIONS):
+                await self.check_read(name, chosen, [partition])
+        elif chosen:
+            await self.check_read(name, chosen, wanted)
+
+    async def check_read(self, name: str, chosen, wanted) -> None:
+        rng, began_s = self.rng, anyio.current_time()
         expected = [
             row
             for rows in chosen.values()
@@ -257,6 +263,7 @@ class World:
             if row["partition"] == at
         ]
         reader, found = self.services[name].read(ReadOptions.of(list(chosen), wanted)), []
+        self.network.fired.update(["read_ahead"] * bool(reader._read.ready_rows))
         try:
             with anyio.move_on_after(rng.random() / 5 if rng.random() < 0.2 else inf) as scope:
                 await self.drain(reader, found)
