@@ -1,7 +1,7 @@
 """Prepares a worker to run the user's functions as the driver would.
 
-Every worker gets the driver's ``sys.path`` and log levels. A remote worker also gets the user's
-modules that are not installed.
+Every worker gets the driver's ``sys.path`` and log levels. It also gets the user's modules that it
+could not import by itself.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ class UserCode:
 
     path: tuple[str, ...]
     modules: str
-    """The user's modules, for workers on other machines."""
+    """The user's modules, as :func:`~laminar.hosting.user_modules.pack_modules` returns them."""
     log_levels: Mapping[str, int]
 
     @classmethod
     def of_this_process(cls, *, is_remote: bool) -> UserCode:
-        """Capture the driver's current environment. Only remote workers need its modules."""
+        """Capture the driver's current environment."""
         path = tuple(map(str, sys.path))
-        modules = pack_modules() if is_remote else ""
+        modules = pack_modules(is_remote=is_remote)
         return cls(path, modules, log_levels())
 
     def install(self) -> None:
