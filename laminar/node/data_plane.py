@@ -27,7 +27,6 @@ from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.reader import ShuffleReader
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
-from laminar.support.forks import refuse_after_fork
 
 _T = TypeVar("_T")
 
@@ -60,7 +59,7 @@ class DataPlane:
         epoch: int = 0,
     ) -> Exchange:
         """Open an :class:`~laminar.Exchange` over ``partitioner.nodes``, in ``epoch``."""
-        exchange = Exchange(
+        return Exchange(
             name,
             sender=self.sender,
             receiver=self.receiver,
@@ -68,7 +67,6 @@ class DataPlane:
             inputs=inputs,
             epoch=epoch,
         )
-        return refuse_after_fork(exchange, "exchange")
 
     def shuffle(
         self,

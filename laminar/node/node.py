@@ -185,7 +185,6 @@ class Node(DataPlane):
     def _refuse_after_fork(self) -> None:
         """Include the parts to which a program may have kept a reference."""
         refuse_after_fork(self, "node", "local_addr", "admin_addr")  # a child may join this node
-        refuse_after_fork(self.receiver, "receiver", "local_addr")
         own_kv = self.kv if self._given_kv is None else None
         for part in (self._bus, self._agent, self._control_plane, own_kv):
             if part is not None:

@@ -41,6 +41,7 @@ from laminar.shuffle.inbound.session_table import Peers
 from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
 from laminar.shuffle.statistics import PeerStatistics, ReceiverStatistics
 from laminar.support.deprecation import deprecated
+from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.time_slice import sleep_awake
 from laminar.wire import control
 from laminar.wire.acceptor import Accepted, Acceptor
@@ -161,7 +162,7 @@ class ShuffleReceiver:
             self._tasks.cancel_scope.cancel()
             await leave(self._stack, error)
             raise
-        return self
+        return refuse_after_fork(self, "receiver", "local_addr")
 
     async def __aexit__(
         self,
@@ -169,6 +170,8 @@ class ShuffleReceiver:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        if is_inherited(self):
+            return
         try:
             try:
                 if exc_type is None:

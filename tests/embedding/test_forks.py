@@ -1,11 +1,15 @@
 """A forked child cannot use, keep open or clean up anything of its parent."""
 
+import fcntl
 import os
 import socket
 import threading
+from contextlib import closing
 
 import pytest
 
+from laminar.io.commit.file_operations import file_lock, folder_lock
+from laminar.storage.local.disk import FolderDisk
 from laminar.support import forks
 from tests.embedding.programs import FORKING, output_of, run_program
 from tests.embedding.resources import descriptors
@@ -140,6 +144,59 @@ with laminar.connect(config_of("a", listen=node.local_addr)) as successor:
     print(successor.local_addr == node.local_addr)
 """
 
+CONTEXT = """
+os.mkdir("staging")
+with laminar.Context({"t": ROWS}, workers=1) as context:
+    context.sql("create table kept as select * from t", staging="staging")
+    result = context.sql("select * from t order by k")
+    if fork():
+        assert_refused(
+            sql=lambda: context.sql("select 1"),
+            function=lambda: context.map_partitions(lambda t: t, ["t"], by="k"),
+            register=lambda: context.register("u", ROWS),
+            schema=lambda: context.schema("select 1"),
+            cancel=context.cancel,
+            result=result.read_all,
+        )
+        del result
+        context.close()
+        gc.collect()
+        sys.exit()
+    print(result.read_all()["k"] == ROWS["k"])
+    print(context.sql("select count(*) as n from t join kept using (k)").read_all()["n"][0])
+print(os.listdir("tmp"), os.listdir("staging"))
+"""
+
+ENDPOINTS = """
+import anyio, asyncio, multiprocessing
+
+async def child(receiver, inbox, exchange):
+    for call in (receiver, inbox, exchange):
+        try:
+            await anext(aiter(call))
+        except laminar.ClosedError as error:
+            print(str(error).partition(" belongs to the parent")[0], flush=True)
+    for block in (exchange, sender, receiver):
+        await block.__aexit__(None, None, None)
+
+async def main():
+    global sender
+    async with laminar.ShuffleReceiver.bind("a") as receiver, laminar.ShuffleSender("a") as sender:
+        ends = {"sender": sender, "receiver": receiver}
+        async with laminar.Exchange("x", partitioner=laminar.SinglePartitioner("a"), **ends) as x:
+            await x.send(ROWS)
+            inbox = receiver.channel("y")
+            process = multiprocessing.get_context("fork").Process(
+                target=asyncio.run, args=[calls := child(receiver, inbox, x)]
+            )
+            process.start()
+            calls.close()
+            process.join()
+            print(process.exitcode, (await anext(x))[1].batch.num_rows)
+
+anyio.run(main)
+"""
+
 TEXT_KEYS = """
 import polars as pl
 
@@ -182,6 +239,36 @@ def test_a_child_is_refused_by_a_blocking_node_and_disturbs_nothing(tmp_path):
 
 def test_a_child_is_refused_by_an_async_node(tmp_path):
     assert output_of(FORKING + ASYNC, tmp_path) == ["a True", "0 True"]
+
+
+def test_a_child_is_refused_by_endpoints_without_a_node(tmp_path):
+    refused = ["this receiver", "this inbox", "this exchange"]
+    assert output_of(FORKING + ENDPOINTS, tmp_path) == [*refused, "0 1000"]
+
+
+def test_a_child_is_refused_by_a_context_and_deletes_none_of_its_files(tmp_path):
+    assert output_of(FORKING + CONTEXT, tmp_path) == ["True", "1000", "[] []"]
+
+
+@pytest.mark.parametrize(
+    "hold",
+    [file_lock, folder_lock, lambda path: closing(FolderDisk(path))],
+    ids=["file", "folder", "log"],
+)
+def test_a_child_holds_no_lock_of_its_parent(hold, tmp_path):
+    path = tmp_path / "lock" if hold is file_lock else tmp_path
+    parents_end, childs_end = socket.socketpair()
+    with parents_end, childs_end:
+        with hold(path):
+            contender = os.open(path, os.O_RDONLY)
+            if not (pid := os.fork()):
+                parents_end.close()
+                childs_end.send(b"started")
+                os._exit(len(childs_end.recv(1)))
+            parents_end.recv(16)
+        fcntl.flock(contender, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.close(contender)
+    assert os.waitpid(pid, 0)[1] == 0
 
 
 def test_a_child_does_not_hide_the_death_of_its_parent(tmp_path):

@@ -6,6 +6,7 @@ import sqlite3
 import threading
 import time
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 import psutil
@@ -148,6 +149,31 @@ def test_an_interrupt_at_any_moment_of_a_query_reaches_the_caller(context):
                 query()
         timer.join()
     assert_unchanged(context)
+
+
+def endless_reader(at_third_batch):
+    def batches():
+        for number in count():
+            if number == 3:
+                at_third_batch()
+            yield from ROWS.to_batches()
+
+    return pa.RecordBatchReader.from_batches(ROWS.schema, batches())
+
+
+def test_cancel_ends_the_staging_of_an_endless_input(context):
+    with pytest.raises(JobCancelledError):
+        context.register("endless", endless_reader(context.cancel))
+    assert_unchanged(context)
+
+
+@pytest.mark.parametrize("make_error", INTERRUPTS)
+def test_an_interrupt_in_the_reader_of_an_input_reaches_the_caller(context, make_error, tmp_path):
+    with interrupted_by(make_error()):
+        context.sql("select * from endless", {"endless": endless_reader(interrupt)})
+    with interrupted_by(make_error()):
+        laminar.run_shuffle(endless_reader(interrupt), by="k", out=tmp_path / "out")
+    assert os.listdir(tmp_path) == []
 
 
 def map_partitions(source, out):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -13,6 +14,7 @@ import pyarrow as pa
 from laminar.io.naming import natural_key
 from laminar.io.read.used_readers import tracked_reader
 from laminar.io.target import File
+from laminar.support.forks import inherited_error
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,12 @@ def read_result(folder: Path, cleanup: ExitStack) -> pa.RecordBatchReader:
     if not paths:
         return no_result()
 
+    pid = os.getpid()
+
+    def check_process() -> None:
+        if os.getpid() != pid:  # the parent may delete the files at any time
+            raise inherited_error("result")
+
     def schema_then_batches() -> Iterator[Any]:
         with cleanup.pop_all():
             for path in paths:
@@ -50,7 +58,10 @@ def read_result(folder: Path, cleanup: ExitStack) -> pa.RecordBatchReader:
                     file_schema = next(contents)
                     if path == paths[0]:
                         yield file_schema
-                    yield from contents
+                        check_process()
+                    for batch in contents:
+                        yield batch
+                        check_process()
 
     # Taking the schema starts the generator, so it cleans up even if no batch is ever read.
     batches = schema_then_batches()

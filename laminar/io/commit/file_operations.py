@@ -10,9 +10,11 @@ import errno
 import fcntl
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
+
+from laminar.support.forks import Descriptor, open_private
 
 _NO_LOCKS: Final = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.EBADF)
 """Some network file systems lock only what is open for writing, which a folder cannot be."""
@@ -41,8 +43,8 @@ def link(source: Path, target: Path) -> None:
 def file_lock(path: Path) -> Iterator[None]:
     """Exclude other processes and threads, if the file system has locks. Leaves no file."""
     while True:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o666)
-        try:
+        with closing(open_private(lambda: Descriptor(path, os.O_RDWR | os.O_CREAT))) as file:
+            descriptor = file.fileno()
             _lock(descriptor)
             if _is_at(path, os.fstat(descriptor)):  # else the previous holder has deleted it
                 try:
@@ -51,19 +53,14 @@ def file_lock(path: Path) -> Iterator[None]:
                     with suppress(FileNotFoundError):
                         os.unlink(path)
                 return
-        finally:
-            os.close(descriptor)
 
 
 @contextmanager
 def folder_lock(path: Path) -> Iterator[None]:
     """Lock a folder, if the file system has locks; see :func:`is_locked`."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        _lock(descriptor)
+    with closing(open_private(lambda: Descriptor(path, os.O_RDONLY))) as folder:
+        _lock(folder.fileno())
         yield
-    finally:
-        os.close(descriptor)
 
 
 def is_locked(path: Path) -> bool | None:

@@ -50,7 +50,9 @@ def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
         )
     if usage.rows:
         _log.warning("an input is a result without the %s rows already read", f"{usage.rows:,}")
-    stream = pa.RecordBatchReader.from_stream(reader)
+    # The C interface would turn an interrupt in the caller's generator into ArrowInvalid.
+    is_plain = type(reader) is pa.RecordBatchReader
+    stream = reader if is_plain else pa.RecordBatchReader.from_stream(reader)
 
     def batches() -> Iterator[pa.RecordBatch]:
         usage.has_rest = False

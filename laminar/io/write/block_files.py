@@ -21,6 +21,7 @@ from laminar.io.schema import conform, physical_schema
 from laminar.io.write.stream_files import small_batches
 from laminar.io.write.uploads import open_sink, upload
 from laminar.storage.cloud.retries import mark_reached
+from laminar.support.forks import unless_forked
 
 log = logging.getLogger(__name__)
 
@@ -45,14 +46,19 @@ def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
     folder = below(parent, f".laminar-{purpose}-{secrets.token_hex(8)}")
     with _writing(folder):
         on_filesystem(folder, FileSystem.create_dir)
-    try:
-        yield folder
-    finally:
+
+    @unless_forked
+    def delete() -> None:
         try:
             with suppress(FileNotFoundError):  # an attempt has succeeded without a response
                 on_filesystem(folder, FileSystem.delete_dir)
         except OSError as error:  # must not replace the job's result
             log.warning("cannot delete %s: %s", display_name(location(folder)), reason(error))
+
+    try:
+        yield folder
+    finally:
+        delete()
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from laminar.io.read.sources import reason
 from laminar.io.read.used_readers import tracked_input
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.temporary_folder import temporary_folder, temporary_place
+from laminar.support.threads import check_cancelled
 
 BATCH_BYTES: Final = 4 << 20
 FILE_BYTES_MIN: Final = 16 << 20
@@ -57,7 +58,9 @@ def stream_files(reader: pa.RecordBatchReader) -> Iterator[Path]:
 
 def _read(reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
     try:
-        yield from reader
+        for batch in reader:
+            check_cancelled()
+            yield batch
     except OSError as error:  # of the stream's source, not of the temporary folder
         raise InputError(f"cannot read the input stream: {reason(error)}") from error
 

@@ -9,9 +9,12 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
+
+from laminar.support.exits import at_exit, cancel_at_exit
+from laminar.support.forks import open_private, unless_forked
 
 _log = logging.getLogger(__name__)
 
@@ -33,10 +36,16 @@ def temporary_folder(place: str | None = None) -> Iterator[Path]:
     """An empty folder in ``place``, by default :func:`temporary_place`, deleted on exit."""
     place = place or temporary_place()
     delete_abandoned(place)
-    with ExitStack() as stack:
-        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=PREFIX, dir=place)))
+    root = Path(tempfile.mkdtemp(prefix=PREFIX, dir=place))
+    stack = ExitStack()
+    delete = unless_forked(stack.close)
+    try:
+        stack.callback(_delete, root)
+        at_exit(delete)
         # The file gets its name only once it is locked, so a sweep never finds it free.
-        owned = stack.enter_context((root / "new").open("wb"))
+        owned = stack.enter_context(open_private(lambda: (root / "new").open("wb")))
+        # It loses its name before it is unlocked, or a sweep would race us.
+        stack.callback((root / LOCK).unlink, missing_ok=True)
         try:
             fcntl.flock(owned, fcntl.LOCK_EX)
         except OSError as error:  # a file system without locks
@@ -44,10 +53,15 @@ def temporary_folder(place: str | None = None) -> Iterator[Path]:
         else:
             (root / "new").rename(root / LOCK)
         (root / "files").mkdir()
-        try:
-            yield root / "files"
-        finally:
-            (root / LOCK).unlink(missing_ok=True)  # before it is unlocked, or a sweep would race us
+        yield root / "files"
+    finally:
+        cancel_at_exit(delete)
+        delete()
+
+
+def _delete(root: Path) -> None:
+    with suppress(FileNotFoundError):  # a cleaner of old temporary files was first
+        shutil.rmtree(root)
 
 
 def delete_abandoned(place: str | None = None) -> None:

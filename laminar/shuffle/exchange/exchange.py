@@ -41,6 +41,7 @@ from laminar.shuffle.outbound.unsent_parts import UnsentParts
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
+from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.channel_name import channel_of
 from laminar.wire.messages import (
     Barrier,
@@ -116,6 +117,7 @@ class Exchange:
             announces=receiver.config.schema_change == "announce",
         )
         self._monitor = InputMonitor(sender, receiver, self._inbox, self._output)
+        refuse_after_fork(self, "exchange")
         if epoch:
             sender._supersede(name, epoch)
         try:
@@ -138,6 +140,8 @@ class Exchange:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        if is_inherited(self):
+            return
         try:
             if exc_type is None:
                 self._check_strangers()
@@ -159,6 +163,8 @@ class Exchange:
         unfinished peers get :class:`~laminar.errors.ChannelClosedError`. Pending local calls raise
         :class:`~laminar.errors.ClosedError`.
         """
+        if is_inherited(self):
+            return
         try:
             self._check_strangers()
         finally:

@@ -30,6 +30,7 @@ from laminar.shuffle.inbound.items import (
     take_other,
 )
 from laminar.shuffle.offload import THREAD_BYTES_MIN, offload
+from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.time_slice import TimeSlice
 from laminar.wire.frames import Flag, Frame
 from laminar.wire.messages import ChannelMessage, Close, SchemaChanged
@@ -77,6 +78,8 @@ class Inbox:
         minimum incarnation expected."""
         self.fingerprints: dict[NodeId, Mapping[str, str]] = {}
         """Fingerprints of expected peers that the consumer has not checked yet."""
+        if not closed:
+            refuse_after_fork(self, "inbox")
 
     # -- the receiver's side -------------------------------------------------------------
 
@@ -155,6 +158,8 @@ class Inbox:
         An empty ``why`` opens it instead.
         """
         self._closed = why
+        if not why:
+            refuse_after_fork(self, "inbox")
         self.wake()
 
     def split_off(self, name: str, other: Inbox) -> None:
@@ -272,6 +277,8 @@ class Inbox:
         try:
             return await self.recv()
         except ClosedError:
+            if is_inherited(self):
+                raise
             raise StopAsyncIteration from None
 
     # -- recv() in steps, for a consumer that inspects items first -----------------------

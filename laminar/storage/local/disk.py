@@ -18,6 +18,7 @@ from typing import Final, Protocol
 
 from laminar.errors import ConfigError, NotDurableError, StoreError
 from laminar.support.durable import replace_file
+from laminar.support.forks import Descriptor, open_private
 
 _FS_IOC_GETVERSION: Final = 0x80087601
 """Linux: gets an inode's generation, which distinguishes files that reuse an inode number."""
@@ -58,11 +59,11 @@ class FolderDisk:
         self._files: dict[str, int] = {}
         with _failing_as("use", self._path):
             self._path.mkdir(parents=True, exist_ok=True)
-            self._lock = os.open(self._path, os.O_RDONLY)
+            self._lock = open_private(lambda: Descriptor(self._path, os.O_RDONLY))
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
-            os.close(self._lock)
+            self._lock.close()
             raise ConfigError(
                 f"another process uses {self._path}: stop it, or give each node its own folder"
             ) from error
@@ -74,7 +75,7 @@ class FolderDisk:
         """Close the files and release the folder's lock."""
         for name in list(self._files):
             self._forget(name)
-        os.close(self._lock)
+        self._lock.close()
 
     def read(self, name: str) -> bytes | None:
         """See :meth:`Disk.read`."""
