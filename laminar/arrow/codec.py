@@ -23,6 +23,7 @@ from laminar.arrow.pandas_index import with_named_index
 from laminar.config import Compression
 from laminar.errors import BatchTooLargeError, ProtocolError
 from laminar.partition.gather import gather_rows, no_rows
+from laminar.support.interrupts import raise_if_interrupt
 
 SMALL_BUFFER_BYTES = 512
 """Buffers up to this mean size are joined: the copy is cheaper than a long vectored write."""
@@ -267,6 +268,7 @@ class BatchDecoder:
                 size = source.tell()
             batch.validate(full=self._validate_full)
         except (pa.ArrowException, StopIteration, EOFError, OSError, ValueError) as error:
+            raise_if_interrupt(error)
             raise ProtocolError("arrow", f"the batch cannot be read: {error}") from error
         if size != len(body):
             raise ProtocolError("arrow", "trailing bytes after the batch")

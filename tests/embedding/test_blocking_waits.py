@@ -216,6 +216,14 @@ def test_an_interrupted_read_from_disk_is_no_lost_output(monkeypatch):
         assert node.read_shuffle(output).read_all() == ROWS
 
 
+def test_an_interrupted_decoding_is_no_invalid_data(monkeypatch):
+    with laminar.connect(NodeConfig("a")) as node:
+        output = node.write_shuffle("s", ROWS)
+        with interrupted_by(TimeoutError()), node.read_shuffle(output) as rows:
+            monkeypatch.setattr(pa.ipc, "read_record_batch", lambda *_: interrupt())
+            rows.read_all()
+
+
 @pytest.mark.parametrize("use_uvloop", [False, True])
 def test_an_interrupt_at_any_line_of_a_call_reaches_the_caller(use_uvloop):
     """A trace function gets the frame that it interrupts, as a signal handler does."""

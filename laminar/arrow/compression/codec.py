@@ -18,6 +18,7 @@ import pyarrow as pa
 from laminar.arrow.compression.layout import OPAQUE, Chunks, batch_buffers
 from laminar.arrow.compression.narrowing import SIGNED, Bytes, Narrowing, narrow, widen
 from laminar.errors import ProtocolError
+from laminar.support.interrupts import raise_if_interrupt
 
 HEADER: Final = struct.Struct("<I")
 """The size after decompression."""
@@ -177,6 +178,7 @@ def _restore_segment(source: _Reader, out: Bytes, zstd: pa.Codec) -> int:
         try:
             stored = memoryview(zstd.decompress(stored, sum(sizes)))  # or fails, if it is shorter
         except (OSError, pa.ArrowException) as error:
+            raise_if_interrupt(error)
             raise _invalid(str(error)) from error
     elif stored_size != sum(sizes):
         raise _invalid(f"a segment stores {stored_size:,} bytes instead of {sum(sizes):,}")
