@@ -17,6 +17,7 @@ import pytest
 import laminar
 from laminar import JobCancelledError, flow
 from laminar.batch.output import publisher
+from laminar.io.write import temporary_folder
 from laminar.query import planning
 from laminar.query.engine import Engine
 from laminar.support import threads
@@ -149,6 +150,22 @@ def test_an_interrupt_at_any_moment_of_a_query_reaches_the_caller(context):
                 query()
         timer.join()
     assert_unchanged(context)
+
+
+@pytest.mark.parametrize("make_error", INTERRUPTS[:2])
+def test_an_interrupted_reader_still_deletes_its_result(context, make_error, tmp_path, monkeypatch):
+    def close_and_interrupt(descriptor):
+        patch.undo()
+        os.close(descriptor)
+        interrupt()
+
+    monkeypatch.setattr(temporary_folder, "temporary_place", lambda: str(tmp_path))
+    result = context.sql("select * from t")
+    assert len(os.listdir(tmp_path)) == 1
+    with monkeypatch.context() as patch, interrupted_by(make_error()):
+        patch.setattr(os, "close", close_and_interrupt)
+        result.read_all()
+    assert os.listdir(tmp_path) == []
 
 
 def endless_reader(at_third_batch):

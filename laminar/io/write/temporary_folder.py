@@ -15,6 +15,7 @@ from typing import Final
 
 from laminar.support.exits import at_exit, cancel_at_exit
 from laminar.support.forks import open_private, unless_forked
+from laminar.support.interrupts import passes_interrupts
 
 _log = logging.getLogger(__name__)
 
@@ -59,9 +60,13 @@ def temporary_folder(place: str | None = None) -> Iterator[Path]:
         delete()
 
 
+@passes_interrupts
 def _delete(root: Path) -> None:
-    with suppress(FileNotFoundError):  # a cleaner of old temporary files was first
-        shutil.rmtree(root)
+    try:
+        with suppress(FileNotFoundError):  # a cleaner of old temporary files was first
+            shutil.rmtree(root)
+    finally:
+        shutil.rmtree(root, ignore_errors=True)  # the rest, if a signal handler has raised
 
 
 def delete_abandoned(place: str | None = None) -> None:
