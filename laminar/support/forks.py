@@ -3,7 +3,7 @@
 A fork copies a node without the threads that run it, and shares its sockets and files.
 
 Invariant: a child never acts on its parent's peers, workers or files, and never keeps one of its
-ports, connections, pipes, locks or spill files open.
+ports, connections, pipes or locks open. It may read rows that are complete and need no thread.
 
 All the work happens in the child, at the fork, so the parent's calls pay nothing.
 """
@@ -15,7 +15,7 @@ import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from functools import cache
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from laminar.errors import ClosedError, LaminarError
@@ -50,12 +50,20 @@ class Descriptor:
             os.close(number)
 
 
+class _Refusal(NamedTuple):
+    """The arguments of :func:`refuse_after_fork`."""
+
+    noun: str
+    properties: tuple[str, ...]
+    unless: Callable[[Any], bool] | None
+
+
 _T = TypeVar("_T")
 _File = TypeVar("_File", bound=HasDescriptor)
 
 _lock = threading.RLock()
 _private_files: WeakSet[HasDescriptor] = WeakSet()
-_own_objects: WeakKeyDictionary[Any, tuple[str, tuple[str, ...]]] = WeakKeyDictionary()
+_own_objects: WeakKeyDictionary[Any, _Refusal] = WeakKeyDictionary()
 _inherited_objects: dict[int, object] = {}
 """By ``id``. They stay alive, because their finalizers would clean up for the parent."""
 
@@ -78,15 +86,32 @@ def open_private(open_file: Callable[[], _File]) -> _File:
     return file
 
 
-def refuse_after_fork(instance: _T, noun: str, *properties: str) -> _T:
+def share_with_children(file: HasDescriptor) -> None:
+    """Undo :func:`keep_private`."""
+    with _lock:
+        _private_files.discard(file)
+
+
+def refuse_after_fork(
+    instance: _T, noun: str, *properties: str, unless: Callable[[_T], bool] | None = None
+) -> _T:
     """Make a forked child's copy of ``instance`` raise ``ClosedError``, which calls it ``noun``.
 
     Its public attributes and the named ``properties`` stay readable. Methods that close it or leave
-    its block must return at once if it :func:`is_inherited`.
+    its block must return at once if it :func:`is_inherited`. The child calls ``unless`` with its
+    copy, and leaves that usable if the result is true.
     """
     with _lock:
-        _own_objects[instance] = noun, properties
+        _own_objects[instance] = _Refusal(noun, properties, unless)
     return instance
+
+
+def is_free(lock: Any) -> bool:
+    """Whether no other thread holds ``lock``. In a child, such a thread never releases it."""
+    if not lock.acquire(blocking=False):
+        return False
+    lock.release()
+    return True
 
 
 def is_inherited(instance: object) -> bool:
@@ -131,12 +156,15 @@ def _refusing_class(kind: type, noun: str) -> type:
 def _disown_objects() -> None:
     inherited = list(_own_objects.items())
     _own_objects.clear()
-    for instance, (_, properties) in inherited:  # first, because a property reads other objects
-        for name in properties:
+    refused = []
+    for instance, refusal in inherited:  # first, because a property reads other objects
+        _inherited_objects[id(instance)] = instance
+        if refusal.unless is None or not refusal.unless(instance):
+            refused.append((instance, refusal.noun))
+        for name in refusal.properties:
             with suppress(LaminarError):  # it is not open, so the property has no value
                 vars(instance)[name] = getattr(instance, name)
-    for instance, (noun, _) in inherited:
-        _inherited_objects[id(instance)] = instance
+    for instance, noun in refused:
         instance.__class__ = _refusing_class(instance.__class__, noun)
 
 

@@ -25,7 +25,8 @@ with (
     laminar.connect(config_of("a")) as a,
     laminar.connect(config_of("b", a.local_addr)) as b,
     a.exchange("x", laminar.SinglePartitioner("a"), inputs=["a"]) as exchange,
-    a.shuffle("s", by="k", nodes=["a"], partitions=1, **SPILL) as shuffle,
+    a.shuffle("s", by="k", nodes=["a"], partitions=1, memory_limit=0, spill_dir=".") as shuffle,
+    a.shuffle("u", by="k", nodes=["a"]) as unfinished,
     a.watch_members() as members,
     a.kv.watch() as changes,
 ):
@@ -62,11 +63,11 @@ with (
                 end=exchange.end,
                 receive=lambda: next(exchange),
                 shuffle=lambda: a.shuffle("t", by="k", nodes=["a"]),
-                insert=lambda: shuffle.insert(ROWS),
+                insert=lambda: unfinished.insert(ROWS),
                 finish=shuffle.finish,
-                partitions=lambda: list(shuffle),
-                partition=partition.read_all,
+                unfinished=lambda: list(unfinished),
             )
+            assert partition.read_all() == shuffle.reader(0).read_all() == ROWS
             assert not [name for name in descriptors() if os.path.abspath("tmp") in name]
             import psutil
             assert psutil.Process().net_connections("inet") == []
@@ -156,8 +157,8 @@ with laminar.Context({"t": ROWS}, workers=1) as context:
             register=lambda: context.register("u", ROWS),
             schema=lambda: context.schema("select 1"),
             cancel=context.cancel,
-            result=result.read_all,
         )
+        assert result.read_all()["k"] == ROWS["k"]
         del result
         context.close()
         gc.collect()
@@ -299,6 +300,70 @@ if fork():
 def test_a_query_is_refused_in_a_child_if_the_program_has_used_datafusion_itself(tmp_path):
     steps = "datafusion.SessionContext().sql('select 1').collect()\nif fork():\n    print(query())"
     assert output_of(FORKING + QUERIES + steps, tmp_path) == ["refused"]
+
+
+RESULTS = """
+def numbers(t):
+    for batch in t:
+        yield from pa.Table.from_batches([batch]).to_batches(10)
+
+def ids(batches):
+    return sorted(k for batch in batches for k in batch["k"].to_pylist())
+
+rows = ROWS.append_column("tag", pa.array("ab" * 500).dictionary_encode())
+result = laminar.map_partitions(numbers, {"t": rows}, by="k", partitions=3, workers=1)
+first = result.read_next_batch()
+for _ in range(2):
+    if fork():
+        print(ids([first, *result]) == list(range(1000)), flush=True)
+        sys.exit()
+parent_is_done, in_parent = os.pipe()
+if not os.fork():
+    os.read(parent_is_done, 1)
+    try:
+        result.read_all()
+    except laminar.ClosedError as error:
+        print("deleted its rows" in str(error))
+    sys.exit()
+print(ids([first, *result]) == list(range(1000)), flush=True)
+os.write(in_parent, b"x")
+os.wait()
+"""
+
+
+def test_children_read_a_result_until_their_parent_has_deleted_it(tmp_path):
+    assert output_of(FORKING + RESULTS, tmp_path) == ["True"] * 4
+
+
+BUFFERS = """
+import threading
+
+pool = laminar.BufferPool(0, "tmp")
+buffer, (batch,) = pool.buffer(ROWS.schema), ROWS.to_batches()
+buffer.add(batch, [(0, 0, 1000)])
+if fork():
+    print(buffer.reader(0).read_all() == ROWS, flush=True)
+    assert_refused(spill=lambda: buffer.add(batch, [(1, 0, 1000)]))
+    pool.close()
+    sys.exit()
+
+is_held, may_release = threading.Event(), threading.Event()
+def hold():
+    with buffer._lock:
+        is_held.set()
+        may_release.wait()
+threading.Thread(target=hold).start()
+is_held.wait()
+if fork():
+    assert_refused(read=lambda: buffer.reader(0))
+    sys.exit()
+may_release.set()
+print(buffer.reader(0).read_all() == ROWS)
+"""
+
+
+def test_a_child_reads_a_buffer_unless_another_thread_was_changing_it(tmp_path):
+    assert output_of(FORKING + BUFFERS, tmp_path) == ["True", "True"]
 
 
 def test_a_fork_waits_until_a_new_socket_is_private():

@@ -49,6 +49,7 @@ from laminar.arrow.ipc_limits import check_carried
 from laminar.arrow.readers import reader_of
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
+from laminar.support.forks import is_free, refuse_after_fork
 
 Folder: TypeAlias = str | os.PathLike[str]
 SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
@@ -184,6 +185,8 @@ class PartitionBuffer:
         self._counters: list[Counter[int]] | None = None
         self._error: ClosedError | SpillError | None = None
         self._add_memory(0)
+        if not self._is_retained:  # an output is read through its node, which a child cannot use
+            refuse_after_fork(self, "partition buffer", unless=lambda buffer: is_free(buffer._lock))
 
     def _add_memory(self, size_bytes: int) -> None:
         self.memory_bytes += size_bytes
@@ -323,7 +326,7 @@ class PartitionBuffer:
         """Write the oldest resident run, or else the segments."""
         write = self._pool._area.write
         with self._lock:
-            spilled_before = self.spilled_bytes
+            spilled_before, extents_before = self.spilled_bytes, len(self._on_disk.extents)
             if self._spilled_runs < len(self._runs):
                 resident = self._runs[self._spilled_runs]
                 run = write(resident.index, resident, self.schema, self._on_disk)
@@ -336,6 +339,9 @@ class PartitionBuffer:
                 self._drop_segments()
             else:
                 return
+            if not self._is_retained:
+                for extent in self._on_disk.extents[extents_before:]:
+                    extent.file.share()
             self._spilled_runs += 1
             self._pool.spilled_bytes += self.spilled_bytes - spilled_before
 

@@ -16,7 +16,14 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.mapped import MappedFile
 from laminar.errors import SpillError
-from laminar.support.forks import is_inherited, open_private, refuse_after_fork
+from laminar.support.forks import (
+    inherited_error,
+    is_free,
+    is_inherited,
+    open_private,
+    refuse_after_fork,
+    share_with_children,
+)
 from laminar.support.interrupts import raise_if_interrupt
 
 _log = logging.getLogger(__name__)
@@ -34,13 +41,24 @@ class SpillFile:
         self._file = open_private(lambda: TemporaryFile(dir=folder))  # noqa: SIM115 - see close()
         self._lock = Lock()  # a descriptor that is closed during a read may be reused
         self._reads_cached = hasattr(os, "RWF_NOWAIT")
-        refuse_after_fork(self, "spill file")
+        self._is_shared = False
+        refuse_after_fork(self, "spill file", unless=SpillFile._is_readable_in_child)
+
+    def share(self) -> None:
+        """Let forked children read this file. They still cannot change it."""
+        self._is_shared = True
+        share_with_children(self._file)
+
+    def _is_readable_in_child(self) -> bool:
+        return self._is_shared and is_free(self._lock)
 
     def __str__(self) -> str:
         return f"a spill file in {self.folder}"
 
     def begin(self) -> int:
         """Start an extent on a page of its own, and return its start."""
+        if is_inherited(self):
+            raise inherited_error("spill file")
         start = _next_page(next(reversed(self.extents.values()))) if self.extents else 0
         self.extents[start] = start
         return start

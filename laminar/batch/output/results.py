@@ -11,10 +11,10 @@ from typing import Any
 
 import pyarrow as pa
 
+from laminar.errors import ClosedError
 from laminar.io.naming import natural_key
 from laminar.io.read.used_readers import tracked_reader
 from laminar.io.target import File
-from laminar.support.forks import inherited_error
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,22 +46,26 @@ def read_result(folder: Path, cleanup: ExitStack) -> pa.RecordBatchReader:
 
     pid = os.getpid()
 
-    def check_process() -> None:
-        if os.getpid() != pid:  # the parent may delete the files at any time
-            raise inherited_error("result")
+    def open_file(path: str) -> pa.OSFile:
+        try:
+            return pa.OSFile(path, "rb")
+        except FileNotFoundError:
+            if os.getpid() == pid:
+                raise
+            raise ClosedError(
+                "the parent process has read or dropped this result, which deleted its rows: keep "
+                "it until the child is done, or call read_all() before the fork"
+            ) from None
 
     def schema_then_batches() -> Iterator[Any]:
         with cleanup.pop_all():
             for path in paths:
-                with pa.OSFile(path, "rb") as file:
+                with open_file(path) as file:
                     contents = _read_ipc(file, is_stream=path.endswith(".arrows"))
                     file_schema = next(contents)
                     if path == paths[0]:
                         yield file_schema
-                        check_process()
-                    for batch in contents:
-                        yield batch
-                        check_process()
+                    yield from contents
 
     # Taking the schema starts the generator, so it cleans up even if no batch is ever read.
     batches = schema_then_batches()
@@ -77,7 +81,8 @@ def no_result() -> pa.RecordBatchReader:
 def _read_ipc(file: pa.NativeFile, *, is_stream: bool) -> Iterator[Any]:
     """Yield the schema of an Arrow IPC stream or file, and then its batches."""
     if is_stream:
-        with pa.ipc.open_stream(file) as stream:
+        # This reads by position, because a forked child shares the offset of the descriptor.
+        with pa.ipc.open_stream(file.get_stream(0, file.size())) as stream:
             yield stream.schema
             yield from stream
     else:

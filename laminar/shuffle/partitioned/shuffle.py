@@ -127,7 +127,7 @@ class PartitionedShuffle:
         self._received = anyio.Event()
         self._thread = anyio.CapacityLimiter(1)  # the user's threads must not starve the receiver
         self._stack = AsyncExitStack()
-        refuse_after_fork(self, "shuffle")
+        refuse_after_fork(self, "shuffle", unless=lambda shuffle: shuffle._finished)
 
     async def __aenter__(self) -> Self:
         if self._open or self._exchange.closed:
