@@ -137,6 +137,8 @@ def _is_identical(left: Any, right: Any) -> bool:
         return False
     if left.type.id in _TEXT_IDS:  # equal text has equal bytes, which does not hold for floats
         return bool(left.equals(right))
+    if pat.is_floating(left.type) and not left.equals(right):
+        return False  # with a NaN, Arrow would unify them, which corrupts float16 values
     return [buffer or b"" for buffer in left.buffers()] == [
         buffer or b"" for buffer in right.buffers()
     ]

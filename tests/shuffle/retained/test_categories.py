@@ -77,6 +77,19 @@ def test_every_batch_has_the_categories_and_codes_of_the_writer(nodes, monkeypat
         node.drop_shuffle("s")
 
 
+@pytest.mark.parametrize("kind", ["f2", "f4", "f8"])
+def test_float_categories_keep_their_bits(nodes, kind):
+    values = np.array([np.nan, 1.5, -0.0, 0.0], kind)
+    column = pa.DictionaryArray.from_arrays([3, 2, 1, 0], pa.array(values))
+    batches = [pa.record_batch({"k": range(4), "c": column})] * 3
+    found = nodes[1].read_shuffle(nodes[0].write_shuffle("s", batches, by="k")).read_all()
+    assert sorted(found["k"].to_pylist()) == sorted([0, 1, 2, 3] * 3)
+    for batch in found.to_batches():
+        assert batch["c"].dictionary.to_numpy().tobytes() == values.tobytes()
+        assert batch["c"].indices.to_pylist() == [3 - k for k in batch["k"].to_pylist()]
+    nodes[0].drop_shuffle("s")
+
+
 def fetched_bytes(node, outputs, partition):
     before = node.statistics().retained.fetched_bytes
     assert node.read_shuffle(outputs, partition).read_all().num_rows
