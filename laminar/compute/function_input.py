@@ -100,6 +100,10 @@ class FunctionInput:
             self._schema, self._layout.dictionary_columns, self._layout.decimal_columns
         )
         """Repeated text stays dictionary-encoded, and decimals short, until the function reads."""
+        for index, field in enumerate(self.held_schema):
+            if field.name in plan.unshared_categories and pa.types.is_dictionary(field.type):
+                plain = field.with_type(field.type.value_type)
+                self.held_schema = self.held_schema.set(index, plain)
         self._broadcast = Argument(self._name, self._schema, 0, tuple)
 
     def split_reader(self) -> SplitReader:

@@ -22,6 +22,8 @@ class InputPlan:
     """False if the input is broadcast or already partitioned: each call reads what it needs."""
     select: tuple[str, ...] | None = None
     """The columns that a query needs, if they are fewer than the user selected."""
+    unshared_categories: tuple[str, ...] = ()
+    """The categorical columns that are shuffled as plain values."""
 
 
 @dataclass(frozen=True, slots=True)

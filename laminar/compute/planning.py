@@ -27,6 +27,7 @@ from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import PackedFunction, Query
 from laminar.compute.key_types import aligned
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan, with_select
+from laminar.compute.unshared_categories import unshared_categories
 from laminar.errors import UnsupportedKeyError
 from laminar.io.memory_budget import MIB
 from laminar.io.read.plan import Plan, estimated_bytes
@@ -108,8 +109,14 @@ def plan_compute(
         in_place = existing.get(name) == chosen
         shuffled = name in keys and not in_place
         schema = pack_schema(schemas[name])
-        inputs.append(InputPlan(name, plan, schema, shuffled, needed.get(name)))
+        unshared = unshared_categories(specs[name], plan, stored[name]) if shuffled else ()
+        inputs.append(InputPlan(name, plan, schema, shuffled, needed.get(name), unshared))
         notes += [f"input {name!r}: {note}" for note in plan.notes]
+        notes += [
+            f"input {name!r}: column {column!r} has large categories that differ within the input, "
+            "so its codes differ between batches, and unused categories are dropped"
+            for column in unshared
+        ]
         if in_place:
             notes.append(f"input {name!r} is already partitioned by its key and is not shuffled")
         notes += [

@@ -49,6 +49,31 @@ async def test_a_function_sees_the_categories_and_codes_of_its_input(compute, tm
     assert set(result["count"]) == {2000}
 
 
+@pytest.mark.parametrize(("step", "is_shared"), [(0, True), (500, False)])
+@pytest.mark.parametrize("by", ["k", "name"])
+async def test_a_call_gets_large_dictionaries_only_if_the_files_share_them(
+    compute, tmp_path, monkeypatch, step, is_shared, by
+):
+    monkeypatch.setattr("laminar.compute.unshared_categories.DICTIONARIES_BYTES_MAX", 10_000)
+    (tmp_path / "in").mkdir()
+    for file in range(4):
+        numbers = range(file * step, file * step + 500)
+        names = pa.array([f"name {n}" if n % 7 else None for n in numbers]).dictionary_encode()
+        pq.write_table(pa.table({"k": numbers, "name": names}), tmp_path / "in" / f"{file}.parquet")
+
+    def describe(rows):
+        assert rows.schema.field("name").type == pa.dictionary(pa.int32(), pa.string())
+        frame = rows.read_pandas()
+        return frame.assign(name=frame["name"].astype(str), count=len(frame["name"].cat.categories))
+
+    result = await compute(describe, {"rows": tmp_path / "in"}, by=by, partitions=8)
+    rows = found(tmp_path / "out").to_pylist()
+    assert len(rows) == 2000
+    assert all(row["name"] == f"name {row['k']}" for row in rows if row["k"] % 7)
+    assert all(row["count"] == 428 if is_shared else row["count"] < 300 for row in rows)
+    assert any("codes differ" in note for note in result.plan.notes) != is_shared
+
+
 async def test_spilled_inputs_give_the_same_result(compute, tmp_path, monkeypatch):
     monkeypatch.setattr(FunctionProgram, "settings", lambda *_: JobSettings(200_000))
     inputs = write_inputs(tmp_path, 10_000)
