@@ -146,6 +146,12 @@ def test_a_dirty_column_stays_text_in_a_resumed_shuffle(amounts, tmp_path):
     assert "files that are read" not in str(plan.notes)
 
 
+def test_a_new_column_of_the_selected_files_may_have_only_nulls(tmp_path):
+    write(tmp_path, 1, "csv", {"id": 1})
+    write(tmp_path, 2, "csv", {"id": 2, "fee": ""})
+    assert read_as_job(tmp_path, where="month = 2")[1] == [{"id": 2, "fee": "", "month": 2}]
+
+
 @seeds(3, 30)
 @pytest.mark.parametrize("kind", VALUES)
 def test_a_column_of_all_selected_files_can_be_named(tmp_path, kind, seed):

@@ -314,6 +314,11 @@ class InputPlanner:
             if unpack_schema(request.schema) == resolved.schema:
                 return resolved._replace(packed_schema=request.schema).with_notes(*notes)
             note = "the types are those of the resumed run, although skipped files have others"
+        own_facts = [fact for fact in facts if fact.source.name in read]
+        if 0 < len(own_facts) < len(facts):  # the others are samples, to type columns of nulls
+            with suppress(InputError):
+                return resolve(request, facts).with_notes(note)
+            facts = own_facts
         return resolve(request, facts).with_notes(note)
 
     def _earlier_texts(self) -> list[str]:
