@@ -6,7 +6,9 @@
 #   make test-clusters  run the tests on clusters of Ray and Dask
 #   make test-tpc  check the results of laminar.sql on TPC-H and TPC-DS
 #   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
-#   make test-lowest  run a shuffle, a stream and the I/O tests with the oldest dependencies
+#   make test-release  run the last release's tests of public behaviour against this code
+#   make test-lowest  run each kind of job, and the tests of the dependencies, with the oldest ones
+#   make test-newest-python  run the tests of the fabric on the newest Python
 #   make test-latest  run the tests with the newest releases of all dependencies
 #   make test-install  install in each documented way, and run the README and the tutorial
 #   make nightly   run the long tests, and all simulators:
@@ -34,11 +36,28 @@ BUILD ?= build
 PYTEST_ARGS ?=
 # What a wheel can lack shows where the package is imported, exported, started and documented, and
 # where it reads a file of its own. Here the long ones run, too.
-WHEEL_PYTEST_ARGS ?= -m "" tests/test_wheel.py tests/test_imports.py \
+WHEEL_TESTS := tests/test_wheel.py tests/test_imports.py \
     tests/test_exports.py tests/test_documents.py tests/test_examples.py \
     tests/cli/test_main.py tests/cli/commands/test_shuffle.py tests/admin/test_dashboard.py
+WHEEL_PYTEST_ARGS ?= -m "" $(WHEEL_TESTS)
+# For PYTEST_ARGS after `make test-wheel`, which has run all of these. Some tests of the documents
+# need the sources.
+AFTER_WHEEL := $(patsubst %,--ignore=%,$(filter-out tests/test_documents.py,$(WHEEL_TESTS)))
+# How many tests of which release; by default a fixed sample of the last one.
+RELEASE_TESTS ?=
+RELEASE ?=
+NEWEST_PYTHON ?= python3.15
+FABRIC_TESTS ?= tests/arrow tests/net tests/node tests/partition tests/shuffle tests/wire \
+    tests/test_blocking.py --ignore=tests/partition/test_buckets.py
 BENCH_ARGS ?=
-LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects testing uvloop
+LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects sql testing uvloop
+# Between them, these use what each lower bound in pyproject.toml is for.
+LOWEST_TESTS := tests/io tests/partition/test_hashing.py tests/partition/test_buckets.py \
+    tests/partition/test_gather.py tests/arrow/test_codec.py tests/compute/test_query_inspection.py \
+    tests/dependencies/test_parser_texts.py tests/admin/test_metrics.py tests/wire/test_control.py \
+    tests/security/test_datagram_seal.py tests/security/test_certificate_authority.py \
+    tests/testing/test_network.py tests/net/test_tcp.py tests/cluster/etcd/test_client.py \
+    tests/flow/kafka/test_connectors.py tests/storage/cloud
 # The first seed, and the first one not to run.
 SEEDS ?= 0 50000
 RESTART_SEEDS ?= 0 300
@@ -70,9 +89,10 @@ WHEEL_DIR := $(BUILD)/wheel
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help demo test test-slow test-wheel test-clusters test-tpc test-interop test-lowest \
-    test-latest test-install nightly simulate simulate-gossip simulate-jobs simulate-consensus \
-    simulate-tasks compare-sql verify check docs bench fuzz fmt requirements clean
+.PHONY: help demo test test-slow test-wheel test-clusters test-tpc test-interop test-release \
+    test-lowest test-newest-python test-latest test-install nightly simulate simulate-gossip \
+    simulate-jobs simulate-consensus simulate-tasks compare-sql verify check docs bench fuzz fmt \
+    requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -190,6 +210,10 @@ test-interop: $(VENV)/interop/.ready
 	$(VENV)/interop/bin/python -m benchmarks.namespace $(VENV)/interop/bin/$(PYTEST) \
 	    -m "interop and not nightly" tests/inputs $(PYTEST_ARGS)
 
+test-release: $(VENV)/dev/.ready
+	$(DEV)/python -m tests.compat.gate $(RELEASE:%=--release %) $(RELEASE_TESTS:%=--tests %) \
+	    -n logical --dist worksteal $(PYTEST_ARGS)
+
 # Not pinned: the lower bounds in pyproject.toml are what this tests.
 test-lowest: $(VENV)/dev/.ready
 	$(DEV)/python -m venv --clear --without-pip $(VENV)/lowest
@@ -199,7 +223,19 @@ test-lowest: $(VENV)/dev/.ready
 	$(DEV)/uv pip freeze --quiet --python $(VENV)/lowest/bin/python > $(VENV)/lowest/versions.txt
 	$(DEV)/uv pip install --quiet --python $(VENV)/lowest/bin/python \
 	    --requirements requirements/lowest.in --constraints $(VENV)/lowest/versions.txt
-	PYTHONPATH=$(CURDIR) $(VENV)/lowest/bin/$(PYTEST) tests/io $(PYTEST_ARGS)
+	PYTHONPATH=$(CURDIR) $(VENV)/lowest/bin/$(PYTEST) $(LOWEST_TESTS) $(PYTEST_ARGS)
+
+# Not pinned, because a new Python needs new wheels. The fabric has no extra but these; only
+# test_buckets.py needs another. Hypothesis misreads the reference counts of a new Python.
+test-newest-python: $(VENV)/dev/.ready
+	@command -v $(NEWEST_PYTHON) >/dev/null || { \
+	    echo "Found no $(NEWEST_PYTHON): install it, or name it with NEWEST_PYTHON=/path/to/python" >&2; \
+	    exit 1; }
+	$(NEWEST_PYTHON) -m venv --clear --without-pip $(VENV)/newest
+	$(DEV)/uv pip install --quiet --python $(VENV)/newest/bin/python \
+	    --editable ".[etcd,testing,uvloop]" hypothesis pandas psutil pytest pytest-timeout pytest-xdist
+	$(VENV)/newest/bin/$(PYTEST) -W "ignore:It looks like:hypothesis.errors.HypothesisWarning" \
+	    $(FABRIC_TESTS) $(PYTEST_ARGS)
 
 # Not pinned either: what a fresh installation gets today.
 test-latest: $(VENV)/dev/.ready
@@ -218,7 +254,8 @@ nightly: $(VENV)/dev/.ready
 	$(DEV)/$(PYTEST) -m "nightly and not interop" $(PYTEST_ARGS)
 	$(DEV)/$(PYTEST) --every-loop $(PYTEST_ARGS)
 	HYPOTHESIS_PROFILE=explore $(DEV)/$(PYTEST) -m hypothesis --timeout 3600 $(PYTEST_ARGS)
-	@$(MAKE) test-latest test-tpc
+	@$(MAKE) test-latest test-lowest test-tpc
+	@$(MAKE) test-release RELEASE_TESTS=all
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
 	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks compare-sql

@@ -1,7 +1,9 @@
-"""A shuffle and a stream, for an environment with the oldest dependencies and no test tools."""
+"""Each kind of job, for an environment with the oldest dependencies and no test tools."""
 
 import importlib
 import pkgutil
+import subprocess
+import sys
 import tempfile
 import warnings
 from collections import Counter
@@ -44,10 +46,20 @@ def main(folder):
     found = pq.read_table(f"{folder}/counts").sort_by("user").to_pylist()
     assert [(row["user"], row["rows"]) for row in found] == sorted(Counter(users[100:]).items())
 
+    expected = sorted(Counter(users[100:]).items())
+    query = "select user, count(*) as n from t group by user"
+    command = [sys.executable, "-m", "laminar.cli", "map", "--sql", query, "--input", f"t={out}"]
+    subprocess.run([*command, "--by", "t=user", "--out", f"{folder}/map", "--quiet"], check=True)
+    for result in (
+        pq.read_table(f"{folder}/map"),
+        laminar.sql(query.replace("user", '"user"'), inputs={"t": out}, workers=1).read_all(),
+    ):
+        assert sorted((row["user"], row["n"]) for row in result.to_pylist()) == expected
+
     store = ObjectStore(f"file://{folder}")
     store.create("object", b"content")
     assert store.read("object") == b"content"
-    print("the shuffle and the stream are correct with the oldest dependencies")
+    print("all jobs are correct with the oldest dependencies")
 
 
 if __name__ == "__main__":
