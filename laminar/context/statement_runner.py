@@ -90,8 +90,8 @@ class StatementRunner:
             syntax.defined_name(name_node)
         stores_rows = statement.stores_rows
         if is_view and stores_rows and (schema or not self._storage.can_store(self._staging)):
-            cause = "a schema" if schema else "no staging on this cluster"
-            _log.warning("the view %s has %s, so each query computes its rows again", name, cause)
+            cause = "its name has a schema" if schema else "the cluster has no staging"
+            _log.warning("each query computes the view %s again, because %s", name, cause)
             stores_rows = False
         if not self._should_create(name, statement, stores_rows=stores_rows):
             return
