@@ -95,6 +95,8 @@ class Context:
         self._state = state
         self._pid = os.getpid()
         self._call_lock = threading.Lock()
+        self._callers: list[Caller] = []
+        """The calls that have not returned, oldest first."""
         self._dashboard: DashboardServer | None = None
         data = _optional_data(inputs)
         named_inputs = with_options(state.describe_inputs(data), read_options.given)
@@ -154,7 +156,10 @@ class Context:
         """
         self._check_process()
         error = JobCancelledError("this call was ended by context.cancel(), and has had no effect")
-        self._state.job_runner.pools.caller.cancel(error)
+        callers, running = self._callers.copy(), self._state.job_runner.pools.caller
+        if callers:
+            # The work of a cancelled call can outlast that call, and delay the next one.
+            (running if running in callers else callers[0]).cancel(error)
 
     @accepts_options(ReadOptions)
     @passes_interrupts
@@ -305,7 +310,7 @@ class Context:
                 check_engine_threads()
                 return call.run(result_cleanup)
 
-        return self._call(run)
+        return self._call(run, publishes=out is not None)
 
     @overload
     def map_partitions(
@@ -410,20 +415,28 @@ class Context:
             with monitor:
                 return call.run(result_cleanup)
 
-        return self._call(run)
+        return self._call(run, publishes=out is not None)
 
-    def _call(self, work: Callable[[ExitStack], _T]) -> _T:
+    def _call(self, work: Callable[[ExitStack], _T], *, publishes: bool = False) -> _T:
         """Run one call in a thread of its own, out of the reach of signal handlers, and wait.
 
         ``work`` gets the stack that deletes its temporary result, unless a reader takes it over.
+        A call that ``publishes`` an output cannot be undone once its work has succeeded.
         """
         self._check_process()
         if self._state.job_runner.pools.is_background_thread():
             raise ConfigError("on_progress cannot call the context that is running its job")
         caller = Caller()
-        return caller.wait_for(partial(self._call_exclusively, work, caller))
+        try:
+            self._callers.append(caller)
+            return caller.wait_for(partial(self._call_exclusively, work, caller, publishes))
+        finally:
+            if caller in self._callers:
+                self._callers.remove(caller)
 
-    def _call_exclusively(self, work: Callable[[ExitStack], _T], caller: Caller) -> _T:
+    def _call_exclusively(
+        self, work: Callable[[ExitStack], _T], caller: Caller, publishes: bool
+    ) -> _T:
         """Hold the context's lock for one call, and then delete the files that no entry needs."""
         state = self._state
         with self._call_lock, ExitStack() as result_cleanup:
@@ -433,8 +446,8 @@ class Context:
             state.job_runner.pools.caller, catalog = caller, state.catalog
             try:
                 result = work(result_cleanup)
-                if not caller.has_effects:  # no job has run, so the caller may have left
-                    caller.has_effects = True
+                caller.has_effects = True
+                if caller.is_interrupted or not publishes:
                     caller.check()
             except BaseException:
                 state.catalog = catalog

@@ -75,6 +75,7 @@ class SqlCall:
         runner = self._prepare_runner(job, self._without_unused_data(inputs, script))
         for statement in ddl_statements:
             runner.run_ddl(statement)
+            self.state.job_runner.pools.caller.check()
         if self.explain:
             return runner.explain(last_statement)
         summary = runner.run(last_statement)

@@ -7,15 +7,20 @@ catches them too. An interrupt is therefore recognized by its traceback instead.
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable
 from functools import wraps
 from itertools import pairwise
 from traceback import walk_tb
-from typing import ParamSpec, TypeVar
+from typing import Final, ParamSpec, TypeVar
+
+from laminar.errors import ClosedError
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
+
+_SHUTDOWN: Final = re.compile(r"interpreter shutdown|register atexit after shutdown")
 
 
 def is_interrupt(error: BaseException) -> bool:
@@ -39,7 +44,10 @@ def raise_if_interrupt(error: BaseException) -> None:
 
 
 def passes_interrupts(function: Callable[_P, _T]) -> Callable[_P, _T]:
-    """Make a blocking entry point raise an interrupt itself, not an error made from it."""
+    """Make a blocking entry point raise an interrupt itself, not an error made from it.
+
+    The entry point also explains Python's refusal of new threads at the program's exit.
+    """
 
     @wraps(function)
     def call(*args: _P.args, **kwargs: _P.kwargs) -> _T:
@@ -48,6 +56,11 @@ def passes_interrupts(function: Callable[_P, _T]) -> Callable[_P, _T]:
             return function(*args, **kwargs)
         except Exception as error:
             interrupt = _interrupt_behind(error, earlier)
+            if interrupt is None and type(error) is RuntimeError and _SHUTDOWN.search(str(error)):
+                raise ClosedError(
+                    f"the program is exiting ({error}): make this call before the main thread "
+                    "ends, and not in an atexit hook"
+                ) from error
             if interrupt is None or interrupt is error:
                 raise
         raise interrupt

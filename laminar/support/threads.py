@@ -43,7 +43,8 @@ class Caller:
         """Set by the work before a :meth:`check` after which it may change something."""
         self._identity = get_ident()
         self._requests: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        self._is_interrupted = False
+        self.is_interrupted = False
+        """Whether the caller raises an exception, whatever the work returns."""
 
     def cancel(self, error: BaseException) -> None:
         """Make the work raise ``error``, without waiting. For any thread, and signal handlers."""
@@ -82,7 +83,7 @@ class Caller:
         reply: Reply[_T] = Reply()
         self._requests.put(partial(_answer, function, reply))
         while not reply.wait(ABANDON_S):
-            if self._is_interrupted:  # it has left, or the interrupt has lost this request
+            if self.is_interrupted:  # it has left, or the interrupt has lost this request
                 raise _Interrupted
         return reply.result()
 
@@ -103,12 +104,12 @@ class Caller:
             thread.start()
             self._serve(outcome)
         except BaseException:
-            self._is_interrupted = True
+            self.is_interrupted = True
             self.cancel(_Interrupted())
             self._serve(outcome, CLEAN_UP_MAX_S)
             raise
         if not outcome.has_arrived:
-            self._is_interrupted = True
+            self.is_interrupted = True
             self.check()
         thread.join()
         return outcome.result()
@@ -170,7 +171,7 @@ def run_in_thread(work: Callable[[], Awaitable[_T]], caller: Caller | None = Non
             call.start()
             waiting._serve(call)
         except BaseException:
-            waiting._is_interrupted = True
+            waiting.is_interrupted = True
             call.cancel()
             waiting._serve(call)
             raise

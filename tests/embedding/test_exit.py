@@ -139,3 +139,26 @@ def test_a_node_that_is_dropped_without_leaving_its_block_stops():
     thread = node._thread
     del node
     assert thread._ended.wait(30)
+
+
+QUERY_AT_EXIT = """
+import atexit
+import pyarrow as pa, pyarrow.parquet as pq
+import laminar
+
+def count():
+    try:
+        print(context.sql("select count(*) as n from t").read_all()["n"][0], flush=True)
+    except laminar.ClosedError as error:
+        print("before the main thread ends" in str(error))
+
+pq.write_table(pa.table({"k": [1, 2]}), "t.parquet")
+context = laminar.Context({"t": "t.parquet"}, workers=1)
+atexit.register(count)
+count()
+"""
+
+
+@pytest.mark.slow
+def test_a_query_in_an_exit_hook_says_why_it_cannot_run(tmp_path):
+    assert output_of(QUERY_AT_EXIT, tmp_path) == ["2", "True"]

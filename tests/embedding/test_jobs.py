@@ -17,6 +17,7 @@ import pytest
 import laminar
 from laminar import JobCancelledError, flow
 from laminar.batch.output import publisher
+from laminar.context.runner import JobRunner
 from laminar.io.write import temporary_folder
 from laminar.query import planning
 from laminar.query.engine import Engine
@@ -84,6 +85,53 @@ def test_cancel_does_not_wait_for_the_planner_and_undoes_the_earlier_statements(
             context.sql("drop view doubled; create view other as select * from t")
         assert not may_continue.is_set()
     may_continue.set()
+    assert_unchanged(context)
+
+
+def test_cancel_ends_a_call_that_waits_for_the_planner_of_a_cancelled_one(context, monkeypatch):
+    may_continue, plan_query = threading.Event(), planning.plan_query
+    call_exclusively = laminar.Context._call_exclusively
+
+    def plan_slowly(*arguments):
+        context.cancel()
+        may_continue.wait(30)
+        return plan_query(*arguments)
+
+    def cancel_before_the_lock(*arguments):
+        context.cancel()
+        return call_exclusively(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(threads, "ABANDON_S", 0.01)
+        patch.setattr(planning, "plan_query", plan_slowly)
+        for _ in range(2):
+            with pytest.raises(JobCancelledError):
+                context.sql("select * from t")
+            patch.setattr(laminar.Context, "_call_exclusively", cancel_before_the_lock)
+            patch.setattr(planning, "plan_query", plan_query)
+    may_continue.set()
+    assert_unchanged(context)
+
+
+@pytest.mark.parametrize("statements", [1, 3])
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_a_script_that_is_stopped_after_a_job_changes_no_table(
+    context, monkeypatch, statements, is_interrupted
+):
+    def stop_afterwards(runner, *arguments):
+        summary = run_query(runner, *arguments)
+        caller, is_cancelled = runner.pools.caller, threading.Event()
+        caller.on_cancel = is_cancelled.set
+        (interrupt if is_interrupted else context.cancel)()
+        assert is_cancelled.wait(30)
+        return summary
+
+    run_query = JobRunner.run_query
+    script = ["create table never as select * from t", "drop view doubled", "drop table t"]
+    error = interrupted_by(INTERRUPTS[0]()) if is_interrupted else pytest.raises(JobCancelledError)
+    with monkeypatch.context() as patch, error:
+        patch.setattr(JobRunner, "run_query", stop_afterwards)
+        context.sql(";".join(script[:statements]))
     assert_unchanged(context)
 
 
