@@ -53,6 +53,7 @@ BENCH_ARGS ?=
 LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects sql testing uvloop
 # Between them, these use what each lower bound in pyproject.toml is for.
 LOWEST_TESTS := tests/io tests/partition/test_hashing.py tests/partition/test_buckets.py \
+    tests/partition/test_hash_encodings.py \
     tests/partition/test_gather.py tests/arrow/test_codec.py tests/compute/test_query_inspection.py \
     tests/dependencies/test_parser_texts.py tests/admin/test_metrics.py tests/wire/test_control.py \
     tests/security/test_datagram_seal.py tests/security/test_certificate_authority.py \

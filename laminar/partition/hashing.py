@@ -186,7 +186,7 @@ def _hash_signed(array: pa.Array[Any]) -> Hashes:
 
 def _hash_unsigned(array: pa.Array[Any]) -> Hashes:
     values = raw_values(array, f"u{array.type.bit_width // 8}")
-    words = values ^ _INTEGER
+    words = np.bitwise_xor(values, _INTEGER, dtype=np.uint64)  # numpy 1 would choose int64
     if array.type.bit_width == 64:
         # The same 64 bits mean a negative number in a signed column: another family.
         flip = _INTEGER ^ _INTEGER_ABOVE_INT64

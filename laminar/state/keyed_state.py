@@ -20,6 +20,7 @@ import pyarrow.types as pat
 
 from laminar.arrow.codec import ArrowData, any_type, single_batch
 from laminar.arrow.ipc_limits import check_carried
+from laminar.arrow.pandas_index import without_undeclared_index
 from laminar.errors import ConfigError, SchemaError
 from laminar.partition.gather import decoded, gather
 from laminar.partition.hashing import check_key_type, hash_columns, vnodes_of
@@ -157,7 +158,7 @@ class KeyedState:
 
     def put(self, rows: ArrowData) -> None:
         """Upsert ``rows``. If a key occurs more than once, its last row wins."""
-        batch = single_batch(rows)
+        batch = single_batch(without_undeclared_index(rows, self.schema or None))
         self.expect(batch.schema)
         columns = self._columns(batch, len(self.schema))
         keys, values = columns[: len(self.by)], columns[len(self.by) :]

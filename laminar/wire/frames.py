@@ -85,7 +85,7 @@ class Kind:
     GRANT: Final = 32
 
 
-KIND_NAMES: Final = {value: name for name, value in vars(Kind).items() if isinstance(value, int)}
+KIND_NAMES: Final = {value: name for name, value in vars(Kind).items() if name.isupper()}
 SEQUENCED_MAX: Final = 15
 
 

@@ -157,6 +157,13 @@ def test_keyed_state(frame):
     check(state.get(frame), frame)
 
 
+def test_keyed_state_takes_a_frame_with_its_derived_schema():
+    state, frame = KeyedState(["k"]), FRAMES["range"]
+    state.expect(pa.Schema.from_pandas(frame))
+    state.put(frame)
+    assert state.rows().sort_by("k").to_pydict() == {"k": [7, 8, 9]}
+
+
 @pytest.mark.slow
 def test_whole_jobs(tmp_path):
     frame = FRAMES["range"]
