@@ -63,6 +63,9 @@ LOWEST_TESTS := tests/io tests/partition/test_hashing.py tests/partition/test_bu
 SEEDS ?= 0 50000
 RESTART_SEEDS ?= 0 300
 ROLE_SEEDS ?= 0 10000
+DISAGREEMENT_SEEDS ?= 0 5000
+ABANDONED_SEEDS ?= 0 500
+OUTAGE_SEEDS ?= 0 1000
 BUDGET_SEEDS ?= 0 300
 FETCH_SEEDS ?= 0 5000
 GOSSIP_SEEDS ?= 0 10000
@@ -265,6 +268,9 @@ simulate: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.simulation $(SEEDS) --jobs $(JOBS)
 	$(DEV)/python -m tests.simulation $(RESTART_SEEDS) --jobs $(JOBS) --scenario restarts
 	$(DEV)/python -m tests.simulation $(ROLE_SEEDS) --jobs $(JOBS) --scenario roles
+	$(DEV)/python -m tests.simulation $(DISAGREEMENT_SEEDS) --jobs $(JOBS) --scenario disagreements
+	$(DEV)/python -m tests.simulation $(ABANDONED_SEEDS) --jobs $(JOBS) --scenario abandoned
+	$(DEV)/python -m tests.simulation $(OUTAGE_SEEDS) --jobs $(JOBS) --scenario outages
 	$(DEV)/python -m tests.simulation $(BUDGET_SEEDS) --jobs $(JOBS) --scenario budgets
 	$(DEV)/python -m tests.simulation $(FETCH_SEEDS) --jobs $(JOBS) --scenario fetches
 
