@@ -116,6 +116,7 @@ IGNORED = {
     f"select 4 where to_timestamp(1767225600, '%Y-%m-%d') = {NEW_YEAR}": "counts it from 1970",
     f"select 4 where to_char({NEW_YEAR}, 'n/a') = 'n/a'": "has no field",
     f"select max(a) from lookup where to_char({NEW_YEAR}, if(a = 4, 'none', '%Y')) = 'none'": None,
+    f"select 4 where to_char({NEW_YEAR}, '--') = '--'": "has no field",
     "select 4 where to_char(null, 'YYYY') is null": None,
 }
 
@@ -179,6 +180,11 @@ REFUSALS = {
     "select to_timestamp_millis(1767225600, '%s')": "cast it to text",
     "select to_timestamp(20260105, '%Y-%m-%d', '%Y%m%d')": "cast it to text",
     "select to_char(ts, 'FMDDth') from wide": "write a strftime pattern",
+    **{
+        f"select to_char(ts, '{pattern}') from wide": "write a strftime pattern"
+        for pattern in ("YYYY_MM_DD", "YYYYMMDD_HH24MISS", "MM月dd日", "DDMONRR", "RRRR", "YEAR")
+    },
+    "select to_char(d, if(k > 0, 'YYYY_MM', 'RRRR')) from wide": "has no field",
     "select from_unixtime(k, 'yyyy') from wide": "takes a time zone",
 }
 

@@ -27,10 +27,14 @@ _PARSER_PREFIXES: Final = ("to_date", "to_time", "to_unixtime")
 """The prefix ``to_time`` also matches all forms of ``to_timestamp``."""
 _REMEDY: Final = "write a strftime pattern, such as %Y-%m-%d %H:%M:%S"
 
-_FOREIGN_FIELD: Final = (
-    r"(?i)\b(fm|tm)?((iy|[ymdhseqwjl]|mon(th)?|day|mi|am|pm|tz|cc|iw|id|bc|ad)(th|t)?\d*)+\b"
+_PLACEHOLDER: Final = (
+    r"(?i)^[ -/:-@\[-`{-~]*"
+    r"(n/?a|none|null|unknown|missing|never|other|all|total|tbd)?"
+    r"[ -/:-@\[-`{-~]*$"
 )
-"""Matches a word that consists of the fields of other dialects, such as ``HH24`` or ``yyyyMM``."""
+"""Matches a pattern that is meant to be copied: punctuation, around at most one known word.
+
+Any other letter may be a field of some dialect, so this lists what is accepted."""
 _SEPARATOR: Final = re.compile(r"(?<!%)[-/: ]|%[FTDR+]")
 """Matches a part of a pattern that no number has."""
 _EPOCH_PATTERNS: Final = {
@@ -75,14 +79,16 @@ def _check_formatter(node: Expr, catalog: Catalog) -> Expr:
     if is_number(value_type):
         _refuse(f"{node.op} formats only dates and times: use format_string for a number")
     if _is_foreign(pattern_text):
-        if "%" in pattern_text or re.search(_FOREIGN_FIELD, pattern_text):
+        if "%" in pattern_text or not re.fullmatch(_PLACEHOLDER, pattern_text):
             _refuse(f"{node.op} cannot apply the pattern {pattern_text!r}: {_REMEDY}")
         catalog.notes.append(f"{node.op} copies {pattern_text!r}, which has no field: {_REMEDY}")
     if pattern.is_constant:
         return node
 
     catalog.faults.add(Fault.PATTERN)
-    is_foreign = ex.call("regexp_like", pattern, ex.string(f"^[^%]*{_FOREIGN_FIELD}[^%]*$"))
+    has_no_field = ex.call("regexp_like", pattern, ex.string("^[^%]+$"))
+    is_placeholder = ex.call("regexp_like", pattern, ex.string(_PLACEHOLDER))
+    is_foreign = ex.all_of([has_no_field, ex.negated(is_placeholder)])
     message = f"a pattern of {node.op} has no field: write a strftime pattern"
     return fail_if(is_foreign, message, node)
 
