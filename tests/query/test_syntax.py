@@ -94,6 +94,7 @@ VIEW = "as select max(a) as n from lookup; select n from v"
 IGNORED = {
     "select max(a) from lookup with (index(i), nolock, index = j, forceseek)": None,
     "select max(a) from (select a from lookup settings max_threads = 2)": "SETTINGS is ignored",
+    "select max(a) from lookup settings max_block_size = 9, use_query_cache = 1": "is ignored",
     "select max(a) from lookup format json": "FORMAT is ignored",
     "select max(a) as n from lookup order by n interpolate": None,
     "select a from lookup where a > 0 order by a desc limit 3 fetch first row only": None,
@@ -136,6 +137,8 @@ REFUSALS = {
     "select k into other from wide": "CREATE TABLE",
     "select k from wide settings max_result_rows = 1": "SETTINGS .*remove it",
     "select k from (select k from wide settings max_threads = 1, limit = 1)": "SETTINGS limit",
+    "select k from wide settings transform_null_in = 1": "transform_null_in .*remove it",
+    "select k from wide settings max_threads = 1, join_use_nulls = 0": "SETTINGS join_use_nulls",
     "select k from wide with (version = 3)": "choose them in the input",
     "select k from wide order by k with fill interpolate": "generate_series",
     "select k from wide order by all": "ORDER BY ALL .*list the columns",

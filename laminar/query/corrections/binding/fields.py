@@ -58,10 +58,19 @@ _IGNORED_WITH_NOTE: Final = {
 
 _CHECKED_WHOLE: Final = WITHOUT_EFFECT | {*_IGNORED_WITH_NOTE, "with_hints"}
 
-_ROW_SETTINGS: Final = re.compile(
-    r"limit|offset|final|max_result_\w+|additional_\w+|\w+_(overflow|default)_mode|session_timezone"
+_HARMLESS_SETTINGS: Final = re.compile(
+    r"""max_(\w+_)?threads | priority | os_thread_priority | workload
+    | max_memory_usage(_for_\w+)? | max_bytes_(ratio_)?before_external_(group_by|sort)
+    | max_execution_time | (connect|receive|send|lock_acquire)_timeout
+    | (max|min)_(\w+_)?block_size(_rows|_bytes)? | preferred_block_size_bytes
+    | max_read_buffer_size | max_query_size | max_network_bandwidth
+    | log_\w+ | send_logs_level | send_progress_in_http_headers
+    | use_\w+_cache | enable_\w+_cache | query_cache_(ttl|min_query_duration|min_query_runs)
+    | optimize_(read_in_order|aggregation_in_order|move_to_prewhere) | use_skip_indexes
+    | join_algorithm | compile_expressions | load_balancing | readonly""",
+    re.VERBOSE,
 )
-"""The settings of ClickHouse that decide which rows a query returns."""
+"""The settings of ClickHouse that only tune how a query runs. Any other may change its rows."""
 
 _STATEMENT_FIELDS: Final = {
     "CreateView": """name columns query or_replace or_alter if_not_exists name_before_not_exists
@@ -199,8 +208,9 @@ def _check_query(query: Node, statement: Node) -> list[str]:
 def _check_settings(settings: list[Node]) -> None:
     for setting in settings:
         name = setting["key"]["value"]
-        if _ROW_SETTINGS.fullmatch(name.lower()):
-            refuse(setting, f"SETTINGS {name} is not supported: remove it, or use LIMIT or WHERE")
+        if not _HARMLESS_SETTINGS.fullmatch(name.lower()):
+            remedy = "remove it, and write any effect on the rows in SQL"
+            refuse(setting, f"SETTINGS {name} is not supported: {remedy}")
 
 
 def _is_hint(option: Node) -> bool:
