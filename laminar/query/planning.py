@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import chain, count
 from pathlib import Path
@@ -28,6 +28,7 @@ from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, QueryError
+from laminar.io.read.dirty_columns import TextUses
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
@@ -47,6 +48,7 @@ from laminar.query.inputs.choosing import (
 )
 from laminar.query.inputs.pruning import RowGroupPruner
 from laminar.query.inputs.tables import Table, table_of
+from laminar.query.inputs.text_uses import text_uses_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
@@ -110,10 +112,13 @@ def _open_plan(
 ) -> Iterator[tuple[QueryPlan, Engine]]:
     """Yield the plan and the engine that made it. The engine's files are deleted on exit."""
     listings = list_inputs(job)
-    inputs = list(used_inputs(job, listings, cache, cautious=cautious))
+
+    def new_inputs() -> list[QueryInput]:
+        return list(used_inputs(job, listings, cache, cautious=cautious))
+
     with temporary_folder() as root:
         folders = (root / str(number) for number in count())  # a new one for each engine
-        plan, engine = _plan_with_fallback(job, inputs, folders)
+        plan, engine, inputs = _plan_with_text_uses(job, new_inputs, folders)
         files = {name: listing.files for name, listing in listings.items()}
         for query_input in inputs:
             files[query_input.name] = list(query_input.files)
@@ -123,6 +128,38 @@ def _open_plan(
         if not cautious:
             plan = use_stored_partitions(job, plan, files)
         yield plan, engine
+
+
+def _plan_with_text_uses(
+    job: SqlJob, new_inputs: Callable[[], list[QueryInput]], folders: Iterator[Path]
+) -> tuple[QueryPlan, Engine, list[QueryInput]]:
+    """Plan so that a dirty CSV column stays text if the query uses it as text.
+
+    A query may also compute with such a column, as in ``sum(n) … WHERE n = '1'``. If it is invalid,
+    it is therefore planned again without each of these columns, and last without all of them.
+    """
+
+    def plan(
+        inputs: list[QueryInput], uses: TextUses
+    ) -> tuple[QueryPlan, Engine, list[QueryInput]]:
+        for query_input in inputs:
+            if query_input.may_skip_csv:
+                query_input.keep_as_text(uses)
+        return *_plan_with_fallback(job, inputs, folders), inputs
+
+    inputs = new_inputs()
+    may_skip_csv = any(query_input.may_skip_csv for query_input in inputs)
+    uses = text_uses_of(job) if may_skip_csv else TextUses()
+    try:
+        return plan(inputs, uses)
+    except QueryError:
+        if not uses.names:
+            raise
+    mixed = {name.lower() for query_input in inputs for name in query_input.mixed_columns()}
+    for name in sorted(mixed & uses.names):
+        with suppress(QueryError):  # the last attempt reports the error
+            return plan(new_inputs(), uses.without(name))
+    return plan(new_inputs(), TextUses())
 
 
 def _plan_with_fallback(
@@ -147,7 +184,8 @@ def _plan_with_fallback(
     if isinstance(error, ColumnTypeError):
         raise error
 
-    _choose_all_files(inputs)  # the other files may have the missing column or type
+    for query_input in inputs:
+        query_input.fall_back_to_all()  # the other files may have the missing column or type
     try:
         return _plan_with_chosen_files(job, inputs, folders)
     except ColumnTypeError as type_error:

@@ -37,7 +37,7 @@ from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarErro
 from laminar.io import memory_budget
 from laminar.io.commit.tables import open_table
 from laminar.io.nested import is_text
-from laminar.io.read.dirty_columns import without_dirty_columns
+from laminar.io.read.dirty_columns import TextUses, fallback_notes, without_dirty_columns
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
@@ -57,6 +57,7 @@ from laminar.io.read.selection import (
 from laminar.io.read.sources import Kinds, SourceFile
 from laminar.io.read.text.csv_types import is_undecided
 from laminar.io.read.where.row_filter import columns_in, likely_matches
+from laminar.io.read.where.text_uses import text_uses_in
 from laminar.io.schema import selected, unpack_schema
 
 _EARLIER_RULES: Final = {
@@ -192,6 +193,12 @@ class InputPlanner:
         """Inspects the input's files on demand."""
         self.opens_all = must_open_all(listing.files, union_by_name=spec.reading.union_by_name)
         """Whether every file must be opened, whatever the filter."""
+        self.text_uses = TextUses()
+        """The columns that a query uses as text. Those of ``--where`` are added to them."""
+        self.is_fallback = False
+        """Whether files are read only because the job does not fit the types of the others."""
+        self._trusts_where = True
+        """Whether a column that ``--where`` uses as text stays text."""
 
     def plan(
         self,
@@ -228,11 +235,17 @@ class InputPlanner:
         except ColumnTypeError:
             raise
         except (ConfigError, InputError):
+            if self._trusts_where and text_uses_in(where).names:  # as in "n = '1' or n > 5"
+                self._trusts_where = False
+                with suppress(ConfigError, InputError):
+                    return plan_files(chosen, pruned=pruned)
+                self._trusts_where = True
             for stand_in in () if chosen else self.selection.stand_ins():
                 self.selection.stand_in = stand_in
                 with suppress(ConfigError, InputError):
                     return plan_files(chosen, pruned=pruned)
             if len(chosen) < len(candidates):  # a pruned file may have the missing column or type
+                self.is_fallback = True
                 with suppress(ConfigError, InputError):
                     return plan_files(candidates, pruned=())
             raise
@@ -280,6 +293,8 @@ class InputPlanner:
         if len(chosen) == len(all_files):
             file_count = min(file_count, plan.files)  # without empty text files
         notes = (*self._listing_notes, *plan.notes)
+        if self.is_fallback:
+            notes += tuple(fallback_notes(facts))
         return replace(plan, files=file_count, notes=notes), resolved.facts
 
     def _resolve_schema(
@@ -298,9 +313,12 @@ class InputPlanner:
         stand_in = self.selection.stand_in
         read = {file.name for file in chosen or ([stand_in] if stand_in else [])}
         texts = self._earlier_texts()
+        uses = self.text_uses
+        if self._trusts_where and any(file.format == "csv" for file in self.selection.sources):
+            uses |= text_uses_in(request.spec.reading.where)
 
         def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
-            facts, notes = without_dirty_columns(facts, read, texts)
+            facts, notes = without_dirty_columns(facts, read, texts, uses)
             return resolve_schema(request, facts, self._existing_output, skipped).with_notes(*notes)
 
         try:

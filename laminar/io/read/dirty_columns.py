@@ -1,28 +1,59 @@
 """Keeps a skipped file from turning a CSV column of the files that are read into text.
 
 A job often skips a file because it is dirty. As text, the greatest of 9 and 10 would be ``'9'``.
+A column that the job itself uses as text stays text, because as numbers ``1.10`` equals ``1.1``.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import pyarrow as pa
 
 from laminar.io.nested import is_text
 from laminar.io.read.file_facts import FileFacts
-from laminar.io.read.text.csv_types import Types, counterparts, settle
+from laminar.io.read.text.csv_types import DATE_ORDERS, Types, counterparts, settle
+
+
+@dataclass(frozen=True, slots=True)
+class TextUses:
+    """The columns that a job uses as text, by their names in lower case."""
+
+    operands: frozenset[str] = frozenset()
+    """The operands of string operators and functions."""
+    compared: frozenset[str] = frozenset()
+    """Those that are tested for equality with a string, which is also how SQL spells a date."""
+
+    @property
+    def names(self) -> frozenset[str]:
+        """All of these columns."""
+        return self.operands | self.compared
+
+    def without(self, name: str) -> TextUses:
+        """A copy in which the column ``name`` is not used as text."""
+        return TextUses(self.operands - {name}, self.compared - {name})
+
+    def __or__(self, other: TextUses) -> TextUses:
+        return TextUses(self.operands | other.operands, self.compared | other.compared)
+
+    def includes(self, name: str, own_type: pa.DataType) -> bool:
+        """Whether a column whose values fit ``own_type`` is meant to be text."""
+        if name.lower() in self.operands:
+            return True
+        is_time = pa.types.is_temporal(own_type) or own_type in DATE_ORDERS.values()
+        return name.lower() in self.compared and not is_time
 
 
 def without_dirty_columns(
-    facts: Sequence[FileFacts], read: Collection[str], texts: Collection[str]
+    facts: Sequence[FileFacts], read: Collection[str], texts: Collection[str], uses: TextUses
 ) -> tuple[Sequence[FileFacts], tuple[str, ...]]:
     """Ignore the values of skipped files in each column that they would turn into text.
 
     ``read`` names the other files. ``texts`` are the columns that are text in the earlier work that
-    the job continues, and so stay text. Returns the changed facts, and a note for each column.
+    the job continues; they stay text, as do the columns in ``uses``. Returns the changed facts, and
+    a note for each column.
     """
     if all(fact.source.format != "csv" for fact in facts):
         return facts, ()
@@ -33,18 +64,54 @@ def without_dirty_columns(
     dirty -= kept
     if not dirty:
         return facts, ()
-    names = {
-        key: name
-        for fact in facts
-        for key, name in zip(_keys(fact), fact.schema.names, strict=True)
-    }
-    notes = tuple(
-        f"column {names[key]!r} has the type of the files that are read; with the skipped files "
-        "it would be text: --csv-types fixes its type"
-        for key in sorted(dirty)
-    )
+    names = _names_by_key(facts)
+    notes = []
+    for key in sorted(dirty):
+        if uses.includes(key, own[key]):
+            dirty.remove(key)
+            cause = "a skipped file has text in it and the job uses it as text"
+            notes.append(_text_note(names[key], cause))
+        else:
+            notes.append(
+                f"column {names[key]!r} has the type of the files that are read; with the skipped "
+                "files it would be text: --csv-types fixes its type"
+            )
     cleaned = [fact if fact.source.name in read else _emptied(fact, dirty) for fact in facts]
-    return cleaned, notes
+    return cleaned, tuple(notes)
+
+
+def mixed_columns(facts: Sequence[FileFacts]) -> list[str]:
+    """The columns that are text in these files together, but not in each file alone."""
+    if all(fact.source.format != "csv" for fact in facts):
+        return []
+    together = _csv_kinds(facts)
+    mixed = set()
+    for fact in facts:
+        for key, kind in _csv_kinds([fact]).items():
+            if is_text(together[key]) and not is_text(kind):
+                mixed.add(key)
+    names = _names_by_key(facts)
+    return [names[key] for key in sorted(mixed)]
+
+
+def fallback_notes(facts: Sequence[FileFacts]) -> list[str]:
+    """Notes for a job that could be planned only with the types of all files."""
+    cause = "some files have text in it and the job needs the types of all files"
+    return [_text_note(name, cause) for name in mixed_columns(facts)]
+
+
+def _text_note(name: str, cause: str) -> str:
+    return (
+        f"column {name!r} is text, so '9' sorts after '10', because {cause}: "
+        "cast it, or set its type with --csv-types"
+    )
+
+
+def _names_by_key(facts: Iterable[FileFacts]) -> dict[str, str]:
+    names: dict[str, str] = {}
+    for fact in facts:
+        names.update(zip(_keys(fact), fact.schema.names, strict=True))
+    return names
 
 
 def _keys(fact: FileFacts) -> list[str]:
