@@ -43,6 +43,12 @@ _KINDS_BY_OBJECT_TYPE: Final = {
 }
 """For each object type of the SQL parser, the catalog kinds that it can drop or replace."""
 
+_CHANGING_FUNCTIONS: Final = frozenset(
+    """random rand uuid now today current_date current_time current_timestamp localtime
+    localtimestamp""".split()  # noqa: SIM905
+)
+"""The built-in functions whose results differ from query to query."""
+
 
 class StatementRunner:
     """Runs statements, in order, against a copy of the context's catalog.
@@ -85,13 +91,15 @@ class StatementRunner:
             return
         name_node = statement.tree["name"]
         is_view = statement.kind == "CreateView"
-        schema, name = syntax.split_name(name_node)
+        _, name = syntax.split_name(name_node)
         if not is_view:
             syntax.defined_name(name_node)
         stores_rows = statement.stores_rows
-        if is_view and stores_rows and (schema or not self._storage.can_store(self._staging)):
-            cause = "its name has a schema" if schema else "the cluster has no staging"
-            _log.warning("each query computes the view %s again, because %s", name, cause)
+        if is_view and stores_rows and not self._storage.can_store(self._staging):
+            self._check_repeatable(name, statement)
+            _log.warning(
+                "each query computes the view %s again, because the cluster has no staging", name
+            )
             stores_rows = False
         if not self._should_create(name, statement, stores_rows=stores_rows):
             return
@@ -149,8 +157,21 @@ class StatementRunner:
             syntax.refuse(tree["name"], f"{name} already exists: use another name, or OR REPLACE")
         return False
 
+    def _check_repeatable(self, name: str, statement: Statement) -> None:
+        """Refuse a materialized view without stored rows if each query would get other rows."""
+        views = self.catalog.views.needed_by(statement.text).values()
+        for node in syntax.nodes([statement.tree, *map(syntax.parse, views)]):
+            call = node.get("Function", {})
+            function = syntax.names_of(call["name"])[-1] if "name" in call else ""
+            if function in _CHANGING_FUNCTIONS or node.get("sample"):
+                problem = f"{function or 'TABLESAMPLE'} would give {name} other rows in each query"
+                syntax.refuse(statement.tree["name"], f"{problem}: pass staging to store its rows")
+
     def _create_table(self, name: str, statement: Statement) -> None:
         """Create a table or a materialized view."""
+        schema, _ = syntax.split_name(statement.tree["name"])
+        if schema:  # the query would take the rows that it replaces for a table of another schema
+            self._remove([name])
         if statement.kind == "CreateTable":
             entry = CatalogEntry(self.materialize(name, statement.query), "table")
         else:
@@ -158,6 +179,9 @@ class StatementRunner:
             script = f"{statement.text}\n; {select_all(name)}"
             entry = CatalogEntry(self.materialize(name, script), "materialized view")
         self.catalog = self.catalog.without([name]).with_entries([entry])
+        if schema:
+            views = self.catalog.views.with_stored(name, schema)
+            self.catalog = replace(self.catalog, views=views)
         self._inputs[name] = entry.input
 
     def _create_view(self, name: str, statement: Statement) -> None:

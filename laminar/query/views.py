@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from laminar.query.corrections.binding import syntax
@@ -24,6 +24,8 @@ class Views:
     """A set of views. The set is immutable, so that a call that fails changes no view."""
 
     _by_name: Mapping[str, _View] = field(default_factory=dict)
+    _stored_schemas: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The schemas of the materialized views that have stored rows, and so no statement here."""
 
     @property
     def names(self) -> Collection[str]:
@@ -32,7 +34,13 @@ class Views:
 
     def schema_of(self, name: str) -> tuple[str, ...]:
         """The schema in which the view ``name`` was created; empty for the default, or no view."""
-        return self._by_name[name].schema if name in self._by_name else ()
+        if name in self._by_name:
+            return self._by_name[name].schema
+        return self._stored_schemas.get(name, ())
+
+    def with_stored(self, name: str, schema: tuple[str, ...]) -> Views:
+        """Return a copy that knows the schema of a materialized view whose rows are stored."""
+        return replace(self, _stored_schemas={**self._stored_schemas, name: schema})
 
     def is_materialized(self, name: str) -> bool:
         """Whether ``name`` was created as a materialized view, although no rows could be stored."""
@@ -45,14 +53,16 @@ class Views:
             syntax.refuse(tree["name"], "a view outlasts params: write the values in it")
         schema, _ = syntax.split_name(tree["name"])
         view = _View(statement.text, tables_in(tree), schema, tree["materialized"])
-        views = Views({**self._by_name, name: view})
+        views = replace(self, _by_name={**self._by_name, name: view})
         if name in views.readers_of([name]):
             syntax.refuse(tree["name"], f"the view {name} cannot read itself: use another name")
         return views
 
     def without(self, names: Collection[str]) -> Views:
         """Return a copy without the views ``names``."""
-        return Views({name: view for name, view in self._by_name.items() if name not in names})
+        views = {name: view for name, view in self._by_name.items() if name not in names}
+        schemas = {name: parts for name, parts in self._stored_schemas.items() if name not in names}
+        return Views(views, schemas)
 
     def readers_of(self, names: Iterable[str]) -> dict[str, str]:
         """Find the views that depend on these tables or views, directly or through other views.

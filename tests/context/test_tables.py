@@ -290,7 +290,23 @@ def test_a_materialized_view_is_a_view_if_its_rows_cannot_be_stored(context, mon
     with pytest.raises(ConfigError, match="shared storage"):
         context.sql("create table t as select 1")
     context.sql("drop materialized view m")
+    with pytest.raises(QueryError, match=r"random would give m other rows.*staging"):
+        context.sql(
+            "create view r as select random(); create materialized view m as select * from r"
+        )
     assert rows(context, "show tables") == [("orders", "input")]
+
+
+def test_a_materialized_view_in_a_schema_stores_its_rows(context):
+    context.sql("create materialized view s.m as select random() as r")
+    assert rows(context, "select r from m") == rows(context, "select r from m")
+    with pytest.raises(QueryError, match="schemas are not supported in FROM: write m"):
+        context.sql("select r from s.m")
+    with pytest.raises(QueryError, match="another schema"):
+        context.sql("create or replace materialized view other.m as select 1")
+    context.sql("create or replace materialized view s.m as select 2 as r")
+    assert rows(context, "select r from m") == [(2,)]
+    assert rows(context, "drop materialized view s.m; show tables") == [("orders", "input")]
 
 
 def test_a_view_in_a_schema_is_not_taken_for_another_view(context):

@@ -157,6 +157,7 @@ REFUSALS = {
     "select first_value(k, k > 1) over () from wide": "IGNORE NULLS",
     "create or replace view staging.wide as select 1; select * from wide": "such as staging_wide",
     "create view a.v as select 1; create or replace view b.v as select 2; select 1": "such as b_v",
+    "create materialized view s.m as select 1; select * from s.m": "in FROM: write m",
     "create view v (s collate de) as select 'a'; select 1": "COLUMN OPTIONS .*remove it",
     "with recursive r as (select 1 a, 2 b union by name select b, a from r) select * from r": (
         "list the columns in one order"

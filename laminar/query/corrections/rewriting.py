@@ -12,7 +12,7 @@ Rules differ in how much of the query they see:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
@@ -221,7 +221,18 @@ def _parse_statements(statements: Sequence[str], catalog: Catalog) -> list[synta
     for view in trees[:-1]:
         schema, name = syntax.split_name(view["name"])
         syntax.check_same_schema(view["name"], schemas.setdefault(name, schema))
+    _check_qualified_tables(trees, schemas.keys())
     return trees
+
+
+def _check_qualified_tables(trees: Sequence[syntax.Node], known: Collection[str]) -> None:
+    """Refuse ``FROM s.v`` for a known ``v``. DataFusion's error would not name the cause."""
+    for node in syntax.nodes(list(trees)):
+        table = node.get("Table")
+        if isinstance(table, dict) and table.get("name") and table.get("args") is None:
+            schema, name = syntax.split_name(table["name"])
+            if schema and schema[-1] != "information_schema" and name in known:
+                syntax.refuse(table["name"], f"schemas are not supported in FROM: write {name}")
 
 
 def _require_query(kind: str, tree: syntax.Node) -> None:
