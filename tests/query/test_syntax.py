@@ -176,6 +176,7 @@ REFUSALS = {
     "select to_char(d, 'YYYY-MM') from wide": "'YYYY-MM': write a strftime pattern",
     "select date_format(ts, 'yyyy' || '-MM') from wide": "write a strftime pattern",
     "select to_char(d, s || ' HH24') from wide": "has no field: write a strftime pattern",
+    "select to_char(d, s) from wide": "has no field: write a strftime pattern",
     "select to_char(ts, '%H:%i') from wide": "write a strftime pattern",
     "select to_char(ts - ts, '%H') from wide": "use extract",
     "select to_char(m, '999D9') from wide": "use format_string",
