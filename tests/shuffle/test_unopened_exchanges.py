@@ -72,6 +72,51 @@ async def test_the_blocked_sides_of_a_late_join_do_not_displace_each_other(world
         assert await count_rows(world, name, peers) == 3 * 8 * ROWS
 
 
+@pytest.mark.parametrize("abandoned_rows", [0, 3 * ROWS])
+@simulated
+async def test_a_small_exchange_survives_a_later_one_that_fills_the_pool(abandoned_rows, world):
+    first, *peers = await world.start(4, CONFIG)
+    await produce(world, first, "dim", 10)
+    if abandoned_rows:
+        await produce(world, first, "abandoned", abandoned_rows)
+    await anyio.sleep(STALE_S)
+    for peer in peers:
+        world.tasks.start_soon(produce, world, peer, "fact", 8 * ROWS)
+    await anyio.sleep(3 * STALE_S)
+    assert world.receivers["hub"].drops == ({"unopened": 1} if abandoned_rows else {})
+    assert await count_rows(world, "dim", [first]) == 10
+    assert await count_rows(world, "fact", peers) == 3 * 8 * ROWS
+
+
+@simulated
+async def test_only_the_largest_exchange_is_dropped_if_that_makes_room(world):
+    (peer,) = await world.start(1, CONFIG)
+    for name, rows in (("small", ROWS), ("large", 3 * ROWS), ("other", ROWS)):
+        await produce(world, peer, name, rows)
+    await anyio.sleep(STALE_S)
+    await produce(world, peer, "later", 2 * ROWS)
+    await anyio.sleep(STALE_S)
+    assert world.receivers["hub"].drops == {"unopened": 1}
+    for name in ("small", "other"):
+        assert await count_rows(world, name, [peer]) == ROWS
+
+
+@simulated
+async def test_a_stale_exchange_that_takes_the_freed_memory_is_dropped_too(world):
+    *early, late = await world.start(3, CONFIG)
+
+    async def abandoned(peer):
+        with pytest.raises(ChannelClosedError):
+            await produce(world, peer, f"of-{peer}", 100 * ROWS)
+
+    for peer in early:
+        world.tasks.start_soon(abandoned, peer)
+        await anyio.sleep(2)
+    await anyio.sleep(STALE_S)
+    with anyio.fail_after(STALE_S):
+        await produce(world, late, "later", 3 * ROWS)
+
+
 @pytest.mark.parametrize("notices_max", [1, 1024])
 @simulated
 async def test_a_consumer_fails_if_only_one_input_was_dropped(
@@ -81,8 +126,8 @@ async def test_a_consumer_fails_if_only_one_input_was_dropped(
     early, late = await world.start(2, CONFIG)
     await produce(world, early, "x")
     await crowd_out(world, late)
-    assert "dropped the rows of 'filler-0'" in caplog.text
-    assert world.receivers["hub"].drops == {"unopened": 5}
+    assert "dropped the rows of 'x'" in caplog.text
+    assert world.receivers["hub"].drops == {"unopened": 3}
     await produce(world, late, "x")
     with pytest.raises(ChannelClosedError, match=f"rows of peer {early} for 'x' were dropped"):
         await count_rows(world, "x", [early, late])

@@ -11,7 +11,6 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
-from math import inf
 from typing import Final
 
 from laminar.config import ShuffleConfig
@@ -21,6 +20,13 @@ from laminar.shuffle.inbound.channel import InboundChannel
 STALE_TIMEOUTS: Final = 3
 """An exchange is stale after this many ``reconnect_timeout_s`` without a new row. An outage may
 delay its consumer by one."""
+
+SIGNIFICANT_SHARE: Final = 1 / 8
+"""Stale exchanges that together hold at most this share of the pool are not what blocks another.
+A check frees about as much, so that the next one can tell whether that was enough."""
+
+HOARDING_SHARE: Final = 1 / 2
+"""The share that finished exchanges may keep against one that began before they were stale."""
 
 FILTER_BYTES: Final = 2 << 20
 """The size of :class:`DroppedInputs`. After 100,000 drops, it errs for 1 input in 200,000."""
@@ -44,6 +50,8 @@ class UnopenedExchanges:
         self._crowded_channels = config.channels_max * 7 // 8
         self._exchanges: dict[str, _Exchange] = {}
         self._blocked_since: dict[str, float] = {}
+        self._overtaken_by: dict[str, str] = {}
+        """For a stale exchange, a blocked one that began after it became stale."""
 
     def check(
         self, queued: Collection[InboundChannel], blocked: Iterable[str], now: float
@@ -75,9 +83,13 @@ class UnopenedExchanges:
             for name, channels in stale.items()
             if all(channel.ended or channel.session.ended for channel in channels)
         }
-        stale_before = max(began.values(), default=-inf) - self.stale_s
-        dropped = {name for name in stale if self._exchanges[name].idle_since <= stale_before}
-        dropped.update(self._hoarding(finished, began), self._crowding(finished, queued))
+        self._note_overtaken(began)
+        dropped = set(self._crowding(finished, queued))
+        overtaken = {name: groups[name] for name in self._overtaken_by if name not in dropped}
+        dropped.update(self._largest(overtaken, SIGNIFICANT_SHARE))
+        if began and not dropped:
+            hoarding = {name: finished[name] for name in finished if name not in began}
+            dropped.update(self._largest(hoarding, HOARDING_SHARE))
         return sorted(dropped)
 
     def _observe(self, groups: dict[str, list[InboundChannel]], now: float) -> None:
@@ -88,13 +100,31 @@ class UnopenedExchanges:
             if received_bytes != exchange.received_bytes:
                 exchange.received_bytes, exchange.idle_since = received_bytes, now
 
-    def _hoarding(
-        self, finished: dict[str, list[InboundChannel]], blocked: Collection[str]
-    ) -> list[str]:
-        """The ``finished`` exchanges, if they hold most of the memory that others wait for."""
-        names = [name for name in finished if name not in blocked]
-        held = sum(channel.window.held_bytes for name in names for channel in finished[name])
-        return names if blocked and 2 * held > self._pool_bytes else []
+    def _note_overtaken(self, began: dict[str, float]) -> None:
+        """An exchange stays overtaken if it gets new rows: it may have taken the freed memory."""
+        self._overtaken_by = {
+            name: later
+            for name, later in self._overtaken_by.items()
+            if name in self._exchanges and later in self._blocked_since
+        }
+        if began:
+            latest = max(began, key=began.__getitem__)
+            for name, exchange in self._exchanges.items():
+                if exchange.idle_since + self.stale_s <= began[latest]:
+                    self._overtaken_by[name] = latest
+
+    def _largest(
+        self, candidates: dict[str, list[InboundChannel]], kept_share: float
+    ) -> Iterator[str]:
+        """The ``candidates`` to drop in one check, while they hold more than ``kept_share``."""
+        held = {name: sum(map(_held_bytes, channels)) for name, channels in candidates.items()}
+        excess_bytes = sum(held.values()) - kept_share * self._pool_bytes
+        wanted_bytes = min(excess_bytes, SIGNIFICANT_SHARE * self._pool_bytes)
+        for name in sorted(held, key=held.__getitem__, reverse=True):
+            if wanted_bytes <= 0:
+                return
+            wanted_bytes -= held[name]
+            yield name
 
     def _crowding(
         self, finished: dict[str, list[InboundChannel]], queued: Collection[InboundChannel]
@@ -104,6 +134,11 @@ class UnopenedExchanges:
         for name, channels in finished.items():
             if any(counts[channel.session] > self._crowded_channels for channel in channels):
                 yield name
+
+
+def _held_bytes(channel: InboundChannel) -> int:
+    """The memory that a channel withholds from others: its frames, and its unused grant."""
+    return channel.window.held_bytes + max(0, channel.granted - channel.bytes)
 
 
 class DroppedInputs:
