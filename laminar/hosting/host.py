@@ -44,6 +44,8 @@ class WorkerProcess(ABC):
         self.machine = ""
         """The IP address of the worker's machine; empty for a child of this process."""
         self.is_machine_lost = False
+        self.is_cut_off = False
+        """Whether the link to its machine is down. The host then decides when it is lost."""
         self._why = ""
         self._stderr: deque[str] = deque(maxlen=STDERR_LINES_KEPT)
 

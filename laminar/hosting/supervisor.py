@@ -77,7 +77,7 @@ class SupervisedWorker:
         self.silent_s = 0.0
         """Time since the worker's last message, counted in checks."""
         self.excused_s = 0.0
-        """The part of ``silent_s`` up to the last sign that the process is running."""
+        """The part of ``silent_s`` up to the last sign that the process runs or is cut off."""
 
     @property
     def ready(self) -> bool:
@@ -272,6 +272,8 @@ class WorkerSupervisor:
                 if timeouts.spares_running and worker.silent_s and worker.process.has_run():
                     worker.excused_s = worker.silent_s
                 worker.silent_s += timeouts.check_interval_s
+                if worker.process.is_cut_off:  # an outage says nothing about the worker
+                    worker.excused_s = worker.silent_s
                 limit_s = timeouts.kill_s if worker.ready else timeouts.startup_s
                 if worker.silent_s - worker.excused_s >= limit_s:
                     worker.process.kill(

@@ -47,29 +47,20 @@ from laminar.hosting.agents.messages import (
     StdoutData,
     decode_order,
 )
+from laminar.hosting.agents.outages import DriverDeadline, outage_max_s
 from laminar.hosting.links.addresses import own_host
-from laminar.hosting.links.network import (
-    RECONNECT_TIMEOUT_S,
-    WORKER_PROTOCOL,
-    NetworkOptions,
-    WorkerNetwork,
-)
+from laminar.hosting.links.network import WORKER_PROTOCOL, NetworkOptions, WorkerNetwork
 from laminar.hosting.local import Piecewise, follow, kill, start
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import ip_of
-from laminar.net.link_failure import LinkEnds, Symptom
+from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
 from laminar.security.keyring import Keyring
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialled, Dialler
 from laminar.wire.messages import Purpose
 
-REACH_S: Final = 10.0
-"""Timeout for a new agent to connect to the driver, and again to check that link."""
-
 NOTICE_POLL_S: Final = 1.0
 ACTIVITY_INTERVAL_S: Final = 1.0
-DISCONNECTED_MAX_S: Final = 4.0
-"""An agent that is disconnected from the driver for this long kills its worker and exits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,28 +153,37 @@ async def serve(ticket: Ticket, current: _Current) -> None:
     config = bus_config(ticket.key, options, local)
     incarnation = Incarnation(time.time_ns())
     dial = _to_one_process(Dialler(local, incarnation, config, Keyring(config.keys), None).dial)
-    reach_s = REACH_S * options.reconnect_timeout_s / RECONNECT_TIMEOUT_S
+    deadline = DriverDeadline(options.reconnect_timeout_s, anyio.current_time())
+    dial = _recording_failures(dial, deadline)
     async with Bus(local, incarnation, dial, secrets.SystemRandom(), config) as bus:
         packets = bus.subscribe(TOPIC)
         bus.join(JOB, ticket.address)
-        await _reach(bus, ticket.address, reach_s)
+        await _reach(bus, ticket.address, deadline)
         host = await own_host([ticket.address, *ticket.cluster], options.interface)
         network = WorkerNetwork(ticket.key, options.listen(host), options)
         conversation, checked, lost = Conversation(bus, JOB), anyio.Event(), None
+        link_check = anyio.move_on_after(outage_max_s(options.reconnect_timeout_s))
+
+        async def greet() -> None:
+            with link_check:
+                await conversation.send(LinkCheck())
+                await checked.wait()
+            if link_check.cancelled_caught:
+                tasks.cancel_scope.cancel()
+                return
+            greeting = Greeting(platform.node(), protocol=WORKER_PROTOCOL, address=host)
+            await conversation.send(greeting)
+
         async with anyio.create_task_group() as tasks:
             current.scope = tasks.cancel_scope
             tasks.start_soon(conversation.repeat)
             tasks.start_soon(_listen, packets, conversation, network, checked, tasks, current)
-            await conversation.send(LinkCheck())
-            with anyio.move_on_after(reach_s):
-                await checked.wait()
-            if checked.is_set():
-                await conversation.send(
-                    Greeting(platform.node(), protocol=WORKER_PROTOCOL, address=host)
-                )
-                lost = await _wait_for_driver_exit(bus, conversation, config.reconnect_timeout_s)
+            tasks.start_soon(greet)
+            lost = await _wait_for_driver_exit(
+                bus, conversation, deadline, options.reconnect_timeout_s
+            )
             tasks.cancel_scope.cancel()
-        if not checked.is_set():
+        if link_check.cancel_called and not checked.is_set():
             ends = LinkEnds(local, JOB, ticket.address, "TCP", host)
             raise _unreachable(ends.describe(Symptom.LARGE_PACKETS))
         if lost is not None:
@@ -209,14 +209,28 @@ def _to_one_process(dial: Dial) -> Dial:
     return checked
 
 
-async def _reach(bus: Bus, address: str, timeout_s: float) -> None:
+def _recording_failures(dial: Dial, deadline: DriverDeadline) -> Dial:
+    """Wrap ``dial`` to tell ``deadline`` how attempts fail, which the bus reports only as text."""
+
+    async def recorded(peer: NodeId, addr: str, purpose: Purpose, budget: DialBudget) -> Dialled:
+        try:
+            return await dial(peer, addr, purpose, budget)
+        except Exception as error:
+            deadline.dial_failed(symptom_of(error), anyio.current_time())
+            raise
+
+    return recorded
+
+
+async def _reach(bus: Bus, address: str, deadline: DriverDeadline) -> None:
     why = f"no response from {address}"
-    with anyio.move_on_after(timeout_s):
-        async with bus.watch_peers() as events:
+    async with bus.watch_peers() as events:
+        with anyio.move_on_at(deadline.at) as timeout:
             async for event in events:
                 if event.connected:
+                    deadline.connected()
                     return
-                why = event.reason
+                why, timeout.deadline = event.reason, deadline.at
     why = why.replace("set ShuffleConfig.tls on both sides", TLS_REMEDY)
     if (ip := ip_of(address)) is not None and ip.is_loopback:
         why += " (that is a loopback address: give the driver --interface or --advertise)"
@@ -230,23 +244,21 @@ def _unreachable(why: str) -> PeerUnreachableError:
 
 
 async def _wait_for_driver_exit(
-    bus: Bus, conversation: Conversation, reconnect_timeout_s: float
+    bus: Bus, conversation: Conversation, deadline: DriverDeadline, reconnect_timeout_s: float
 ) -> str | None:
     """Wait until the driver is gone; returns the reason, unless it sent a goodbye."""
-    disconnected_since, why = inf, ""
+    why = ""
     async with bus.watch_peers() as events:
         while True:
-            with anyio.move_on_at(disconnected_since + DISCONNECTED_MAX_S) as timeout:
+            with anyio.move_on_at(deadline.at) as timeout:
                 event = await anext(events)
                 if event.goodbye:
                     return None
                 if event.connected:
-                    disconnected_since = inf
+                    deadline.connected()
                     continue
-                disconnected_since, why = (
-                    min(disconnected_since, anyio.current_time()),
-                    event.reason,
-                )
+                deadline.disconnected(anyio.current_time())
+                why = event.reason
             if timeout.cancelled_caught or conversation.is_stuck(reconnect_timeout_s):
                 return why
 

@@ -9,11 +9,9 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Generic, TypeVar
 
-LOST_S: Final = 11.0
-"""An agent that is disconnected for this long is declared lost. By then it has killed its worker,
-even if it detected the broken connection six seconds later than the driver."""
+from laminar.hosting.agents.outages import frozen_max_s, lost_after_s
 
 P = TypeVar("P")
 
@@ -21,17 +19,24 @@ P = TypeVar("P")
 @dataclass(slots=True)
 class _Agent(Generic[P]):
     process: P | None = None
-    disconnected_since: float = inf
+    lost_at: float = inf
+    """Infinite while the agent is connected."""
+    is_frozen: bool = False
 
 
 class AgentPool(Generic[P]):
     """The registered agents, their processes, and the queue of unassigned processes."""
 
-    def __init__(self) -> None:
+    def __init__(self, reconnect_timeout_s: float) -> None:
+        self._lost_after_s = lost_after_s(reconnect_timeout_s)
+        self._frozen_max_s = frozen_max_s(reconnect_timeout_s)
         self._agents: dict[str, _Agent[P]] = {}
         self._waiting: deque[P] = deque()
-        self._launched: set[str] = set()
-        """Agents that were launched but have not registered yet."""
+        self._launched: dict[str, int] = {}
+        """Agents that were launched but have not registered yet, each with the rounds that had
+        failed before its launch."""
+        self.failed_rounds = 0
+        """Consecutive rounds of launches that failed. Agents that start together are one round."""
 
     @property
     def missing(self) -> int:
@@ -55,7 +60,11 @@ class AgentPool(Generic[P]):
 
     def launched(self, agent: str) -> None:
         """Record that ``agent`` was launched and is expected to register."""
-        self._launched.add(agent)
+        self._launched[agent] = self.failed_rounds
+
+    def failed_to_start(self, agent: str) -> None:
+        """Record that ``agent`` has exited without registering. Call it before :meth:`remove`."""
+        self.failed_rounds = max(self.failed_rounds, self._launched.get(agent, 0) + 1)
 
     def enqueue(self, process: P) -> None:
         """Queue a process until an agent is idle."""
@@ -72,14 +81,15 @@ class AgentPool(Generic[P]):
         """Assign queued processes to idle, connected agents."""
         assigned = []
         for name, agent in self._agents.items():
-            if self._waiting and agent.process is None and agent.disconnected_since == inf:
+            if self._waiting and agent.process is None and agent.lost_at == inf:
                 agent.process = self._waiting.popleft()
                 assigned.append((name, agent.process))
         return assigned
 
     def register(self, name: str) -> None:
         """Register an agent, which may be one that the cluster started on its own."""
-        self._launched.discard(name if name in self._launched else next(iter(self._launched), ""))
+        self._launched.pop(name if name in self._launched else next(iter(self._launched), ""), None)
+        self._launched, self.failed_rounds = dict.fromkeys(self._launched, 0), 0
         self._agents[name] = _Agent()
 
     def process_of(self, name: str) -> P | None:
@@ -102,25 +112,30 @@ class AgentPool(Generic[P]):
     def connected(self, name: str) -> None:
         """Record that an agent has connected or reconnected."""
         if name in self._agents:
-            self._agents[name].disconnected_since = inf
+            self._agents[name].lost_at = inf
 
-    def disconnected(self, name: str, now: float) -> None:
-        """Record that the connection to an agent was lost."""
-        if name in self._agents:
-            self._agents[name].disconnected_since = min(now, self._agents[name].disconnected_since)
+    def disconnected(self, name: str, now: float, *, is_frozen: bool = False) -> None:
+        """Record that the connection to an agent was lost; ``is_frozen`` if its host answered."""
+        if self.is_connected(name):
+            agent = self._agents[name]
+            agent.is_frozen = is_frozen
+            agent.lost_at = now + (self._frozen_max_s if is_frozen else self._lost_after_s)
 
     def is_connected(self, name: str) -> bool:
         """Whether an agent has registered, and its connection is up."""
-        return name in self._agents and self._agents[name].disconnected_since == inf
+        return name in self._agents and self._agents[name].lost_at == inf
+
+    def is_cut_off(self, name: str) -> bool:
+        """Whether an agent is disconnected, and the cause may be an outage."""
+        agent = self._agents.get(name)
+        return agent is not None and agent.lost_at < inf and not agent.is_frozen
 
     def lost(self, now: float) -> list[str]:
-        """The agents that have been disconnected for at least ``LOST_S``."""
-        return [
-            name for name, agent in self._agents.items() if now >= agent.disconnected_since + LOST_S
-        ]
+        """The agents that have been disconnected for too long."""
+        return [name for name, agent in self._agents.items() if now >= agent.lost_at]
 
     def remove(self, name: str) -> P | None:
         """Remove an agent; returns the process that it was running, if any."""
-        self._launched.discard(name)
+        self._launched.pop(name, None)
         agent = self._agents.pop(name, None)
         return None if agent is None else agent.process

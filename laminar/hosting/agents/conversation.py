@@ -16,8 +16,8 @@ from laminar.config import MIB, ShuffleConfig
 from laminar.errors import Backpressure, PeerUnreachableError
 from laminar.hosting.agents.acknowledged_messages import AcknowledgedMessages
 from laminar.hosting.agents.messages import Event, Order, encode
+from laminar.hosting.agents.outages import busy_timeout_s, outage_max_s
 from laminar.hosting.links.network import NetworkOptions, WorkerNetwork
-from laminar.hosting.links.policy import HEAL
 from laminar.model import NodeId
 
 TOPIC: Final = "workers"
@@ -32,9 +32,6 @@ TLS_REMEDY: Final = (
     "job's processes or to none"
 )
 
-BUSY_TIMEOUT_S: Final = 20.0
-"""Neither end does CPU-bound work, so a peer that is unresponsive for this long is hung."""
-
 
 def with_roles(reason: str) -> str:
     """A link failure with the node ids of driver and agent replaced by what users know them as."""
@@ -44,7 +41,8 @@ def with_roles(reason: str) -> str:
 
 def bus_config(key: str, options: NetworkOptions, node: NodeId) -> ShuffleConfig:
     """The bus configuration of the driver or an agent; ``key`` authenticates them."""
-    config = ShuffleConfig(cluster="laminar-workers", busy_timeout_s=BUSY_TIMEOUT_S)
+    busy_s = busy_timeout_s(options.reconnect_timeout_s)
+    config = ShuffleConfig(cluster="laminar-workers", busy_timeout_s=busy_s)
     return WorkerNetwork(key, options=options).configure(config, node)
 
 
@@ -61,8 +59,8 @@ class Conversation:
         self._closed = False
 
     def is_stuck(self, reconnect_timeout_s: float) -> bool:
-        """Whether a connection that ends now is not the first to fail to deliver a message."""
-        return self._stuck_s >= HEAL * reconnect_timeout_s
+        """Whether a message has been undelivered for longer than a tolerated outage explains."""
+        return self._stuck_s >= outage_max_s(reconnect_timeout_s)
 
     def close(self) -> None:
         """Mark the peer as gone, and wake blocked senders."""

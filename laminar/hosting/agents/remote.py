@@ -42,6 +42,7 @@ from laminar.hosting.agents.messages import (
     Start,
     decode_event,
 )
+from laminar.hosting.agents.outages import is_frozen, outage_max_s
 from laminar.hosting.agents.remote_process import RemoteProcess
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import raise_file_limit
@@ -63,10 +64,10 @@ from laminar.wire.messages import Purpose
 POLL_INTERVAL_S: Final = 0.5
 
 KILL_MAX_S: Final = 10.0
-"""An agent that has not killed its worker within this time is declared lost."""
+"""An agent that has not killed its worker within this time is lost, unless it is cut off."""
 
 STARTUP_FAILURES_MAX: Final = 3
-"""The job fails once this many consecutive agents exit before registering."""
+"""The job fails once this many consecutive rounds of agents exit before registering."""
 
 WARNING_EVERY: Final = 10
 """Reconnect timeouts between warnings about workers that have not connected."""
@@ -87,7 +88,7 @@ class Cluster(Protocol):
     addresses: tuple[str, ...]
     """``host:port`` of its scheduler, then of other machines on its network."""
     start_max_s: float
-    """Timeout for the first agent to register."""
+    """Timeout for the first agent to register, not counting an outage."""
 
     def launch(self, ticket: Ticket) -> None:
         """Schedule a call of :func:`laminar.hosting.agents.agent.run` on the cluster.
@@ -130,7 +131,7 @@ class RemoteHost:
         self._cluster = cluster
         self._advertise = advertise
         self._patience = patience
-        self._pool: AgentPool[RemoteProcess] = AgentPool()
+        self._pool: AgentPool[RemoteProcess] = AgentPool(options.reconnect_timeout_s)
         self._conversations: dict[str, Conversation] = {}
         self._machines: dict[str, Greeting] = {}
         """The machines of the agents that have registered."""
@@ -141,7 +142,8 @@ class RemoteHost:
         self._gone: set[str] = set()
         """Agents that were declared lost, and may not reconnect."""
         self._leaving: dict[str, str] = {}
-        self._startup_failures = 0
+        self._startup_failure = ""
+        """Why the latest agent exited before registering."""
         self._closed = False
         self._one_at_a_time = anyio.CapacityLimiter(1)
 
@@ -245,16 +247,21 @@ class RemoteHost:
                     break
                 await conversation.send(order)
 
-    def _killed(self, process: RemoteProcess) -> None:
+    def _killed(self, process: RemoteProcess, is_replaced: bool) -> None:
         if self._pool.drop(process):
             process.lost("was no longer needed")
         else:
-            self._tasks.start_soon(self._expect_end, process)
+            self._tasks.start_soon(self._expect_end, process, is_replaced)
 
-    async def _expect_end(self, process: RemoteProcess) -> None:
-        with anyio.move_on_after(KILL_MAX_S):
-            await process.wait()
-            return
+    async def _expect_end(self, process: RemoteProcess, is_replaced: bool) -> None:
+        """A worker that is cut off may still run, so its replacement waits until it is lost."""
+        while True:
+            was_cut_off = process.is_cut_off
+            with anyio.move_on_after(KILL_MAX_S):
+                await process.wait()
+                return
+            if not (is_replaced and (was_cut_off or process.is_cut_off)):
+                break
         if (agent := self._pool.agent_of(process)) is not None:
             self._remove(agent, "stopped responding")
 
@@ -283,7 +290,6 @@ class RemoteHost:
         elif isinstance(event, Greeting):
             self._check_version(event)
             self._machines[agent] = event
-            self._startup_failures = 0
             self._pool.register(agent)
             self._assign()
         elif (process := self._pool.process_of(agent)) is not None:
@@ -307,6 +313,7 @@ class RemoteHost:
             async for event in events:
                 if event.connected:
                     self._pool.connected(event.peer)
+                    self._update_cut_off(event.peer)
                     self._assign()
                 elif not event.goodbye:
                     self._disconnected(event.peer, event.reason)
@@ -319,13 +326,19 @@ class RemoteHost:
         if agent not in self._machines or agent in self._gone:
             return
         self._link_failures[agent] = with_roles(reason)
-        self._pool.disconnected(agent, anyio.current_time())
+        self._pool.disconnected(agent, anyio.current_time(), is_frozen=is_frozen(reason))
+        self._update_cut_off(agent)
         if self._conversations[agent].is_stuck(self.network.options.reconnect_timeout_s):
             self._refused.add(agent)
 
+    def _update_cut_off(self, agent: str) -> None:
+        if (process := self._pool.process_of(agent)) is not None:
+            process.is_cut_off = self._pool.is_cut_off(agent)
+
     async def _watch_agents(self) -> None:
         """Remove agents that have exited or are lost; fail if none registers in time."""
-        start_max_s = max(self._cluster.start_max_s, self._patience.timeout_s)
+        outage_s = outage_max_s(self.network.options.reconnect_timeout_s)
+        start_max_s = max(self._cluster.start_max_s + outage_s, self._patience.timeout_s)
         started = complete_at = anyio.current_time()
         warned_at: float | None = None
         while True:
@@ -348,8 +361,9 @@ class RemoteHost:
             if review.shortage:
                 started = now
             elif not self._machines and now > started + start_max_s:
+                cause = f": an agent {self._startup_failure}" if self._startup_failure else ""
                 raise WorkerError(
-                    f"no worker connected to {self._address} within {start_max_s:g} s"
+                    f"no worker connected to {self._address} within {start_max_s:g} s{cause}"
                     + self._tls_hint()
                 )
             if not self._patience.is_elastic and 0 < self._patience.timeout_s < now - complete_at:
@@ -390,12 +404,15 @@ class RemoteHost:
         self._gone.add(agent)
         if agent in self._conversations:
             self._conversations.pop(agent).close()
+        has_failed_to_start = is_to_blame and agent not in self._machines
+        if has_failed_to_start:
+            self._pool.failed_to_start(agent)
         process = self._pool.remove(agent)
         if process is not None:
             process.lost(f"was lost: its agent on {self._machines[agent].host} {why}")
-        elif is_to_blame and agent not in self._machines:
-            self._startup_failures += 1
-            if self._startup_failures >= STARTUP_FAILURES_MAX:
+        elif has_failed_to_start:
+            self._startup_failure = why
+            if self._pool.failed_rounds >= STARTUP_FAILURES_MAX:
                 raise WorkerError(f"workers cannot start: {why}{self._tls_hint()}")
             self.on_warning(f"a worker did not start, and is retried: {why}{self._tls_hint()}")
         self._assign()

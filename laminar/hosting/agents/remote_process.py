@@ -29,7 +29,10 @@ from laminar.hosting.host import LineSplitter, WorkerProcess
 class RemoteProcess(WorkerProcess):
     """A worker process on another machine, or one that waits for a machine."""
 
-    def __init__(self, name: str, start: Start, on_kill: Callable[[RemoteProcess], None]) -> None:
+    def __init__(
+        self, name: str, start: Start, on_kill: Callable[[RemoteProcess, bool], None]
+    ) -> None:
+        """``on_kill`` is also told whether the kill has a reason, as it has for a replacement."""
         super().__init__(name)
         self._given = name
         self._on_kill = on_kill
@@ -72,7 +75,7 @@ class RemoteProcess(WorkerProcess):
         if not self._ended.is_set():
             self._why = self._why or why
             self._send_order(Kill())
-            self._on_kill(self)
+            self._on_kill(self, bool(why))
 
     async def aclose(self) -> None:
         self.kill()

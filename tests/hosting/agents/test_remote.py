@@ -25,6 +25,8 @@ from tests.wiring import TEST_LIMIT_S, eventually, limited
 
 ROOT = Path(__file__).parents[3]
 
+NO_OUTAGES = NetworkOptions(reconnect_timeout_s=0.01)
+
 ECHO = "import sys; [print(line, end='', flush=True) for line in list(sys.stdin)[1:]]"
 
 
@@ -204,7 +206,7 @@ async def test_a_broken_connection_loses_no_output(module):
 async def test_an_agent_does_not_follow_a_new_driver_at_the_same_address(module):
     name = module("import sys; sys.stdin.read()")
     cluster = ProcessCluster(
-        1, f"from laminar.hosting.agents import agent\nagent.DISCONNECTED_MAX_S = 1{PROGRAM}"
+        1, f"from laminar.hosting.agents import outages\noutages.REJECTED_MAX_S = 1{PROGRAM}"
     )
     async with RemoteHost(cluster) as host, started(host, name) as process:
         await eventually(lambda: process.pid)
@@ -221,7 +223,7 @@ from laminar.hosting.agents.remote import RemoteHost
 from tests.hosting.processes import PROGRAM, ProcessCluster
 
 async def main():
-    short_timeout = "from laminar.hosting.agents import agent\\nagent.DISCONNECTED_MAX_S = 0.2"
+    short_timeout = "from laminar.hosting.agents import outages\\noutages.REJECTED_MAX_S = 0.2"
     cluster = ProcessCluster(1, short_timeout + PROGRAM)
     async with RemoteHost(cluster) as host:
         process = await host.start("worker 0", "a_worker")
@@ -275,8 +277,10 @@ async def test_workers_of_another_version_are_refused():
 @limited
 @pytest.mark.slow
 async def test_agents_that_cannot_connect_fail_the_job_with_their_reason():
-    program = f"from laminar.hosting.agents import agent\nagent.REACH_S = 0.1\n{PROGRAM}"
-    reason = await _failure_of(ProcessCluster(1, program), advertise="no-such-host.invalid:0")
+    options = NetworkOptions(reconnect_timeout_s=0.3)
+    reason = await _failure_of(
+        ProcessCluster(1), advertise="no-such-host.invalid:0", options=options
+    )
     assert "workers cannot start" in reason
     assert "no-such-host.invalid" in reason
 
@@ -287,7 +291,8 @@ async def test_agents_that_cannot_connect_fail_the_job_with_their_reason():
 async def test_agents_with_other_encryption_settings_are_refused(encryption):
     program = PROGRAM.replace(
         "agent.run(pickle.load(sys.stdin.buffer))",
-        "ticket, agent.REACH_S = pickle.load(sys.stdin.buffer), 1.0\n"
+        "from laminar.hosting.agents import outages\n"
+        "ticket, outages.REJECTED_MAX_S = pickle.load(sys.stdin.buffer), 0.2\n"
         f"ticket.options['encryption'] = {not encryption}\n"
         "agent.run(ticket)",
     )
@@ -302,7 +307,7 @@ async def test_a_cluster_that_starts_nothing_ends_the_job():
     cluster = ProcessCluster(1, "input()")
     cluster.start_max_s = 0.1
     cluster.ended = dict
-    assert "no worker connected" in await _failure_of(cluster)
+    assert "no worker connected" in await _failure_of(cluster, options=NO_OUTAGES)
 
 
 @limited
@@ -311,7 +316,7 @@ async def test_the_time_to_connect_begins_when_the_cluster_has_room(monkeypatch)
     cluster, reviews = ProcessCluster(1), [Review("no room")] * 20
     cluster.start_max_s, cluster.launch = 0.05, id
     cluster.review = lambda _: reviews.pop() if reviews else Review()
-    assert "no worker connected" in await _failure_of(cluster)
+    assert "no worker connected" in await _failure_of(cluster, options=NO_OUTAGES)
     assert not reviews
 
 
