@@ -15,7 +15,7 @@ class Process:
     """A fake worker that reports once, if it is ready, and exits when ``end`` is set."""
 
     pid, name, why, machine = 1, "it", "", ""
-    is_machine_lost = False
+    is_machine_lost = is_cut_off = False
 
     def __init__(self, ready, end):
         self.ready, self.end = ready, end
