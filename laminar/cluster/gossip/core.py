@@ -277,7 +277,8 @@ class GossipCore:
         if self.error is not None:
             return float("inf")
         broadcast_at = self._broadcasts.next_at if self._view.updates else self._broadcasts.due
-        return min(self._round_due, self._detector.due, self._view.next_expiry, broadcast_at)
+        timers = self._round_due, self._detector.due, self._view.next_expiry, broadcast_at
+        return min(*timers, self._peers.greetings_due)
 
     def on_tick(self, now: float, rng: Random) -> list[Outgoing]:
         """Run the due work: start a round, repeat unanswered pings, broadcast updates."""
@@ -287,6 +288,8 @@ class GossipCore:
         if now >= self._round_due:
             out += self._begin_round(now, rng)
         self._view.expire(now)
+        for peer_addr, member in self._peers.take_greetings():
+            out.append(self._builder.syn(peer_addr, member, False, self.health.uptime(now), rng))
         lossy = self._detector.pings.extra_intervals > 0
         for slot in self._detector.take_unanswered(now):
             addr = self._view.locate(slot, now)
@@ -414,8 +417,8 @@ class GossipCore:
         if message.kind is Kind.PUSH and self._detector.pings.extra_intervals == 0:
             self._note_known(message)
         out = answer.finish(now, uptime, rng)
-        ungreeted = self._peers.take_ungreeted(now) if self._round <= YOUNG_ROUNDS else []
-        out += [self._builder.syn(addr, slot, False, uptime, rng) for addr, slot in ungreeted]
+        if self._round <= YOUNG_ROUNDS:
+            self._peers.queue_greetings(now)  # for a tick: a reply goes only to its source
         self._queue_broadcasts()
         return out
 

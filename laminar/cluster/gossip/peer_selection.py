@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
+from math import inf
 from random import Random
 from typing import Final, NamedTuple
 
@@ -36,6 +37,9 @@ class PeerSelection:
         self._config = config
         self._view = view
         self._greeted: set[NodeId] = set()
+        self._greetings: list[Peer] = []
+        self.greetings_due = inf
+        """When the oldest greeting that is not yet sent was queued."""
 
     def choose(
         self, round_: int, busy: Container[NodeId], differ: bool, now: float, rng: Random
@@ -69,17 +73,21 @@ class PeerSelection:
         found = [self._view.locate(slot, now) for slot in ring[:1] + others]
         return [addr for addr in found if addr is not None]
 
-    def take_ungreeted(self, now: float) -> list[Peer]:
-        """Members that are known only from others. An answer confirms them before any round."""
-        found = []
+    def queue_greetings(self, now: float) -> None:
+        """Queue the members that are known only from others. An answer confirms them at once."""
         for slot in self._view.others():
             if len(self._greeted) >= GREETINGS_MAX:
                 break
             is_new = slot.state is MemberState.JOINING and slot.node not in self._greeted
             if is_new and (addr := self._view.locate(slot, now)) is not None:
                 self._greeted.add(slot.node)
-                found.append(Peer(addr, slot))
-        return found
+                self._greetings.append(Peer(addr, slot))
+                self.greetings_due = min(self.greetings_due, now)
+
+    def take_greetings(self) -> list[Peer]:
+        """Remove and return the members to greet."""
+        greetings, self._greetings, self.greetings_due = self._greetings, [], inf
+        return greetings
 
     def is_first(self, now: float) -> bool:
         """Whether all seeds resolve to this node, so that there is no cluster to join."""
