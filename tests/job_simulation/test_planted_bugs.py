@@ -38,7 +38,7 @@ BUGS = {
     ),
     "a commit whose renames were lost is not repeated": (
         (Participant.__init__, "for data in left", "for data in ()"),
-        0,
+        7,
     ),
     "a checkpoint is decided before the previous one is committed": (
         (Participant.whole, "transaction.checkpoint < checkpoint", "False"),
@@ -50,7 +50,7 @@ BUGS = {
             "transaction.checkpoint < checkpoint",
             "NONE < transaction.checkpoint < checkpoint",
         ),
-        33,
+        38,
     ),
 }
 """Each with a seed that finds it."""
