@@ -24,7 +24,7 @@ class TextUses:
     operands: frozenset[str] = frozenset()
     """The operands of string operators and functions."""
     compared: frozenset[str] = frozenset()
-    """Those that are tested for equality with a string, which is also how SQL spells a date."""
+    """The columns that are tested for equality with a string, which may also spell a date."""
 
     @property
     def names(self) -> frozenset[str]:

@@ -59,7 +59,7 @@ class Inbox:
         self.aligner: BarrierAligner[Item] | None = None
         """Holds the items that an exchange has fetched."""
         self.roles: Roles | None = None
-        """Those of the exchange that consumes this inbox."""
+        """The roles of the exchange that consumes this inbox."""
         self.has_read = False
         """Whether the consumer has taken a frame, waited for one, or reached the end."""
         self._budget = budget

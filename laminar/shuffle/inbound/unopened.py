@@ -1,6 +1,6 @@
 """Unopened exchanges: when a receiver gives up the rows for an exchange that it has not opened.
 
-Pure. Invariant: such rows do not block a later exchange for ever, and are dropped for no other
+Pure. Invariant: such rows block no later exchange indefinitely, and are dropped for no other
 reason. A consumer that is merely late cannot be told from one that will never come, so whatever is
 dropped is recorded, and the consumer gets an error. See ``docs/design/network-memory.md``.
 """
