@@ -64,6 +64,9 @@ class Symptom(Enum):
     )
 
 
+OUTAGE_SYMPTOMS: Final = (Symptom.NO_ANSWER, Symptom.NO_ROUTE, Symptom.UNRESOLVED)
+"""How a connection attempt can fail during an outage."""
+
 _BY_ERRNO: Final = {
     errno.ECONNREFUSED: Symptom.REFUSED,
     errno.ETIMEDOUT: Symptom.NO_ANSWER,

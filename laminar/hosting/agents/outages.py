@@ -11,7 +11,7 @@ from math import inf
 from typing import Final
 
 from laminar.config import ShuffleConfig
-from laminar.net.link_failure import Symptom
+from laminar.net.link_failure import OUTAGE_SYMPTOMS, Symptom
 
 _DEFAULTS: Final = ShuffleConfig()
 
@@ -26,9 +26,6 @@ BUSY_TIMEOUT_S: Final = 20.0
 
 FROZEN_MAX_S: Final = 11.0
 """A disconnected agent whose host answered while its process did not is lost after this long."""
-
-_SILENT: Final = (Symptom.NO_ANSWER, Symptom.NO_ROUTE, Symptom.UNRESOLVED)
-"""How a connection attempt can fail during an outage."""
 
 
 def outage_max_s(reconnect_timeout_s: float) -> float:
@@ -89,7 +86,7 @@ class DriverDeadline:
 
     def dial_failed(self, symptom: Symptom | None, now: float) -> None:
         """Record a failed attempt; ``symptom`` is ``None`` if the handshake was rejected."""
-        if symptom in _SILENT:
+        if symptom in OUTAGE_SYMPTOMS:
             self._rejected_until = inf
         elif symptom is Symptom.REFUSED and not self._has_connected:
             self._rejected_until = now  # the driver listens before it launches agents

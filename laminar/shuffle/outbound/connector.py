@@ -22,7 +22,7 @@ from laminar.errors import (
 )
 from laminar.model import Incarnation, NodeId, node_uri
 from laminar.net.interfaces import source_host
-from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
+from laminar.net.link_failure import OUTAGE_SYMPTOMS, LinkEnds, Symptom, symptom_of
 from laminar.net.stream import ByteStream, Network, receive_exactly
 from laminar.net.tls import certified
 from laminar.shuffle.outbound.session import OutboundSession, State
@@ -36,8 +36,6 @@ from laminar.wire.messages import NONCE_BYTES
 _log = logging.getLogger(__name__)
 
 Connected: TypeAlias = tuple[ByteStream, FrameDecoder]
-
-_OUTAGE_SYMPTOMS = Symptom.NO_ANSWER, Symptom.NO_ROUTE, Symptom.UNRESOLVED
 
 
 class Connector:
@@ -89,7 +87,7 @@ class Connector:
     @property
     def outlasts_close(self) -> bool:
         """Whether a closing sender lets the dialling go on after ``close_timeout_s``."""
-        return self._config.close_outlasts_outages and self._last_symptom in _OUTAGE_SYMPTOMS
+        return self._config.close_outlasts_outages and self._last_symptom in OUTAGE_SYMPTOMS
 
     def restart(self) -> None:
         """Cancel the current attempt and renew the budget, because the target is stale."""
