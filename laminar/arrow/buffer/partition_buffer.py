@@ -63,10 +63,11 @@ MERGED_SEGMENTS_MIN: Final = 4
 
 SEGMENT_OVERHEAD_BYTES: Final = 1024
 
-SHARED_BYTES_MAX: Final = 128 << 10
+SHARED_BYTES_MAX: Final = 240 << 10
 SHARED_BLOCKS: Final = 128
 """In retained output, the small partitions of a run share about this many blocks, up to that size.
-Smaller blocks would cost more calls than their rows are worth, in writing and in merging."""
+Smaller blocks would cost more calls than their rows are worth, in writing and in merging. With its
+metadata, a block still fits the smallest read of a merge."""
 
 SHARED_BLOCKS_PER_READ: Final = 3
 """Readers of many neighbouring partitions allow larger blocks; each wastes about one."""

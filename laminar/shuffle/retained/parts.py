@@ -26,12 +26,12 @@ from laminar.shuffle.retained.messages import (
 )
 
 PART_BYTES: Final = 2 << 20
-"""The preferred size of a part. Each part costs a request and several thread switches, which take
-as long as copying 1 MiB."""
+"""The smallest size of a part that memory permits. Each part costs a request and several thread
+switches, which take as long as copying 1 MiB."""
 
 # The number of full-size parts that a read prefetches.
 PARTS_AHEAD_MIN: Final = 2
-PARTS_AHEAD_MAX: Final = 8
+PARTS_AHEAD_MAX: Final = 4
 
 PART_PARTITIONS_MAX: Final = 1024
 

@@ -42,6 +42,11 @@ class _Window:
     rows: dict[int, list[Delivery]]
     """The rows of each partition, in the order of the outputs."""
 
+    @property
+    def reserved_bytes(self) -> int:
+        """Its size until all its rows are taken."""
+        return self.size_bytes if self.rows else 0
+
     def add(self, output: ShuffleOutput, slices: list[BlockSlice], row_counts: list[int]) -> None:
         """Divide ``slices`` among the partitions. The first row count is the widened read's own."""
         _, *groups = _cut(slices, row_counts)
@@ -70,15 +75,14 @@ class ReadAhead:
     """
 
     def __init__(self, bytes_max: int) -> None:
-        self._window_bytes_max = bytes_max // SEQUENCES_MAX
+        self._bytes_max = bytes_max
         self._sequences: dict[tuple[bytes, ...], _Sequence] = {}
         """The sequences by the ids of their outputs, oldest first. A change replaces the dict."""
 
     @property
     def reserved_bytes(self) -> int:
         """The size of the rows that may be kept for later reads."""
-        windows = [sequence.window for sequence in self._sequences.values()]
-        return sum([window.size_bytes for window in windows if window.rows])
+        return sum([sequence.window.reserved_bytes for sequence in self._sequences.values()])
 
     def plan(
         self, outputs: Sequence[ShuffleOutput], partition: int
@@ -107,6 +111,7 @@ class ReadAhead:
         self, sequence: _Sequence, outputs: Sequence[ShuffleOutput], partition: int
     ) -> list[Part] | None:
         """Replace the window of ``sequence``, if another partition fits, and return its parts."""
+        window_bytes_max = self._room_for(sequence)
         count = min(sequence.steps, PARTITIONS_AHEAD_MAX)
         stop = min(partition + count * sequence.stride, outputs[0].partitions)
         partitions = np.arange(partition, stop, sequence.stride)
@@ -118,10 +123,10 @@ class ReadAhead:
                 return None
             sizes.append(_response_sizes(output, partitions, sequence.stride))
             own_bytes += sizes[-1][0]
-            if 2 * own_bytes > self._window_bytes_max:
+            if 2 * own_bytes > window_bytes_max:
                 return None
         total_sizes = np.sum(sizes, axis=0)
-        count = int(total_sizes.searchsorted(self._window_bytes_max, "right"))
+        count = int(total_sizes.searchsorted(window_bytes_max, "right"))
         if count < 2:
             return None
 
@@ -132,6 +137,12 @@ class ReadAhead:
             _widened_part(output, numbers, int(output_sizes[count - 1]), window)
             for output, output_sizes in zip(outputs, sizes, strict=True)
         ]
+
+    def _room_for(self, sequence: _Sequence) -> int:
+        """The size of its next window: an equal share, and at most half, if that much is free."""
+        share_bytes = self._bytes_max // max(2, len(self._sequences))
+        others_bytes = self.reserved_bytes - sequence.window.reserved_bytes
+        return min(share_bytes, self._bytes_max - others_bytes)
 
     def expire(self) -> None:
         """Forget the sequences without a read since the previous call, and free their rows."""
