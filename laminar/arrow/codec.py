@@ -9,7 +9,7 @@ batch points into the receive buffer.
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Literal, NamedTuple, Protocol, cast, runtime_checkable
 
 import numpy as np
@@ -19,7 +19,9 @@ from laminar.arrow.compaction import columns_to_trim, trim
 from laminar.arrow.decompression_limit import inflated_bytes
 from laminar.arrow.ipc_limits import UNREADABLE, check_carried
 from laminar.arrow.known_schema import KnownSchema
+from laminar.arrow.nested_types import any_type
 from laminar.arrow.pandas_index import with_named_index
+from laminar.arrow.unifying import concat
 from laminar.config import Compression
 from laminar.errors import BatchTooLargeError, ProtocolError
 from laminar.partition.gather import gather_rows, no_rows
@@ -115,13 +117,6 @@ def single_batch(data: ArrowData) -> pa.RecordBatch:
     """
     batches = list(batches_of(data))
     return batches[0] if len(batches) == 1 else concat(batches)
-
-
-def concat(batches: list[pa.RecordBatch]) -> pa.RecordBatch:
-    """Concatenate batches of the same schema."""
-    # The stubs of pyarrow do not know this function yet.
-    whole: pa.RecordBatch = pa.concat_batches(batches)  # type: ignore[attr-defined]
-    return whole
 
 
 class _Sink:
@@ -384,15 +379,6 @@ def fixed_row_bits(schema: pa.Schema) -> int:
 def has_dictionaries(schema: pa.Schema) -> bool:
     """Whether any column, at any depth, is dictionary-encoded."""
     return any(any_type(field.type, pa.types.is_dictionary) for field in schema)
-
-
-def any_type(kind: pa.DataType, wanted: Callable[[pa.DataType], bool]) -> bool:
-    """Whether ``kind``, or any type nested in it, satisfies ``wanted``."""
-    if isinstance(kind, pa.BaseExtensionType):
-        return any_type(kind.storage_type, wanted)
-    if wanted(kind):
-        return True
-    return any(any_type(kind.field(index).type, wanted) for index in range(kind.num_fields))
 
 
 class Piece(NamedTuple):

@@ -9,9 +9,11 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.codec import any_type, concat, copied, empty_batch, size_of
+from laminar.arrow.codec import copied, empty_batch, size_of
 from laminar.arrow.compaction import columns_to_trim, trim
 from laminar.arrow.dictionaries import dictionaries_in, index_schema
+from laminar.arrow.nested_types import any_type
+from laminar.arrow.unifying import concat
 from laminar.arrow.views import with_views, without_views
 from laminar.partition.gather import is_view, unused_view_bytes
 
@@ -138,7 +140,7 @@ def _is_identical(left: Any, right: Any) -> bool:
     if left.type.id in _TEXT_IDS:  # equal text has equal bytes, which does not hold for floats
         return bool(left.equals(right))
     if pat.is_floating(left.type) and not left.equals(right):
-        return False  # with a NaN, Arrow would unify them, which corrupts float16 values
+        return False  # with a NaN, Arrow would unify them, which changes their codes
     return [buffer or b"" for buffer in left.buffers()] == [
         buffer or b"" for buffer in right.buffers()
     ]

@@ -8,17 +8,13 @@ A dictionary within the values of another dictionary counts as part of those val
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from operator import attrgetter
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.codec import any_type
-
-_LIST_CONSTRUCTORS: Final[dict[int, Any]] = {
-    constructor(pa.int8()).id: constructor
-    for constructor in (pa.list_, pa.large_list, pa.list_view, pa.large_list_view)
-}
+from laminar.arrow.nested_types import replace_dictionaries
 
 
 def dictionaries_in(array: Any) -> Iterator[Any]:
@@ -44,33 +40,8 @@ def _children(array: Any) -> list[Any]:
 
 def index_schema(schema: pa.Schema) -> pa.Schema:
     """Return ``schema`` with each dictionary type replaced by the type of its indices."""
-    return pa.schema(map(_index_field, schema))
-
-
-def _index_field(field: Any) -> Any:
-    if not any_type(field.type, pat.is_dictionary):
-        return field
-    return field.with_type(_index_type(field.type))
-
-
-def _index_type(kind: Any) -> Any:
-    if isinstance(kind, pa.BaseExtensionType):
-        return _index_type(kind.storage_type)
-    if pat.is_dictionary(kind):
-        return kind.index_type
-    fields = [_index_field(kind.field(index)) for index in range(kind.num_fields)]
-    if pat.is_struct(kind):
-        return pa.struct(fields)
-    if pat.is_union(kind):
-        return pa.union(fields, kind.mode, kind.type_codes)
-    if pat.is_run_end_encoded(kind):
-        return pa.run_end_encoded(kind.run_end_type, fields[1].type)
-    if pat.is_map(kind):
-        key, item = fields[0].type
-        return pa.map_(key, item, kind.keys_sorted)
-    if pat.is_fixed_size_list(kind):
-        return pa.list_(fields[0], kind.list_size)
-    return _LIST_CONSTRUCTORS[kind.id](fields[0])
+    index_type = attrgetter("index_type")
+    return pa.schema([it.with_type(replace_dictionaries(it.type, index_type)) for it in schema])
 
 
 def with_dictionaries(

@@ -16,7 +16,8 @@ import anyio
 import pyarrow as pa
 from anyio.lowlevel import checkpoint
 
-from laminar.arrow.codec import ArrowData, concat
+from laminar.arrow.codec import ArrowData
+from laminar.arrow.unifying import concat
 from laminar.checkpoint.in_flight import RowsInFlight, Run
 from laminar.checkpoint.participant_driver import ParticipantDriver
 from laminar.errors import ClosedError, ConfigError

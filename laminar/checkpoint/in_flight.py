@@ -12,7 +12,8 @@ from weakref import ref
 
 import pyarrow as pa
 
-from laminar.arrow.codec import concat, has_dictionaries, size_of
+from laminar.arrow.codec import has_dictionaries, size_of
+from laminar.arrow.unifying import concat
 from laminar.state.chunks import HIGHEST, Block, read_chunks, write_blocks
 from laminar.state.snapshot import ChunkRef, StateParts
 from laminar.storage.store import Store

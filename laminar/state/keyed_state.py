@@ -18,8 +18,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
-from laminar.arrow.codec import ArrowData, any_type, single_batch
+from laminar.arrow.codec import ArrowData, single_batch
 from laminar.arrow.ipc_limits import check_carried
+from laminar.arrow.nested_types import any_type
 from laminar.arrow.pandas_index import without_undeclared_index
 from laminar.errors import ConfigError, SchemaError
 from laminar.partition.gather import decoded, gather

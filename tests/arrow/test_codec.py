@@ -12,10 +12,10 @@ from laminar.arrow.codec import (
     SMALL_BUFFER_BYTES,
     BatchDecoder,
     BatchEncoder,
-    concat,
     has_dictionaries,
     size_of,
 )
+from laminar.arrow.unifying import concat
 from laminar.errors import BatchTooLargeError
 from tests.arrow.round_trip import LIMIT, TYPES, Wire, body_of, check_same, column, cut
 from tests.arrow_memory import allocated_bytes

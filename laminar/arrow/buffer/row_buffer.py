@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from laminar.arrow.codec import concat, size_of
+from laminar.arrow.codec import size_of
+from laminar.arrow.unifying import concat
 from laminar.partition.gather import is_view
 
 COLUMN_OVERHEAD_BYTES: Final = 512

@@ -15,6 +15,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.arrow.codec import size_of
+from laminar.arrow.unifying import combine_chunks
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.spec import JobSpec
@@ -102,7 +103,7 @@ class ResultWriter:
         output = PartitionOutput(self._files, file_name, encoding, limits, self._spec.writing)
         while row_group:
             if self._spec.writing.arranges:
-                output.write(row_group.combine_chunks())  # each batch becomes a sorted run
+                output.write(combine_chunks(row_group))  # each batch becomes a sorted run
             else:
                 output.write(row_group, last=True)
             del row_group  # free it before the next one is computed

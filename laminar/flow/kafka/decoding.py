@@ -9,7 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 from confluent_kafka import Message
 
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.sources import DEAD_LETTER
 from laminar.flow.kafka.dead_letters import DEAD_LETTERS, FIELDS, DeadLetterLog, shorten

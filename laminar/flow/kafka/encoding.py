@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.errors import OutputError
 from laminar.flow.kafka.dead_letters import (
     DEAD_LETTERS,

@@ -14,7 +14,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.codec import concat, single_batch
+from laminar.arrow.codec import single_batch
+from laminar.arrow.unifying import concat
 from laminar.partition.equality import equal_values
 from laminar.partition.gather import array_of, gather, gather_rows, ranges, valid_rows
 from laminar.partition.hashing import check_key_type, hash_array

@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.errors import ConfigError, SchemaError
 from laminar.flow.operators.base import Batches, Operator, States
 from laminar.flow.operators.grouping import (

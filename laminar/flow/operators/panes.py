@@ -7,7 +7,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.base import Batches, States, remove, rows_before
 from laminar.flow.operators.evolution import conformed

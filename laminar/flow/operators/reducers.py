@@ -12,7 +12,8 @@ from typing import Any, Final, TypeAlias, assert_never
 import numpy as np
 import pyarrow as pa
 
-from laminar.arrow.codec import ArrowData, concat
+from laminar.arrow.codec import ArrowData
+from laminar.arrow.unifying import concat
 from laminar.errors import ConfigError
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.base import Batches, States, remove

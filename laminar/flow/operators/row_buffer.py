@@ -16,8 +16,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.codec import concat, has_dictionaries
+from laminar.arrow.codec import has_dictionaries
 from laminar.arrow.compaction import unpin
+from laminar.arrow.unifying import concat
 from laminar.errors import SchemaError
 from laminar.flow.operators.evolution import Layout
 from laminar.flow.operators.grouping import (

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.errors import ConfigError
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.base import Batches, Operator, States, remove, rows_before

@@ -16,7 +16,7 @@ from typing import Final, Self
 
 import pyarrow as pa
 
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.flow.connectors.sources import Backlog, FolderItem, Item
 
 ROWS_MAX: Final = 131_072

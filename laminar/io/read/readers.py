@@ -13,7 +13,8 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.arrow.buffer.mapped import MappedFile
-from laminar.arrow.codec import concat, has_dictionaries, size_of
+from laminar.arrow.codec import has_dictionaries, size_of
+from laminar.arrow.unifying import concat
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io import hive
 from laminar.io.dialects.pandas import range_index

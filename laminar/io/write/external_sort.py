@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.errors import InputError
 from laminar.io.nested import leaf_count
 from laminar.io.schema import physical_type

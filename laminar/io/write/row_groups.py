@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.row_buffer import Run, is_flat, merged
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.partition.gather import ranges, row_gatherer
 
 Bundle: TypeAlias = dict[int, list[Run]]

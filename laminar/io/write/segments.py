@@ -14,7 +14,8 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from laminar.arrow.codec import concat, size_of
+from laminar.arrow.codec import size_of
+from laminar.arrow.unifying import concat
 from laminar.io.hive import file_schema, folders
 from laminar.io.schema import conform, physical_schema, without
 from laminar.io.sort_key import SortKey

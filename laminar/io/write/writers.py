@@ -17,6 +17,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from laminar.arrow.buffer.table_spill import TableSpill
+from laminar.arrow.unifying import combine_chunks, unify_dictionaries
 from laminar.errors import OutputError
 from laminar.io.allocators import release_freed_memory
 from laminar.io.dialects.logical_types import is_ordered, name_of
@@ -336,7 +337,7 @@ class ArrowFile:
         """Append ``rows`` as one record batch."""
         try:
             writer = self._writer or self._open()
-            for batch in unified(rows).combine_chunks().to_batches():
+            for batch in combine_chunks(unified(rows)).to_batches():
                 writer.write_batch(
                     conform(self._extend_dictionaries(batch), self._encoding.logical)
                 )
@@ -388,7 +389,8 @@ class ArrowFile:
         before = self._dictionaries.get(path)
         if before is not None:
             none = pa.DictionaryArray.from_arrays(pa.nulls(0, array.type.index_type), before)
-            merged = pa.chunked_array([none.cast(array.type), array]).unify_dictionaries()
+            both = pa.table({"": pa.chunked_array([none.cast(array.type), array])})
+            merged = unify_dictionaries(both)[0]
             array = merged.chunk(merged.num_chunks - 1)
         self._dictionaries[path] = array.dictionary
         return array
@@ -406,7 +408,7 @@ def unified(rows: pa.Table) -> pa.Table:
     if all(column.num_chunks == 1 for column in rows.columns):
         return rows
     if any(pa.types.is_dictionary(field.type) for field in leaves(rows.schema)):
-        return rows.unify_dictionaries()
+        return unify_dictionaries(rows)
     return rows
 
 

@@ -19,6 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
+from laminar.arrow.unifying import concat
 from laminar.partition.gather import array_of, gather_rows
 from laminar.partition.range_partitioner import Nulls, Order, RangePartitioner, range_names
 from laminar.query.plan.operators import SortKey
@@ -193,13 +194,13 @@ def _thin(
     batches: Sequence[pa.RecordBatch], stride: int, rng: np.random.Generator
 ) -> pa.RecordBatch:
     """Copy one random row of every ``stride`` rows of the batches into one batch."""
-    combined = pa.concat_batches(batches)  # type: ignore[attr-defined]
+    combined = concat(list(batches))
     return gather_rows(combined, _random_rows(0, len(combined), stride, rng))
 
 
 def _concatenate(batches: Sequence[pa.RecordBatch]) -> pa.RecordBatch:
     """Copy all rows of the batches into one batch, whose buffers hold only those rows."""
-    combined = pa.concat_batches(batches)  # type: ignore[attr-defined]
+    combined = concat(list(batches))
     return gather_rows(combined, np.arange(len(combined)))
 
 

@@ -11,7 +11,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.arrow.buffer.row_buffer import COLUMN_OVERHEAD_BYTES, is_flat
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.io.memory_budget import MANY_PARTITIONS
 
 RUN_ROWS: Final = 1024

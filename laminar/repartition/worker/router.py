@@ -11,7 +11,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from laminar.arrow.buffer.row_buffer import is_flat
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.partition.gather import Positions, gather_rows, ranges, row_gatherer
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import VNodes

@@ -15,7 +15,6 @@ from laminar.arrow.codec import (
     BatchEncoder,
     EncodedBatch,
     Piece,
-    concat,
     copied,
     fixed_row_bits,
     has_dictionaries,
@@ -26,6 +25,7 @@ from laminar.arrow.codec import (
 from laminar.arrow.compaction import SLACK_BYTES
 from laminar.arrow.ipc_limits import check_carried
 from laminar.arrow.known_schema import KnownSchema, SchemaWatch
+from laminar.arrow.unifying import concat
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelEndedError, LaminarError
 from laminar.shuffle.compression.bodies import CompressibleBody

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from laminar.arrow.codec import concat
+from laminar.arrow.unifying import concat
 from laminar.flow.runtime.watermarks import Report, decode_reports, encode_reports
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.arrow.codec import any_type
+from laminar.arrow.nested_types import any_type
 from laminar.io.read.where.sql import SqlError, identifier
 
 NANOSECOND_YEARS: Final = range(1678, 2262)

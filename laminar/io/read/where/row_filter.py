@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.arrow.codec import any_type
+from laminar.arrow.nested_types import any_type
 from laminar.errors import ConfigError, InputError
 from laminar.io.read.where.bounds import Known
 from laminar.io.read.where.polars_dialect import (

@@ -1,0 +1,56 @@
+"""Searches and rewrites Arrow types at any depth."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+_LIST_CONSTRUCTORS: Final[dict[int, Any]] = {
+    constructor(pa.int8()).id: constructor
+    for constructor in (pa.list_, pa.large_list, pa.list_view, pa.large_list_view)
+}
+
+
+def any_type(kind: pa.DataType, wanted: Callable[[pa.DataType], bool]) -> bool:
+    """Whether ``kind``, or any type nested in it, satisfies ``wanted``."""
+    if isinstance(kind, pa.BaseExtensionType):
+        return any_type(kind.storage_type, wanted)
+    if wanted(kind):
+        return True
+    count = kind.num_fields
+    return count > 0 and any(any_type(kind.field(index).type, wanted) for index in range(count))
+
+
+def replace_dictionaries(kind: Any, change: Callable[[Any], Any]) -> Any:
+    """Return ``kind`` with ``change`` applied to each outermost dictionary type.
+
+    An extension type that contains one is replaced by its storage.
+    """
+    if not any_type(kind, pat.is_dictionary):
+        return kind
+    if isinstance(kind, pa.BaseExtensionType):
+        return replace_dictionaries(kind.storage_type, change)
+    if pat.is_dictionary(kind):
+        return change(kind)
+    fields = [kind.field(index) for index in range(kind.num_fields)]
+    return _with_fields(
+        kind, [field.with_type(replace_dictionaries(field.type, change)) for field in fields]
+    )
+
+
+def _with_fields(kind: Any, fields: list[Any]) -> Any:
+    if pat.is_struct(kind):
+        return pa.struct(fields)
+    if pat.is_union(kind):
+        return pa.union(fields, kind.mode, kind.type_codes)
+    if pat.is_run_end_encoded(kind):
+        return pa.run_end_encoded(kind.run_end_type, fields[1].type)
+    if pat.is_map(kind):
+        key, item = fields[0].type
+        return pa.map_(key, item, kind.keys_sorted)
+    if pat.is_fixed_size_list(kind):
+        return pa.list_(fields[0], kind.list_size)
+    return _LIST_CONSTRUCTORS[kind.id](fields[0])

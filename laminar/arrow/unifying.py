@@ -1,0 +1,82 @@
+"""Combines arrays whose dictionaries differ, and changes no value.
+
+When pyarrow unifies dictionaries of ``float16``, it takes the bits of each value for a number: 1.5
+becomes 15872. Such dictionaries are therefore unified as ``uint16``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.arrow.nested_types import any_type, replace_dictionaries
+from laminar.partition.gather import gather
+
+_ARROW: Final[Any] = pa  # the stubs lack concat_batches
+
+
+def concat(batches: list[pa.RecordBatch]) -> pa.RecordBatch:
+    """Concatenate batches of the same schema."""
+    schema = batches[0].schema
+    if not any(map(_has_half_floats, schema.types)):
+        whole: pa.RecordBatch = _ARROW.concat_batches(batches)
+        return whole
+    columns = [_exactly(_concatenated, column) for column in pa.Table.from_batches(batches).columns]
+    return pa.RecordBatch.from_arrays([column.chunk(0) for column in columns], schema=schema)
+
+
+def combine_chunks(rows: pa.Table) -> pa.Table:
+    """``rows`` in as few batches as possible."""
+    return _for_each_column(_combined, rows)
+
+
+def unify_dictionaries(rows: pa.Table) -> pa.Table:
+    """Give all chunks of each column the same dictionaries."""
+    return _for_each_column(pa.ChunkedArray.unify_dictionaries, rows)
+
+
+def _concatenated(column: Any) -> Any:
+    return pa.chunked_array([pa.concat_arrays(column.chunks)])
+
+
+def _combined(column: Any) -> Any:
+    return pa.table({"": column}).combine_chunks()[0]  # text of over 2 GiB stays in chunks
+
+
+def _for_each_column(operation: Callable[[Any], Any], rows: pa.Table) -> pa.Table:
+    if not rows.num_columns:
+        return rows
+    columns = [_exactly(operation, column) for column in rows.columns]
+    return pa.Table.from_arrays(columns, schema=rows.schema)
+
+
+def _exactly(operation: Callable[[Any], Any], column: Any) -> Any:
+    """Apply ``operation`` to a chunked array, with bits in place of half floats."""
+    if not _has_half_floats(column.type):
+        return operation(column)
+    bits = _viewed(column, replace_dictionaries(column.type, _bit_dictionary))
+    return _viewed(operation(bits), column.type)
+
+
+def _has_half_floats(kind: pa.DataType) -> bool:
+    return any_type(kind, _is_half_dictionary)
+
+
+def _is_half_dictionary(kind: Any) -> bool:
+    return pat.is_dictionary(kind) and pat.is_float16(kind.value_type)
+
+
+def _bit_dictionary(kind: Any) -> Any:
+    if not _is_half_dictionary(kind):
+        return kind
+    return pa.dictionary(kind.index_type, pa.uint16(), kind.ordered)
+
+
+def _viewed(column: Any, kind: Any) -> Any:
+    # A view of a nested array can lose the offsets of its children, and a copy has none.
+    copies = [gather(chunk, np.arange(len(chunk))) for chunk in column.chunks]
+    return pa.chunked_array([copy.view(kind) for copy in copies], kind)
