@@ -294,6 +294,9 @@ def test_a_materialized_view_is_a_view_if_its_rows_cannot_be_stored(context, mon
         context.sql(
             "create view r as select random(); create materialized view m as select * from r"
         )
+    for query in ("select uuid()", "select now()", "select * from orders tablesample (50 percent)"):
+        with pytest.raises(QueryError, match=r"would give m other rows.*staging"):
+            context.sql(f"create materialized view m as {query}")
     assert rows(context, "show tables") == [("orders", "input")]
 
 

@@ -53,6 +53,11 @@ def test_a_query_gets_text_where_it_uses_text(folder, columns, condition, rows, 
     assert text_columns(outcome.notes) == texts
 
 
+def test_a_column_that_is_compared_with_a_text_parameter_is_text(folder):
+    text = "select id from t where year = 2026 and code = $code"
+    assert rows_of(run(text, {"t": folder}, workers=1, params={"code": "1.10"}).table) == [(3,)]
+
+
 def test_a_renamed_column_is_used_as_text(folder):
     text = "select id from (select id, code as c from t where year = 2026) where c = '1.10'"
     assert rows_of(run(text, {"t": folder}, workers=1).table) == [(3,)]
