@@ -33,6 +33,7 @@ def test_the_spark_schema_follows_the_columns(add, source, out):
         copy(source, out)
 
 
+@pytest.mark.filterwarnings("ignore:pyarrow.feather.write_feather")  # which older pandas calls
 @pytest.mark.parametrize("method", ["parquet", "feather"])
 def test_a_named_range_index_stays_aligned_with_its_rows(source, out, method):
     frame = pd.DataFrame({"id": range(60)}, pd.RangeIndex(200, 80, -2, name="row"))
