@@ -1,4 +1,4 @@
-"""Searches and rewrites Arrow types at any depth."""
+"""Searches and rewrites Arrow types and arrays at any depth."""
 
 from __future__ import annotations
 
@@ -22,6 +22,16 @@ def any_type(kind: pa.DataType, wanted: Callable[[pa.DataType], bool]) -> bool:
         return True
     count = kind.num_fields
     return count > 0 and any(any_type(kind.field(index).type, wanted) for index in range(count))
+
+
+def child_arrays(array: Any) -> list[Any]:
+    """The array of each field of the type of ``array``."""
+    kind = array.type
+    if pat.is_struct(kind) or pat.is_union(kind):
+        return [array.field(index) for index in range(kind.num_fields)]
+    if pat.is_run_end_encoded(kind):
+        return [array.run_ends, array.values]
+    return [array.values] if kind.num_fields else []
 
 
 def replace_dictionaries(kind: Any, change: Callable[[Any], Any]) -> Any:

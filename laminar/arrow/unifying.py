@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.nested_types import any_type, replace_dictionaries
+from laminar.arrow.nested_types import any_type, child_arrays, replace_dictionaries
 from laminar.partition.gather import gather
 
 _ARROW: Final[Any] = pa  # the stubs lack concat_batches
@@ -77,6 +77,23 @@ def _bit_dictionary(kind: Any) -> Any:
 
 
 def _viewed(column: Any, kind: Any) -> Any:
-    # A view of a nested array can lose the offsets of its children, and a copy has none.
     copies = [gather(chunk, np.arange(len(chunk))) for chunk in column.chunks]
-    return pa.chunked_array([copy.view(kind) for copy in copies], kind)
+    return pa.chunked_array([_with_type(copy, kind) for copy in copies], kind)
+
+
+def _with_type(array: Any, kind: Any) -> Any:
+    """Reinterpret an array without offsets. pyarrow's own ``view`` fails for some nested types."""
+    if array.type == kind:
+        return array
+    if isinstance(array.type, pa.BaseExtensionType):
+        return _with_type(array.storage, kind)
+    if isinstance(kind, pa.BaseExtensionType):
+        return pa.ExtensionArray.from_storage(kind, _with_type(array, kind.storage_type))
+    if pat.is_dictionary(kind):
+        values = array.dictionary.view(kind.value_type)
+        return pa.DictionaryArray.from_arrays(array.indices, values, ordered=kind.ordered)
+    children = [
+        _with_type(child, kind.field(index).type) for index, child in enumerate(child_arrays(array))
+    ]
+    buffers = array.buffers()[: kind.num_buffers]
+    return pa.Array.from_buffers(kind, len(array), buffers, array.null_count, children=children)
