@@ -13,6 +13,7 @@ from laminar.arrow.codec import copied, empty_batch, size_of
 from laminar.arrow.compaction import columns_to_trim, trim
 from laminar.arrow.dictionaries import dictionaries_in, index_schema
 from laminar.arrow.nested_types import any_type
+from laminar.arrow.pruning import pruned
 from laminar.arrow.unifying import concat
 from laminar.arrow.views import with_views, without_views
 from laminar.partition.gather import is_view, unused_view_bytes
@@ -28,6 +29,8 @@ class Concatenator:
 
     def __init__(self, schema: pa.Schema, unified_bytes_max: int = UNIFIED_BYTES_MAX) -> None:
         self.schema = schema
+        self.prunes = False
+        """Whether large dictionaries may lose the values that a batch does not use."""
         self.grain_bytes = 2048 + 8 * size_of(empty_batch(schema))
         """The size below which a batch costs more in metadata and calls than in its rows."""
         kinds = schema.types
@@ -69,15 +72,20 @@ class Concatenator:
         """``batch`` in a form that is serialized with only its own rows."""
         return trim(with_views(batch, self.schema, self._views), self._untrimmed)
 
+    def prune(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        """``batch`` without the unused values of large dictionaries, if :attr:`prunes`."""
+        return pruned(batch, self._encoded) if self.prunes else batch
+
     def join(self, batches: list[pa.RecordBatch]) -> list[pa.RecordBatch]:
         """``batches`` as one batch, or separate if that is impossible or costs too much."""
         if len(batches) < 2:
             return batches
         if self._views and any(batch.schema != batches[0].schema for batch in batches):
             batches = list(map(self.trim, batches))  # for_sorting() has converted only some
-        is_unified = self._encoded and not self.share_dictionaries(batches)
-        if is_unified and not self._is_worth_unifying(batches):
-            return batches
+        if self._encoded and not self.share_dictionaries(batches):
+            batches = list(map(self.prune, batches))
+            if not self._is_worth_unifying(batches):
+                return batches
         try:
             return [concat(batches)]
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowCapacityError):
@@ -86,7 +94,7 @@ class Concatenator:
     def dictionary_buffers(self, batch: pa.RecordBatch) -> dict[int, int]:
         """The size of each buffer of the dictionaries of ``batch``, by address."""
         buffers = (
-            buffer for array in self._dictionaries(batch) for buffer in array.buffers() if buffer
+            buffer for array in self.dictionaries(batch) for buffer in array.buffers() if buffer
         )
         return {buffer.address: buffer.size for buffer in buffers}
 
@@ -96,7 +104,7 @@ class Concatenator:
         Returns ``None`` unless all that memory is ``among`` these addresses.
         """
         key = []
-        for array in self._dictionaries(batch):
+        for array in self.dictionaries(batch):
             addresses = [buffer.address for buffer in array.buffers() if buffer]
             # The children of a nested array have offsets of their own.
             if array.type.num_fields or not among >= set(addresses):
@@ -104,7 +112,8 @@ class Concatenator:
             key.append((len(array), array.offset, *addresses))
         return tuple(key)
 
-    def _dictionaries(self, batch: pa.RecordBatch) -> list[Any]:
+    def dictionaries(self, batch: pa.RecordBatch) -> list[Any]:
+        """The dictionaries of ``batch``, depth first."""
         if self._unifies:  # then no dictionary is nested
             columns: Iterator[Any] = map(batch.column, self._encoded)
             return [column.dictionary for column in columns]
@@ -112,13 +121,15 @@ class Concatenator:
 
     def share_dictionaries(self, batches: list[pa.RecordBatch]) -> bool:
         """Whether all ``batches`` have identical dictionaries."""
-        first, others = self._dictionaries(batches[0]), map(self._dictionaries, batches[1:])
+        first, others = self.dictionaries(batches[0]), map(self.dictionaries, batches[1:])
         return all(all(map(_is_identical, first, other)) for other in others)
 
     def _is_worth_unifying(self, batches: list[pa.RecordBatch]) -> bool:
-        """Unifying reads every dictionary, however few of its values the rows use."""
-        dictionaries = (array for batch in batches for array in self._dictionaries(batch))
-        size = sum(array.get_total_buffer_size() for array in dictionaries)
+        """Unifying reads every differing dictionary, however few of its values the rows use."""
+        size = 0
+        for first, *others in zip(*map(self.dictionaries, batches), strict=True):
+            if not all(_is_identical(first, other) for other in others):
+                size += sum(array.get_total_buffer_size() for array in (first, *others))
         worthwhile = 16 * sum(size_of(batch) + self.grain_bytes for batch in batches)
         return self._unifies and size <= min(self._unified_bytes_max, worthwhile)
 

@@ -14,7 +14,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.nested_types import replace_dictionaries
+from laminar.arrow.nested_types import child_arrays, replace_dictionaries
 
 
 def dictionaries_in(array: Any) -> Iterator[Any]:
@@ -25,17 +25,19 @@ def dictionaries_in(array: Any) -> Iterator[Any]:
     elif pat.is_dictionary(kind):
         yield array.dictionary
     else:
-        for child in _children(array):
+        for child in child_arrays(array):
             yield from dictionaries_in(child)
 
 
-def _children(array: Any) -> list[Any]:
-    kind = array.type
-    if pat.is_struct(kind) or pat.is_union(kind):
-        return [array.field(index) for index in range(kind.num_fields)]
-    if pat.is_run_end_encoded(kind):
-        return [array.run_ends, array.values]
-    return [array.values] if kind.num_fields else []
+def has_codes_of(dictionary: Any, other: Any) -> bool:
+    """Whether ``dictionary`` equals or extends ``other``, so that each code keeps its meaning."""
+    start = dictionary[: len(other)]
+    if start.equals(other):
+        return True
+    if not pat.is_floating(other.type) or len(start) != len(other):
+        return False
+    left, right = (array.to_numpy(zero_copy_only=False) for array in (start, other))
+    return bool(left.tobytes() == right.tobytes())  # a NaN equals no other
 
 
 def index_schema(schema: pa.Schema) -> pa.Schema:
@@ -73,7 +75,7 @@ def _restored(array: Any, kind: Any, dictionaries: Iterator[Any], check_bounds: 
         return pa.DictionaryArray.from_buffers(kind, len(array), array.buffers(), values)
     children = [
         _restored(child, kind.field(index).type, dictionaries, check_bounds)
-        for index, child in enumerate(_children(array))
+        for index, child in enumerate(child_arrays(array))
     ]
     buffers = array.buffers()[: kind.num_buffers]
     return pa.Array.from_buffers(kind, len(array), buffers, children=children)

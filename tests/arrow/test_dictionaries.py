@@ -77,12 +77,12 @@ def test_a_cached_header_serves_only_its_own_schema():
 
 
 @pytest.mark.parametrize(
-    ("bytes_max", "kept"), [(0, 1), (60_000, 3), (1 << 30, CACHED_HEADERS_MAX)]
+    ("bytes_max", "kept"), [(0, 1), (70_000, 3), (1 << 30, CACHED_HEADERS_MAX)]
 )
 def test_the_cache_keeps_the_newest_headers_within_its_limits(bytes_max, kept):
     cache, checksums = HeaderCache(bytes_max), []
     for number in range(CACHED_HEADERS_MAX + 5):
-        batch = categories(1000, f"category {number:2}")
+        batch = categories(1000, f"category {number:3}")
         found = slice_of(batch)
         assert BlockDecoder(batch.schema, cache).decode(found) == batch
         checksums.insert(0, found.header.checksum)

@@ -252,7 +252,7 @@ def encode(
     previous: pa.RecordBatch | None = None
     for batch in batches:
         for piece in split_rows(batch, block_bytes, sys.maxsize):
-            rows = concatenator.trim(piece.rows)
+            rows = concatenator.prune(concatenator.trim(piece.rows))
             data = rows.serialize()
             if concatenator.has_dictionaries:
                 address = concatenator.dictionary_address(rows, kept_addresses)

@@ -26,7 +26,7 @@ GATHERED_SLICES_MIN: Final = 8
 CACHED_HEADER_BYTES_MIN: Final = 8 << 10
 """A smaller header costs no more to fetch and decode than a block does."""
 
-CACHED_HEADERS_MAX: Final = 64
+CACHED_HEADERS_MAX: Final = 256
 
 
 class Header(NamedTuple):

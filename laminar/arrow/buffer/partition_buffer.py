@@ -11,12 +11,14 @@ methods are thread-safe and may block on the disk: call them in a worker thread.
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
+from functools import cache
 from pathlib import Path
 from threading import RLock
 from typing import Final, Self, TypeAlias
@@ -46,10 +48,13 @@ from laminar.arrow.codec import Piece, size_of
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.fixed_schema import FixedSchema
 from laminar.arrow.ipc_limits import check_carried
+from laminar.arrow.pruning import DistinctDictionaries
 from laminar.arrow.readers import reader_of
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
 from laminar.support.forks import is_free, refuse_after_fork
+
+_log = logging.getLogger(__name__)
 
 Folder: TypeAlias = str | os.PathLike[str]
 SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
@@ -90,6 +95,14 @@ def check_no_spill_dir(spill_dir: SpillFolders) -> None:
     """Raise ``ConfigError`` for a ``spill_dir`` beside a pool, which has folders of its own."""
     if spill_dir is not None:
         raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
+
+
+@cache  # once per process
+def _note_pruning() -> None:
+    _log.warning(
+        "the batches of an output have large categories that differ, so its readers get neither "
+        "unused categories nor the written codes: to keep them, give all batches one dictionary"
+    )
 
 
 class BufferPool:
@@ -167,6 +180,9 @@ class PartitionBuffer:
         self._is_retained = _retained is not None
         self._usages = [pool._usage] if _retained is None else [pool._usage, _retained]
         self._concatenator = Concatenator(schema)
+        may_prune = self._is_retained and self._concatenator.has_dictionaries
+        self._distinct = DistinctDictionaries() if may_prune else None
+        """Kept while retained output is written with whole dictionaries."""
         self._shared_bytes = self._concatenator.grain_bytes
         """The size of the blocks that small partitions share."""
         self._read_share = 0.0
@@ -253,6 +269,8 @@ class PartitionBuffer:
         with self._lock:
             self._check_open()
             self._hold(segment)
+            if self._distinct is not None:
+                self._watch_dictionaries(self._distinct, segment.batch)
             if not self._is_retained:  # an output's handle has its sizes
                 index = segment.by_partition
                 self._totals.append((index.partitions, index.rows, segment.partition_bytes))
@@ -263,6 +281,12 @@ class PartitionBuffer:
             if fresh_bytes >= min(MERGE_BYTES, self._pool.memory_limit_bytes // 4):
                 self._settle()
         self._make_room()
+
+    def _watch_dictionaries(self, distinct: DistinctDictionaries, batch: pa.RecordBatch) -> None:
+        distinct.add(self._concatenator.dictionaries(batch))
+        if distinct.need_pruning:
+            self._concatenator.prunes, self._distinct = True, None
+            _note_pruning()
 
     def _hold(self, segment: Segment) -> None:
         size = segment.size_bytes + segment.by_partition.size_bytes + SEGMENT_OVERHEAD_BYTES
@@ -423,7 +447,7 @@ class PartitionBuffer:
                 self._drop_segments()
                 for usage in self._usages:
                     usage.remove(self)
-                self._runs, self.memory_bytes = [], 0
+                self._runs, self.memory_bytes, self._distinct = [], 0, None
                 self._pool._area.release(self._on_disk.extents)
 
     def _check_open(self) -> None:

@@ -21,6 +21,7 @@ import anyio
 
 from laminar.arrow.buffer.decoding import Header, HeaderCache
 from laminar.arrow.buffer.segments import Numbers
+from laminar.arrow.pruning import DISTINCT_BYTES_MAX
 from laminar.errors import ClosedError, LaminarError, ProtocolError, RemoteError
 from laminar.model import NodeId
 from laminar.net.descriptors import reserve_descriptors
@@ -177,7 +178,7 @@ class Fetcher:
         self._request_numbers = count(first_number)
         self._budget_bytes = NetworkMemory.of(sender.config).prefetch_bytes
         self._bytes_per_read = self._budget_bytes // 2
-        self.header_cache = HeaderCache(2 * self._budget_bytes)
+        self.header_cache = HeaderCache(2 * max(self._budget_bytes, DISTINCT_BYTES_MAX))
         """The dictionaries of recent reads, which later reads neither fetch nor decode again."""
         self._read_ahead = ReadAhead(self._budget_bytes // 2)
         self._idle_s = 0.0
@@ -290,7 +291,7 @@ class Fetcher:
         for part in parts:
             node = part.output.node
             if node == self._sender.local_id:
-                read.plan.resolve(part, self._store.select(part.request))
+                read.plan.resolve(part, self._store.select(part.request, self.header_cache.headers))
             elif self._absent_holders.is_lost(node, part.output._location.incarnation):
                 reason = f"{node} has died or left, or is no member of this cluster"
                 read.plan.resolve(part, Selection.of_lost_output(reason))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from itertools import accumulate
 from threading import Lock
 from typing import Final
@@ -108,6 +108,7 @@ class Output:
         """
         buffer = self.open(schema)
         buffer._seal()
+        buffer._distinct = None  # frees the writer's dictionaries
         runs = buffer._runs.copy()
         self._index_runs(runs)
         location = self._current_location()._replace(
@@ -165,7 +166,7 @@ class Output:
         rows, sizes = _partition_totals(runs, self._bare_handle.partitions, self._selected)
         return self._bare_handle._with_partitions(self._selected, rows, sizes)
 
-    def select(self, part: PartRequest) -> Selection | None:
+    def select(self, part: PartRequest, known_headers: Container[int]) -> Selection | None:
         """Answer ``part``, or return ``None`` if the output is unfinished or dropped."""
         runs = self.runs()
         if runs is None or self.buffer is None:
@@ -176,7 +177,7 @@ class Output:
             first_run = bisect_left(self._max_partition_up_to_run, min(range_starts))
             stop_run = bisect_left(self._min_partition_from_run, max(range_stops))
             runs = runs[first_run:stop_run]
-        return select_slices(runs, part, self.buffer._concatenator)
+        return select_slices(runs, part, self.buffer._concatenator, known_headers)
 
 
 def _partition_totals(

@@ -49,8 +49,16 @@ EXCERPT_GRAINS_MIN: Final = 4
 _NO_DATA: Final = pa.py_buffer(b"")
 
 
-def select_slices(runs: Sequence[Run], part: PartRequest, concatenator: Concatenator) -> Selection:
-    """Select the slices of ``part`` up to its size limit, and at least one if it has any."""
+def select_slices(
+    runs: Sequence[Run],
+    part: PartRequest,
+    concatenator: Concatenator,
+    known_headers: Container[int] = (),
+) -> Selection:
+    """Select the slices of ``part`` up to its size limit, and at least one if it has any.
+
+    The headers whose checksums are among ``known_headers`` take no room.
+    """
     slices: list[BlockSlice] = []
     counted_blocks: set[tuple[int, int]] = set()
     first_position = 0
@@ -64,7 +72,7 @@ def select_slices(runs: Sequence[Run], part: PartRequest, concatenator: Concaten
             first_position = position
         slices.append(block_slice)
         for block in (block_slice.header, block_slice.block):
-            if block is None:
+            if block is None or (block.rows == 0 and block.checksum in known_headers):
                 continue
             key = _key_of(block)
             if key not in counted_blocks:  # a block is sent once for all its slices

@@ -111,9 +111,10 @@ class BlockServer:
     async def _respond(self, peer: NodeId, number: int, request: Request) -> None:
         """Send the response frame by frame, as the channel gets room."""
         config = self._sender.config
-        selections = [self._store.select(part) for part in request.parts]
+        known_headers = frozenset(request.known_headers)
+        selections = [self._store.select(part, known_headers) for part in request.parts]
         may_compress = config.compression is not None  # which parses the blocks
-        response = ResponseWriter(number, selections, request.known_headers, verifies=may_compress)
+        response = ResponseWriter(number, selections, known_headers, verifies=may_compress)
         schema = None
         if selections and selections[0].concatenator:
             schema = selections[0].concatenator.schema

@@ -9,7 +9,7 @@ reused, so no handle can name the rows of another task or of another incarnation
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -100,11 +100,11 @@ class OutputStore:
         if output.owner is not None:
             yield self._by_owner, output.owner
 
-    def select(self, part: PartRequest) -> Selection:
+    def select(self, part: PartRequest, known_headers: Container[int] = ()) -> Selection:
         """Answer ``part`` with its block slices, or report its output as lost. Never blocks."""
         output = self._outputs.get(part.output)
         if output is not None:
-            selection = output.select(part)
+            selection = output.select(part, known_headers)
             if selection is not None:
                 return selection
         return Selection.of_lost_output(self.why_missing(part.output))

@@ -1,6 +1,8 @@
 """A reader gets the writer's categories and codes, and a node fetches and stores them once."""
 
 import random
+from functools import partial
+from unittest.mock import patch
 
 import numpy as np
 import pyarrow as pa
@@ -11,6 +13,7 @@ from laminar.arrow.buffer.decoding import HeaderCache
 from laminar.shuffle.partitioned import collector
 from laminar.shuffle.retained import fetcher
 from laminar.shuffle.retained import output as stored_output
+from laminar.shuffle.retained.store import OutputStore
 from tests.hosting.running_clusters import wait_for
 from tests.shuffle.retained.nodes import members
 
@@ -120,6 +123,51 @@ def test_dictionaries_that_alternate_within_a_run_are_encoded_once(nodes, monkey
     found = nodes[1].read_shuffle(output).read_all()
     assert sorted(found["product"].to_pylist()) == sorted(rows["product"].to_pylist())
     nodes[0].drop_shuffle("s")
+
+
+@pytest.mark.usefixtures("small_runs")
+@pytest.mark.parametrize("nesting", range(len(NESTINGS)))
+@pytest.mark.parametrize("is_merged", [False, True])
+def test_many_different_dictionaries_take_no_more_room_than_their_input(nodes, nesting, is_merged):
+    (a, b), (nest, unnest) = nodes, NESTINGS[nesting]
+    tables = [rows_of(names(2000, f"batch {n}"), 300, n, nest) for n in range(100)]
+    write = partial(a.write_shuffle, "s", by="code", partitions=20)
+    output = a.merge_outputs(list(map(write, tables))) if is_merged else write(tables)
+    rows, found = pa.concat_tables(tables), b.read_shuffle(output).read_all()
+    assert found.get_total_buffer_size() < 2 * rows.get_total_buffer_size()
+
+    def values(table):
+        products = (value for chunk in table["product"].chunks for value in unnest(chunk).tolist())
+        return sorted(zip(table["code"].to_pylist(), products, strict=True))
+
+    assert values(found) == values(rows)
+    a.drop_shuffle("s")
+
+
+@pytest.mark.usefixtures("small_runs")
+@pytest.mark.parametrize("grows", [False, True])
+def test_a_column_with_common_codes_keeps_them_beside_one_without(nodes, grows):
+    tables = []
+    for number in range(40):
+        rows = rows_of(names(2000 + grows * number), 300, number)
+        tables.append(rows.append_column("other", rows_of(names(900, str(number)), 300)["product"]))
+    output = nodes[0].write_shuffle("s", tables, by="code", partitions=4)
+    batches = nodes[1].read_shuffle(output).read_all().to_batches()
+    assert sum(map(len, batches)) == 12_000
+    assert all(batch["product"].indices == batch["code"] for batch in batches)
+    nodes[0].drop_shuffle("s")
+
+
+def test_headers_that_the_reader_has_take_no_room_in_a_response(monkeypatch):
+    monkeypatch.setattr("laminar.arrow.concatenation.UNIFIED_BYTES_MAX", 0)
+    tables = [rows_of(names(20_000, prefix), 2000) for prefix in "wxyz"]
+    with members("ab", network_memory_bytes=6 << 20) as (a, b):
+        output = a.write_shuffle("s", tables, by="code", partitions=50)
+        b.read_shuffle(output, 0).read_all()
+        original = OutputStore.select
+        with patch.object(OutputStore, "select", autospec=True, side_effect=original) as select:
+            assert len(b.read_shuffle(output).read_all()) == 8000
+        assert select.call_count < 10
 
 
 def test_a_header_that_is_evicted_during_a_request_is_still_there_for_its_answer(monkeypatch):

@@ -1,0 +1,119 @@
+"""Prunes dictionaries that differ from batch to batch: drops the values that a batch does not use.
+
+A block is stored with its whole dictionaries, so that a reader gets the writer's codes. If each
+batch of an output has a large dictionary of its own, no common codes exist, and every partition
+would need all these dictionaries. Only such an output is pruned.
+
+Invariant: no value, null or type changes, and the remaining values keep their order. An ordered
+dictionary stays whole, because its unused values define how the values of other batches compare.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.arrow.codec import size_of
+from laminar.arrow.dictionaries import has_codes_of
+from laminar.arrow.nested_types import any_type, child_arrays
+from laminar.partition.gather import bitmap_of, buffer_of, gather, valid_rows
+
+WHOLE_BYTES: Final = 4 << 10
+"""A dictionary up to this size always stays whole."""
+
+DISTINCT_BYTES_MAX: Final = 16 << 20
+DISTINCT_COUNT_MAX: Final = 16
+"""The different dictionaries of an output that stay whole. A reader can cache all of them."""
+
+_ENUM_KEY: Final = b"_PL_ENUM_VALUES2"
+"""Field metadata with the categories of a polars Enum, to which the indices refer."""
+
+
+class DistinctDictionaries:
+    """The large dictionaries that one output has had, apart from those whose codes agree."""
+
+    def __init__(self) -> None:
+        self._by_position: dict[int, list[Any]] = defaultdict(list)
+
+    def add(self, dictionaries: Sequence[Any]) -> None:
+        """Record the dictionaries of a batch."""
+        for position, new in enumerate(dictionaries):
+            if new.get_total_buffer_size() <= WHOLE_BYTES:
+                continue
+            known = self._by_position[position]
+            if not _exceed_limits(known) and not any(has_codes_of(old, new) for old in known):
+                known[:] = [*(old for old in known if not has_codes_of(new, old)), new]
+
+    @property
+    def need_pruning(self) -> bool:
+        """Whether they are too many, and no column has common codes that pruning would destroy."""
+        columns = self._by_position.values()
+        return all(len(known) > 1 for known in columns) and any(map(_exceed_limits, columns))
+
+
+def _exceed_limits(dictionaries: list[Any]) -> bool:
+    size = sum(dictionary.get_total_buffer_size() for dictionary in dictionaries)
+    count = len(dictionaries)
+    return count > DISTINCT_COUNT_MAX or (count > 1 and size > DISTINCT_BYTES_MAX)
+
+
+def pruned(batch: pa.RecordBatch, columns: Iterable[int]) -> pa.RecordBatch:
+    """Prune the dictionaries of ``columns`` that are larger than the rows of ``batch``."""
+    whole_bytes = 0
+    for index in columns:
+        column = batch.column(index)
+        if getattr(column, "dictionary", column).get_total_buffer_size() <= WHOLE_BYTES:
+            continue
+        field, whole_bytes = batch.schema.field(index), whole_bytes or size_of(batch)
+        rewritten = _pruned(column, field, max(WHOLE_BYTES, whole_bytes))
+        if rewritten is not column:
+            batch = batch.set_column(index, field, rewritten)
+    return batch
+
+
+def _pruned(array: Any, field: Any, whole_bytes: int) -> Any:
+    kind = array.type
+    if not len(array) or array.get_total_buffer_size() <= whole_bytes:
+        return array
+    if isinstance(kind, pa.BaseExtensionType):
+        return array  # the extension may give the indices a meaning
+    if pat.is_dictionary(kind):
+        is_fixed = kind.ordered or _ENUM_KEY in (field.metadata or ())
+        if is_fixed or array.dictionary.get_total_buffer_size() <= whole_bytes:
+            return array
+        return _with_used_values(array)
+    if not any_type(kind, pat.is_dictionary) or pat.is_run_end_encoded(kind):
+        return array
+    return _with_pruned_children(array, whole_bytes)
+
+
+def _with_pruned_children(array: Any, whole_bytes: int) -> Any:
+    kind = array.type
+    copy: Any = gather(array, np.arange(len(array)))  # a slice has the children of its parent
+    children = [
+        _pruned(child, kind.field(index), whole_bytes)
+        for index, child in enumerate(child_arrays(copy))
+    ]
+    buffers = copy.buffers()[: kind.num_buffers]
+    return pa.Array.from_buffers(kind, len(copy), buffers, copy.null_count, children=children)
+
+
+def _with_used_values(array: Any) -> Any:
+    indices, rows = array.indices, len(array)
+    dtype = np.dtype(str(indices.type))
+    codes = np.frombuffer(indices.buffers()[1], dtype, rows, indices.offset * dtype.itemsize)
+    valid = valid_rows(indices)
+    used, positions = np.unique(codes[valid], return_inverse=True)
+    if len(used) and not 0 <= used[0] <= used[-1] < len(array.dictionary):
+        return array  # invalid indices, which the reader's validation reports
+    new_codes = np.zeros(rows, dtype)
+    new_codes[valid] = positions
+    validity = bitmap_of(valid) if indices.null_count else None
+    new_indices: Any = pa.Array.from_buffers(indices.type, rows, [validity, buffer_of(new_codes)])
+    values = gather(array.dictionary, used.astype(np.int64))
+    return pa.DictionaryArray.from_arrays(new_indices, values, safe=False)
