@@ -13,6 +13,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.arrow.dictionaries import has_codes_of
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.spec import JobSpec
 from laminar.io.dialects.categories import declared
@@ -27,29 +28,44 @@ VALUE_BYTES_MAX: Final = 4096
 
 
 def unshared_categories(spec: JobSpec, plan: Plan, schema: pa.Schema) -> tuple[str, ...]:
-    """Return the names of those columns of ``schema``, judging by three splits of ``plan``."""
+    """Return the names of those columns of ``schema``, judging by up to five splits of ``plan``."""
     candidates = [field.name for field in schema if _has_free_codes(field)]
-    if not candidates or len(plan.splits) < 2:
+    count = len(plan.splits)
+    if not candidates or count < 2:
         return ()
-    first, second, last = plan.splits[0], plan.splits[1], plan.splits[-1]
+    splits = [plan.splits[index] for index in sorted({0, 1, count // 2, count - 2, count - 1})]
     with closing(SplitReader(spec, plan.layout, candidates)) as reader:
-        samples = [next(reader.batches(split), None) for split in (first, second, last)]
+        samples = [next(reader.batches(split), None) for split in splits]
     batches = [batch for batch in samples if batch is not None]
     if len(batches) < len(samples):  # the filter leaves no rows in some
         return ()
 
     files = len({split.source for split in plan.splits})
+    sampled_files = len({split.source for split in splits})
     unshared = []
     for name in candidates:
         columns: list[Any] = [batch.column(name) for batch in batches]
-        dictionaries = [column.dictionary for column in columns]
-        is_new_in_second, is_new_in_last = (other != dictionaries[0] for other in dictionaries[1:])
-        count = len(plan.splits) if is_new_in_second else files * is_new_in_last
-        sample_bytes = sum(dictionary.nbytes for dictionary in dictionaries)
-        has_short_values = sample_bytes <= VALUE_BYTES_MAX * sum(map(len, dictionaries))
-        if has_short_values and count * sample_bytes > len(samples) * DICTIONARIES_BYTES_MAX:
+        distinct = _with_distinct_codes([column.dictionary for column in columns])
+        estimated_count = len(distinct)
+        if len(distinct) == len(splits):
+            estimated_count = count
+        elif len(distinct) >= sampled_files:
+            estimated_count = max(files, len(distinct))
+        sample_bytes = sum(dictionary.nbytes for dictionary in distinct)
+        has_short_values = sample_bytes <= VALUE_BYTES_MAX * sum(map(len, distinct))
+        is_large = estimated_count * sample_bytes > len(distinct) * DICTIONARIES_BYTES_MAX
+        if len(distinct) > 1 and has_short_values and is_large:
             unshared.append(name)
     return tuple(unshared)
+
+
+def _with_distinct_codes(dictionaries: list[Any]) -> list[Any]:
+    """Omit each dictionary that another one extends or equals, because their codes agree."""
+    distinct: list[Any] = []
+    for dictionary in sorted(dictionaries, key=len, reverse=True):
+        if not any(has_codes_of(longer, dictionary) for longer in distinct):
+            distinct.append(dictionary)
+    return distinct
 
 
 def _has_free_codes(field: Any) -> bool:

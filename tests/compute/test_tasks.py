@@ -49,6 +49,23 @@ async def test_a_function_sees_the_categories_and_codes_of_its_input(compute, tm
     assert set(result["count"]) == {2000}
 
 
+async def test_a_file_that_adds_a_category_changes_no_code(compute, tmp_path, monkeypatch):
+    monkeypatch.setattr("laminar.compute.unshared_categories.DICTIONARIES_BYTES_MAX", 1000)
+    (tmp_path / "in").mkdir()
+    for file, count in enumerate([500, 500, 500, 501]):
+        codes = list(range(file, count, 4))
+        column = pd.Categorical.from_codes(codes, [f"name {-n}" for n in range(count)])
+        pd.DataFrame({"k": codes, "name": column}).to_feather(tmp_path / "in" / f"{file}.arrow")
+
+    def encode(rows):
+        frame = rows.read_pandas()
+        return frame[["k"]].assign(code=frame["name"].cat.codes.astype(int))
+
+    await compute(encode, {"rows": tmp_path / "in"}, partitions=8)
+    result = found(tmp_path / "out").to_pydict()
+    assert result["k"] == result["code"] == list(range(500))
+
+
 @pytest.mark.parametrize(("step", "is_shared"), [(0, True), (500, False)])
 @pytest.mark.parametrize("by", ["k", "name"])
 async def test_a_call_gets_large_dictionaries_only_if_the_files_share_them(
