@@ -58,6 +58,22 @@ def test_rows_barriers_and_ends_are_delivered_in_order():
         assert end == ("a", End("x"))
 
 
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_stranger_is_reported_to_a_consumer_that_stops_at_the_last_end(closes):
+    with member("c") as c:
+        consumer = c.exchange("x", SinglePartitioner("c"), inputs=["a"]).__enter__()
+        for name in "ab":
+            with member(name, c.local_addr) as node:
+                node.ready(2, timeout_s=10)
+                with node.exchange("x", SinglePartitioner("c"), inputs=[name]) as producer:
+                    producer.send(numbered(0, 10))
+                    producer.end()
+        while not isinstance(next(consumer)[1], laminar.End):
+            pass
+        with pytest.raises(laminar.ConfigError, match="peer b sends"):
+            consumer.close() if closes else consumer.__exit__(None, None, None)
+
+
 def test_members_and_kv_are_available_synchronously():
     with pair() as (a, b, _, _):
         assert a.members().keys() == {"a", "b"}

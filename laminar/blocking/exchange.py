@@ -8,21 +8,37 @@ from collections.abc import (
     Iterator,
 )
 from contextlib import contextmanager, suppress
-from typing import Any, Self
+from typing import Any, Final, Self
 
 import pyarrow as pa
 
 from laminar.arrow.codec import ArrowData, batches_to_send
 from laminar.blocking.portal import BlockingIterator, blocking, checked_timeout, within
-from laminar.errors import ChannelEndedError, ClosedError, RemoteError, UnknownPeerError
+from laminar.errors import (
+    ChannelEndedError,
+    ClosedError,
+    ConfigError,
+    PartitionerMismatchError,
+    PeerRestartedError,
+    RemoteError,
+    UnknownPeerError,
+)
 from laminar.model import CheckpointBarrier
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.support.forks import is_inherited
 from laminar.support.interrupts import passes_interrupts
 from laminar.support.loop_thread import Call, LoopThread, result_of
+from laminar.wire.messages import Data
 
 _log = logging.getLogger("laminar.blocking")
+
+_REPORTED_ONCE: Final = (ConfigError, PartitionerMismatchError, PeerRestartedError)
+
+
+def _has_rows(item: object) -> bool:
+    """If such an item is left, the caller has stopped early, and needs no error."""
+    return isinstance(item, tuple) and isinstance(item[1], Data)
 
 
 class BlockingExchange(BlockingIterator[Aligned]):
@@ -48,11 +64,21 @@ class BlockingExchange(BlockingIterator[Aligned]):
     def __exit__(self, *exception: Any) -> None:
         if self._is_node_open():
             self._thread.call(self._exchange.__aexit__, *exception)
+            if exception[0] is None:
+                self._raise_prefetched_error()
 
     def close(self) -> None:
         """Leave the exchange; see :meth:`Exchange.aclose`."""
         if self._is_node_open():
             self._thread.call(self._exchange.aclose)
+            self._raise_prefetched_error()
+
+    def _raise_prefetched_error(self) -> None:
+        """Raise an error that closing would report, had prefetching not found it first."""
+        ahead = self._ahead.copy()
+        if ahead and isinstance(ahead[-1], _REPORTED_ONCE) and not any(map(_has_rows, ahead)):
+            self._ahead.clear()
+            raise ahead[-1]
 
     def _is_node_open(self) -> bool:
         """If not, the exchange is closed too, or is the parent process's to close."""
