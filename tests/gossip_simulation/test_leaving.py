@@ -34,3 +34,14 @@ def test_all_nodes_learn_of_a_leave(size, loss, wait_s_max):
         waited_s, states = leave(seed, size, loss)
         assert waited_s < wait_s_max
         assert states == {MemberState.LEFT}
+
+
+def test_the_last_node_does_not_wait_for_one_that_leaves_just_before_it():
+    world = GossipWorld(0)
+    first, last = converged_nodes(world, 2)
+    first.leave()
+    while not first.core.is_leave_acknowledged:
+        world.run(0.002)
+    world.crash(first)
+    last.leave()
+    assert last.core.is_leave_acknowledged

@@ -165,8 +165,10 @@ class GossipCore:
 
     @property
     def is_leave_acknowledged(self) -> bool:
-        """Whether a peer has acknowledged the leave."""
-        return self._leave_acknowledged
+        """Whether a peer has acknowledged the leave, or all others have left too."""
+        if self._leave_acknowledged or self._own.state is not MemberState.LEFT:
+            return self._leave_acknowledged
+        return all(slot.state is MemberState.LEFT for slot in self._view.others())
 
     # -- reading --------------------------------------------------------------------------------
 
