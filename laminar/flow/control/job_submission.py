@@ -5,8 +5,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
-from functools import partial
+from functools import partial, wraps
 from pathlib import Path
+from typing import ParamSpec, TypeVar
 
 from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
@@ -33,7 +34,24 @@ from laminar.support.error_groups import root_cause
 from laminar.support.interrupts import passes_interrupts
 from laminar.support.threads import Caller, run_in_thread
 
+_T = TypeVar("_T")
+_P = ParamSpec("_P")
 
+
+def _with_plain_interrupt(function: Callable[_P, _T]) -> Callable[_P, _T]:
+    """Ctrl-C is the usual end of a stream, and the traceback of the wait tells nothing."""
+
+    @wraps(function)
+    def call(*args: _P.args, **kwargs: _P.kwargs) -> _T:
+        try:
+            return function(*args, **kwargs)
+        except KeyboardInterrupt as interrupt:
+            raise interrupt.with_traceback(None) from None
+
+    return call
+
+
+@_with_plain_interrupt
 @passes_interrupts
 def run(
     job: Job,
@@ -186,8 +204,6 @@ def _run_to_end(work: Callable[[], Awaitable[Progress | None]], caller: Caller) 
         return run_in_thread(work, caller)
     except BaseExceptionGroup as group:  # the group means nothing to the job's author
         raise root_cause(group).with_traceback(None) from None
-    except KeyboardInterrupt as interrupt:  # nor does the traceback of the wait
-        raise interrupt.with_traceback(None) from None
 
 
 async def _supervise(supervisor: Callable[[], Supervisor]) -> Progress:
