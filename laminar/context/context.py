@@ -75,8 +75,10 @@ class Context:
     ``dashboard``: pass True or ``"HOST:PORT"`` to show the latest job at :attr:`dashboard_url`.
 
     Calls run one at a time. A call that fails, is interrupted or is cancelled changes no table or
-    view, and the context stays usable. Without ``with``, the workers stop at :meth:`close`, when
-    the context is garbage collected, or when the program exits.
+    view, unless the interrupt comes after its work is done. The context stays usable.
+
+    Without ``with``, the workers stop at :meth:`close`, when the context is garbage collected, or
+    when the program exits.
     """
 
     _is_persistent = True

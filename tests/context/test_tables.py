@@ -322,6 +322,17 @@ def test_a_view_in_a_schema_is_not_taken_for_another_view(context):
     assert rows(context, "drop view staging.w; describe extended v")[0][1] == "Int64"
 
 
+def test_a_reader_that_has_failed_is_refused(context):
+    def batches():
+        raise OSError("gone")
+        yield
+
+    inputs = {"r": pa.RecordBatchReader.from_batches(ORDERS.schema, batches())}
+    for problem in ("gone", "already read"):
+        with pytest.raises(InputError, match=problem):
+            context.sql("select count(*) from r", inputs)
+
+
 def test_any_reader_is_refused_the_second_time(context):
     inputs = {"r": ORDERS.to_reader()}
     assert rows(context, "select count(*) from r", inputs) == [(100,)]

@@ -25,6 +25,8 @@ class _Usage:
     """The rows that have been taken."""
     has_rest: bool = True
     """Whether the caller may pass on the other rows."""
+    has_failed: bool = False
+    """Whether it has raised an error, after which it would seem to have no more rows."""
 
 
 _usages: Final[weakref.WeakKeyDictionary[pa.RecordBatchReader, _Usage]] = (
@@ -43,7 +45,7 @@ def tracked_reader(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> pa.R
 def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
     """The remaining rows of ``reader``. Raises ``InputError`` if it is used up."""
     usage = _usages.setdefault(reader, _Usage())
-    if usage.rows and not usage.has_rest:
+    if usage.has_failed or (usage.rows and not usage.has_rest):
         raise InputError(
             "an input is a result or other reader that was already read: to use its rows again, "
             "keep them with CREATE TABLE … AS, context.register or read_all()"
@@ -66,5 +68,8 @@ def _counted(batches: Iterable[pa.RecordBatch], usage: _Usage) -> Iterator[pa.Re
         for batch in batches:
             usage.rows += batch.num_rows
             yield batch
+    except Exception:
+        usage.has_failed = True
+        raise
     finally:
         usage.has_rest = False
