@@ -39,6 +39,8 @@ def bind_function(body: Node, scope: Scope, bind: ExpressionBinder) -> Expr:
     """
     *schema, name = syntax.names_of(body["name"])
     if schema == ["safe"]:
+        scope.catalog.faults.add(Fault.SYNTAX)  # DataFusion accepts it only for an aggregate
+        body = {**body, "name": body["name"][-1:]}
         scope.catalog.notes.append(f"SAFE is ignored: an error in {name} fails the query")
     elif tuple(schema) not in (*syntax.SCHEMAS, ("pg_catalog",)):
         refuse(body, f"a function has no schema or prefix: write {name}(…)")

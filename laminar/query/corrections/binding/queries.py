@@ -23,7 +23,14 @@ from laminar.query.corrections.binding.scalars import bind, bind_all
 from laminar.query.corrections.binding.scopes import BoundRelation, Scope
 from laminar.query.corrections.binding.selects import bind_select, order_result
 from laminar.query.corrections.binding.sources import apply_alias, bind_opaque_source
-from laminar.query.corrections.binding.syntax import Node, name_of, refuse, split_name, variant
+from laminar.query.corrections.binding.syntax import (
+    Node,
+    name_of,
+    parse,
+    refuse,
+    split_name,
+    variant,
+)
 from laminar.query.corrections.faults import Fault, UncheckedError
 
 _LITERAL_OPS: Final = ("NUMBER", "STRING", "NULL", "BOOLEAN", "TYPEDSTRING", "INTERVAL", "CAST")
@@ -62,6 +69,7 @@ def bind_query(query: Node, scope: Scope) -> BoundRelation:
         raise UncheckedError("pipe operators")
     for cte in _ctes_of(query):
         scope = _define_cte(cte, scope, may_recurse=query["with"]["recursive"])
+    query = _with_leading_from(query)
     order_by = _order_by_keys(query)
     if "Select" in query["body"]:
         # A SELECT binds the keys itself, because they can use columns that it does not return.
@@ -124,10 +132,21 @@ def _ctes_of(query: Node) -> list[Node]:
     return list(query["with"]["cte_tables"])
 
 
+def _with_leading_from(query: Node) -> Node:
+    """Move the table of ``WITH … FROM t SELECT …``, which the parser gives to the last CTE."""
+    tables = [cte["from"] for cte in _ctes_of(query) if cte["from"]]
+    if not tables:
+        return query
+    select = query["body"].get("Select")
+    if len(tables) > 1 or select is None or select["from"]:
+        raise UncheckedError("FROM directly after a CTE")
+    (statement,) = parse(f"SELECT 1 FROM {quoted(name_of(tables[0]))}")
+    sources = statement["Query"]["body"]["Select"]["from"]
+    return {**query, "body": {"Select": {**select, "from": sources}}}
+
+
 def _define_cte(cte: Node, scope: Scope, *, may_recurse: bool) -> Scope:
     """Bind a CTE once, and return the scope in which its name refers to the result."""
-    if cte["from"]:
-        raise UncheckedError("FROM directly after a CTE")  # only DataFusion's parser knows it
     name = name_of(cte["alias"]["name"])
     operation = cte["query"]["body"].get("SetOperation")
     bound = None
