@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
+from laminar.io.nested import is_text
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
 from laminar.partition.fingerprint import keys_colocate
 
@@ -47,6 +48,23 @@ def aligned(
                 index = result[name].get_field_index(field.name)
                 result[name] = result[name].set(index, field.with_type(common))
     return result
+
+
+def keys_beside_text(
+    schemas: Mapping[str, pa.Schema], keys: Mapping[str, Sequence[str]]
+) -> dict[str, frozenset[str]]:
+    """By input, the keys, in lower case, that are not text although those of another input are."""
+    found: dict[str, frozenset[str]] = {}
+    for columns in zip(*keys.values(), strict=True):
+        others = [
+            (name, column)
+            for name, column in zip(keys, columns, strict=True)
+            if not is_text(_decoded(schemas[name].field(column).type))
+        ]
+        if len(others) < len(keys):
+            for name, column in others:
+                found[name] = found.get(name, frozenset()) | {column.lower()}
+    return found
 
 
 def _decoded(kind: Any) -> Any:

@@ -25,11 +25,12 @@ from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import PackedFunction, Query
-from laminar.compute.key_types import aligned
+from laminar.compute.key_types import aligned, keys_beside_text
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan, with_select
 from laminar.compute.unshared_categories import unshared_categories
 from laminar.errors import UnsupportedKeyError
 from laminar.io.memory_budget import MIB
+from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.plan import Plan, estimated_bytes
 from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
 
@@ -54,18 +55,26 @@ def plan_compute(
 
     Raises what :func:`~laminar.batch.planner.planning.make_plan` raises.
     """
+    text_keys: dict[str, frozenset[str]] = {}
 
     def planned(name: str, entry: str) -> Plan:
         planner = InputPlanner(
             PlanRequest(specs[name], cautious), listed[name], ExistingOutput(texts=texts)
         )
+        planner.text_uses = TextUses(text_keys.get(name, frozenset()))
+        key = (entry, texts, planner.text_uses)
         with naming_input(name):
-            return cache.get((entry, texts), specs[name], files[name], cautious, planner.plan)
+            return cache.get(key, specs[name], files[name], cautious, planner.plan)
 
     specs, texts = spec.input_specs, output_texts(spec)
     listed = input_files(spec, specs)
     files = {name: listing.files for name, listing in listed.items()}
     plans = {name: planned(name, name) for name in specs}
+    keys = {name: input_spec.by for name, input_spec in specs.items() if input_spec.by}
+    text_keys |= keys_beside_text(_stored_schemas(specs, plans), keys)
+    for name in text_keys:
+        if specs[name].reading.where is not None:  # a skipped file may make the key text
+            plans[name] = planned(name, name)
     function = packed.load()  # fail before the shuffle if it does not load
     needed: dict[str, tuple[str, ...]] = {}
     if isinstance(function, Query):
@@ -76,7 +85,6 @@ def plan_compute(
             specs[name] = with_select(specs[name], columns)
             plans[name] = planned(name, f"{name}, selected")
     stored = _stored_schemas(specs, plans)
-    keys = {name: input_spec.by for name, input_spec in specs.items() if input_spec.by}
     try:
         schemas = aligned(stored, keys)
     except UnsupportedKeyError:  # the types of an input without rows are often guesses

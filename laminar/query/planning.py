@@ -28,12 +28,12 @@ from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, QueryError
-from laminar.io.read.dirty_columns import TextUses
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.text_uses import InputColumn, UsedAsTextError
 from laminar.query.distribution.cutting import cut, spread
 from laminar.query.distribution.demands import Demand, map_scans
 from laminar.query.distribution.stages import StagePlanner
@@ -48,7 +48,6 @@ from laminar.query.inputs.choosing import (
 )
 from laminar.query.inputs.pruning import RowGroupPruner
 from laminar.query.inputs.tables import Table, table_of
-from laminar.query.inputs.text_uses import text_uses_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
@@ -140,26 +139,28 @@ def _plan_with_text_uses(
     """
 
     def plan(
-        inputs: list[QueryInput], uses: TextUses
+        texts: frozenset[InputColumn], *, is_final: bool
     ) -> tuple[QueryPlan, Engine, list[QueryInput]]:
+        inputs = new_inputs()
         for query_input in inputs:
-            if query_input.may_skip_csv:
-                query_input.keep_as_text(uses)
+            own = frozenset(column for name, column in texts if name == query_input.name)
+            query_input.keep_as_text(own, is_final=is_final)
         return *_plan_with_fallback(job, inputs, folders), inputs
 
-    inputs = new_inputs()
-    may_skip_csv = any(query_input.may_skip_csv for query_input in inputs)
-    uses = text_uses_of(job) if may_skip_csv else TextUses()
-    try:
-        return plan(inputs, uses)
-    except QueryError:
-        if not uses.names:
-            raise
-    mixed = {name.lower() for query_input in inputs for name in query_input.mixed_columns()}
-    for name in sorted(mixed & uses.names):
+    texts: frozenset[InputColumn] = frozenset()
+    while True:
+        try:
+            return plan(texts, is_final=False)
+        except UsedAsTextError as found:
+            texts |= found.columns
+        except QueryError:
+            if not texts:
+                raise
+            break
+    for column in sorted(texts) if len(texts) > 1 else ():
         with suppress(QueryError):  # the last attempt reports the error
-            return plan(new_inputs(), uses.without(name))
-    return plan(new_inputs(), TextUses())
+            return plan(texts - {column}, is_final=True)
+    return plan(frozenset(), is_final=True)
 
 
 def _plan_with_fallback(

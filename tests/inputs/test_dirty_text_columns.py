@@ -1,7 +1,9 @@
 """A column that is dirty only in skipped files is text, with a note, if the job uses it so."""
 
+import pyarrow as pa
 import pytest
 
+import laminar
 from tests.io.read.generated import read_as_job
 
 pytest.importorskip("datafusion", reason="NOT TESTED: pip install datafusion")
@@ -41,7 +43,19 @@ QUERIES = [
     ("sum(amount)", "amount = '10' and code <> '1.10'", [(20,)], ["code"]),
     ("id", "day = '2026-01-25'", [(3,)], []),
     ("padded", "id = 3", [("007",)], []),
-    ("count(*)", "day <> 'never'", [(3,)], ["amount", "code", "day"]),
+    ("count(*), max(amount)", "day <> 'never'", [(3, 10)], ["day"]),
+    ("id", "code in (select '1.10')", [(3,)], ["code"]),
+    ("id", "code not in (select column1 from (values ('1.10'), ('A')))", [(4,), (5,)], ["code"]),
+    ("id", "code = any(['1.10'])", [(3,)], ["code"]),
+    ("id", "array_has(['1.10'], code)", [(3,)], ["code"]),
+    ("id", "(code, year) in (('1.10', 2026))", [(3,)], ["code"]),
+    ("id", "code = trim(' 1.10')", [(3,)], ["code"]),
+    ("id", "case code when '1.10' then true end", [(3,)], ["code"]),
+    ("id", "coalesce(code, code) = '1.10'", [(3,)], ["code"]),
+    ("id", "substring(code from 3) = '10' and position('.' in code) = 2", [(3,)], ["code"]),
+    ("id", "code ~ '0$' and code similar to '1%'", [(3,)], ["code"]),
+    ("string_agg(code, ' ' order by id)", "true", [("1.10 1.1 12",)], ["code"]),
+    ("'max: ' || max(amount)", "amount > '5'", [("max: 10",)], []),
 ]
 
 
@@ -49,7 +63,7 @@ QUERIES = [
 def test_a_query_gets_text_where_it_uses_text(folder, columns, condition, rows, texts):
     text = f"select {columns} from t where year = 2026 and {condition}"
     outcome = run(text, {"t": folder}, workers=1)
-    assert rows_of(outcome.table) == rows
+    assert sorted(rows_of(outcome.table)) == rows
     assert text_columns(outcome.notes) == texts
 
 
@@ -58,9 +72,40 @@ def test_a_column_that_is_compared_with_a_text_parameter_is_text(folder):
     assert rows_of(run(text, {"t": folder}, workers=1, params={"code": "1.10"}).table) == [(3,)]
 
 
-def test_a_renamed_column_is_used_as_text(folder):
-    text = "select id from (select id, code as c from t where year = 2026) where c = '1.10'"
-    assert rows_of(run(text, {"t": folder}, workers=1).table) == [(3,)]
+@pytest.mark.parametrize(
+    ("query", "values"),
+    [
+        ("select id from (select id, code as c from new) where c = '1.10'", [3]),
+        ("select id from new join names using (code)", [3]),
+        ("select id from new join names on new.code >= names.code and new.code < '1.2'", [3]),
+        ("select code from new where id = 3 union all select 'A'", ["1.10", "A"]),
+        ("select code from new intersect select code from names", ["1.10"]),
+        ("select 'max: ' || amount from (select max(amount) as amount from new)", ["max: 10"]),
+        ("select max(amount) from new, (select 'a' as amount2) where amount2 like 'a'", [10]),
+    ],
+)
+def test_a_use_is_followed_through_other_relations(folder, query, values):
+    names = "names (code) as (values ('1.10'), ('A'))"
+    text = f"with new as (select * from t where year = 2026), {names} {query}"
+    assert sorted(run(text, {"t": folder}, workers=1).table[0].to_pylist()) == values
+
+
+def test_a_number_that_is_cast_to_a_date_is_text(tmp_path):
+    for year, value in {2025: "never", 2026: "20260105"}.items():
+        (tmp_path / f"year={year}").mkdir()
+        (tmp_path / f"year={year}/a.csv").write_text(f"day\n{value}\n")
+    text = "select cast(cast(day as date) as text) from t where year = 2026"
+    assert rows_of(run(text, {"t": tmp_path}, workers=1).table) == [("2026-01-05",)]
+
+
+@pytest.mark.slow
+def test_a_key_is_text_if_that_of_another_input_is(folder):
+    def join(t, u):
+        return t.read_all().join(u.read_all(), "code", join_type="inner").select(["id"])
+
+    inputs = {"t": folder, "u": pa.table({"code": ["1.10", "A"]})}
+    result = laminar.map_partitions(join, inputs, by="code", where={"t": "year = 2026"}, workers=1)
+    assert rows_of(result.read_all()) == [(3,)]
 
 
 @pytest.mark.parametrize(
@@ -70,7 +115,13 @@ def test_a_renamed_column_is_used_as_text(folder):
         ("code || 'x' = '12x'", [5], ["code"]),
         ("amount <> 'unknown'", [3, 4, 5], ["amount"]),
         ("(amount = '9' or amount > 10)", [3], []),
-        ("day <> 'never'", [3, 4, 5], ["amount", "code", "day"]),
+        ("day <> 'never'", [3, 4, 5], ["day"]),
+        ("day = '2026-01-25'", [3], []),
+        ("coalesce(code, '') <> '1.10'", [4, 5], ["code"]),
+        ("coalesce(day, 'unknown') <> 'x'", [3, 4, 5], ["day"]),
+        ("nullif(amount, 'unknown') is not null", [3, 4, 5], ["amount"]),
+        ("code = trim(' 1.10')", [3], ["code"]),
+        ("amount = length('nine more')", [3], []),
     ],
 )
 def test_a_filter_gets_text_where_it_uses_text(folder, condition, ids, texts):

@@ -195,6 +195,8 @@ class InputPlanner:
         """Whether every file must be opened, whatever the filter."""
         self.text_uses = TextUses()
         """The columns that a query uses as text. Those of ``--where`` are added to them."""
+        self.dirty_columns: frozenset[str] = frozenset()
+        """The columns of the last plan that would be text with the skipped files."""
         self.is_fallback = False
         """Whether files are read only because the job does not fit the types of the others."""
         self._trusts_where = True
@@ -306,6 +308,7 @@ class InputPlanner:
         their types cannot be used, or are text, those of the ``chosen`` files apply, with a note.
         """
         request = self._request
+        self.dirty_columns = frozenset()
         skipped = without_files(self.selection.sources, chosen)
         if all(file.schema is not None for file in skipped):  # their table declares the types
             return resolve_schema(request, facts, self._existing_output, skipped)
@@ -318,7 +321,7 @@ class InputPlanner:
             uses |= text_uses_in(request.spec.reading.where)
 
         def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
-            facts, notes = without_dirty_columns(facts, read, texts, uses)
+            facts, notes, self.dirty_columns = without_dirty_columns(facts, read, texts, uses)
             return resolve_schema(request, facts, self._existing_output, skipped).with_notes(*notes)
 
         try:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 import pyarrow as pa
 
@@ -31,10 +32,6 @@ class TextUses:
         """All of these columns."""
         return self.operands | self.compared
 
-    def without(self, name: str) -> TextUses:
-        """A copy in which the column ``name`` is not used as text."""
-        return TextUses(self.operands - {name}, self.compared - {name})
-
     def __or__(self, other: TextUses) -> TextUses:
         return TextUses(self.operands | other.operands, self.compared | other.compared)
 
@@ -46,24 +43,32 @@ class TextUses:
         return name.lower() in self.compared and not is_time
 
 
+class Cleaned(NamedTuple):
+    """The result of :func:`without_dirty_columns`."""
+
+    facts: Sequence[FileFacts]
+    notes: tuple[str, ...] = ()
+    columns: frozenset[str] = frozenset()
+    """The columns whose skipped values are ignored, in lower case."""
+
+
 def without_dirty_columns(
     facts: Sequence[FileFacts], read: Collection[str], texts: Collection[str], uses: TextUses
-) -> tuple[Sequence[FileFacts], tuple[str, ...]]:
+) -> Cleaned:
     """Ignore the values of skipped files in each column that they would turn into text.
 
     ``read`` names the other files. ``texts`` are the columns that are text in the earlier work that
-    the job continues; they stay text, as do the columns in ``uses``. Returns the changed facts, and
-    a note for each column.
+    the job continues; they stay text, as do the columns in ``uses``.
     """
     if all(fact.source.format != "csv" for fact in facts):
-        return facts, ()
+        return Cleaned(facts)
     own = _csv_kinds(fact for fact in facts if fact.source.name in read)
     together = _csv_kinds(facts)
     kept = {*texts, *map(str.lower, texts)}
     dirty = {key for key, kind in own.items() if not is_text(kind) and is_text(together[key])}
     dirty -= kept
     if not dirty:
-        return facts, ()
+        return Cleaned(facts)
     names = _names_by_key(facts)
     notes = []
     for key in sorted(dirty):
@@ -77,10 +82,10 @@ def without_dirty_columns(
                 "files it would be text: --csv-types fixes its type"
             )
     cleaned = [fact if fact.source.name in read else _emptied(fact, dirty) for fact in facts]
-    return cleaned, tuple(notes)
+    return Cleaned(cleaned, tuple(notes), frozenset(map(str.lower, dirty)))
 
 
-def mixed_columns(facts: Sequence[FileFacts]) -> list[str]:
+def _mixed_columns(facts: Sequence[FileFacts]) -> list[str]:
     """The columns that are text in these files together, but not in each file alone."""
     if all(fact.source.format != "csv" for fact in facts):
         return []
@@ -97,7 +102,7 @@ def mixed_columns(facts: Sequence[FileFacts]) -> list[str]:
 def fallback_notes(facts: Sequence[FileFacts]) -> list[str]:
     """Notes for a job that could be planned only with the types of all files."""
     cause = "some files have text in it and the job needs the types of all files"
-    return [_text_note(name, cause) for name in mixed_columns(facts)]
+    return [_text_note(name, cause) for name in _mixed_columns(facts)]
 
 
 def _text_note(name: str, cause: str) -> str:

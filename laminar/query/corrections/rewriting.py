@@ -43,6 +43,7 @@ from laminar.query.corrections.rules.scalars import (
 )
 from laminar.query.corrections.rules.subqueries import lowering
 from laminar.query.corrections.rules.windows import frames
+from laminar.query.corrections.text_uses import check_text_uses
 from laminar.query.engine import Engine
 from laminar.query.inputs.tables import Table
 from laminar.query.script import Script
@@ -177,14 +178,16 @@ def rewrite(
 ) -> Rewritten:
     """Correct a query. ``statements`` are any number of ``CREATE VIEW``, followed by the query.
 
-    Raises :class:`~.faults.UncheckedError` if the query cannot be analysed, and
-    :class:`~laminar.errors.QueryError` if it is refused.
+    Raises :class:`~.faults.UncheckedError` if the query cannot be analysed,
+    :class:`~laminar.errors.QueryError` if it is refused, and
+    :class:`~.text_uses.UsedAsTextError` if it needs other types of ``tables``.
     """
     catalog = Catalog(engine, tables, user_functions, "".join(statements).lower())
     *views, query = _parse_statements(statements, catalog)
     try:
         root, entries = bind_statements(views, query, catalog)
         root = prune_columns(root)
+        check_text_uses(root, catalog)
         for rule in _RULES:
             root = transformed(root, partial(_apply_rule, rule, catalog))
         for rule in _QUERY_RULES:

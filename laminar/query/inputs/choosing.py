@@ -19,7 +19,7 @@ from laminar.batch.planner.input_schema import ExistingOutput
 from laminar.batch.planner.inputs import input_files, naming_input, output_texts
 from laminar.batch.planner.planning import FileListing, InputPlanner
 from laminar.batch.planner.request import PlanRequest
-from laminar.io.read.dirty_columns import TextUses, mixed_columns
+from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.selection import can_prune, groups_in, known_of
 from laminar.io.read.sources import SourceFile
@@ -66,6 +66,7 @@ class QueryInput:
         self._query_text = _searchable_text(job)
         request = PlanRequest(self._spec, cautious)
         self._planner = InputPlanner(request, listing, stored, keep_footers=True)
+        self._has_final_types = True
         self._chosen_names: set[str] = set()
         self._table: Table | None = None
         """The table of the chosen files, until more are chosen."""
@@ -95,6 +96,8 @@ class QueryInput:
             table = self._cache.get(key, self._spec, self.files, self._cautious, self._inspect)
         if "input_file_name" in self._query_text:  # DataFusion would give the path of a link
             table = replace(table, is_plain=False, has_file_column=True)
+        if self._has_final_types:
+            table = replace(table, dirty_columns=frozenset())
         self._table = replace(table, time_zone=self._job.session.time_zone)
         return self._table
 
@@ -110,22 +113,13 @@ class QueryInput:
             self._planner.selection.stand_in = file
             self._table = None
 
-    @property
-    def may_skip_csv(self) -> bool:
-        """Whether a skipped CSV file could make a column text."""
-        may_skip = not self.is_whole or self._spec.reading.where is not None
-        return may_skip and any(file.format == "csv" for file in self.files)
+    def keep_as_text(self, columns: frozenset[str], *, is_final: bool) -> None:
+        """Let skipped files make these columns text. Call this before :meth:`table`.
 
-    def keep_as_text(self, uses: TextUses) -> None:
-        """Let skipped files make these columns text. Call this before :meth:`table`."""
-        self._planner.text_uses = uses
-
-    def mixed_columns(self) -> list[str]:
-        """The columns of the last table that are text because of only some of its files."""
-        if self._table is None:
-            return []
-        # The table's own facts already have the common types.
-        return mixed_columns(self._planner.selection.facts(self._chosen_files(), write=False))
+        Unless the choice ``is_final``, the table names its other dirty columns.
+        """
+        self._planner.text_uses = TextUses(columns)
+        self._has_final_types = is_final
 
     def fall_back_to_all(self) -> None:
         """Choose every file for its columns and types, with a note on those that become text."""
@@ -164,13 +158,12 @@ class QueryInput:
         may_prune = _FILTER.search(text) is not None and can_prune(self.files)
         return not self._planner.opens_all and (may_stop_early or may_prune)
 
-    def _chosen_files(self) -> list[SourceFile]:
-        return [file for file in self.files if file.name in self._chosen_names]
-
     def _inspect(self) -> tuple[Table, Sequence[FileFacts]]:
         """Open the chosen files, and plan how to read them."""
-        plan, facts = self._planner.plan(self._chosen_files(), likely=self._job.text)
-        return Table.of(self.name, self._spec, plan, facts), facts
+        chosen_files = [file for file in self.files if file.name in self._chosen_names]
+        plan, facts = self._planner.plan(chosen_files, likely=self._job.text)
+        table = Table.of(self.name, self._spec, plan, facts)
+        return replace(table, dirty_columns=self._planner.dirty_columns), facts
 
     def _add(self, files: Sequence[SourceFile]) -> bool:
         """Choose ``files``. Returns whether any is new."""

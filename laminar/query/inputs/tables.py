@@ -86,6 +86,8 @@ class Table:
     """The zone that replaces the zones of the table's timestamps."""
     avoids_views: bool = False
     """Whether scans give large strings where they would otherwise give string views."""
+    dirty_columns: frozenset[str] = frozenset()
+    """In lower case, the columns that would be text with the skipped files."""
 
     _ranges: dict[tuple[str, str], list[Ranges]] = field(default_factory=dict)
     """A cache of the statistics of each row group, by file and column."""

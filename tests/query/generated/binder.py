@@ -24,7 +24,9 @@ def engine_with(folder, paths, time_zone=None):
     engine.context.sql("set datafusion.execution.target_partitions = 1")
     for name, path in paths.items():
         rows = pq.read_table(path)
-        tables[name] = SimpleNamespace(private_name=f"input {name}", schema=rows.schema)
+        tables[name] = SimpleNamespace(
+            private_name=f"input {name}", schema=rows.schema, dirty_columns=()
+        )
         for registered in (name, f'"input {name}"'):
             engine.context.from_arrow(rows, registered)
     return engine, tables
