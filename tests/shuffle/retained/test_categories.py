@@ -125,16 +125,18 @@ def test_dictionaries_that_alternate_within_a_run_are_encoded_once(nodes, monkey
     nodes[0].drop_shuffle("s")
 
 
-@pytest.mark.usefixtures("small_runs")
 @pytest.mark.parametrize("nesting", range(len(NESTINGS)))
 @pytest.mark.parametrize("is_merged", [False, True])
-def test_many_different_dictionaries_take_no_more_room_than_their_input(nodes, nesting, is_merged):
+def test_many_different_dictionaries_lose_their_unused_values(
+    nodes, monkeypatch, nesting, is_merged
+):
+    monkeypatch.setattr("laminar.arrow.concatenation.UNIFIED_BYTES_MAX", 50_000)
     (a, b), (nest, unnest) = nodes, NESTINGS[nesting]
-    tables = [rows_of(names(2000, f"batch {n}"), 300, n, nest) for n in range(100)]
-    write = partial(a.write_shuffle, "s", by="code", partitions=20)
+    tables = [rows_of(names(2000, f"batch {n}"), 300, n, nest) for n in range(40)]
+    write = partial(a.write_shuffle, "s", by="code", partitions=10)
     output = a.merge_outputs(list(map(write, tables))) if is_merged else write(tables)
     rows, found = pa.concat_tables(tables), b.read_shuffle(output).read_all()
-    assert found.get_total_buffer_size() < 2 * rows.get_total_buffer_size()
+    assert found.get_total_buffer_size() < rows.get_total_buffer_size() / 2
 
     def values(table):
         products = (value for chunk in table["product"].chunks for value in unnest(chunk).tolist())
