@@ -74,6 +74,17 @@ def test_a_stranger_is_reported_to_a_consumer_that_stops_at_the_last_end(closes)
             consumer.close() if closes else consumer.__exit__(None, None, None)
 
 
+def test_a_consumer_that_stops_early_gets_no_error_that_was_only_prefetched():
+    with pair() as (_, b, sending, receiving):
+        sending.send(numbered(0, 10))
+        sending.end()
+        sending.close()
+        assert list(receiving)
+        receiving._ahead.append(laminar.PeerRestartedError("peer a restarted", peer="a"))
+        receiving.close()
+        assert b.members().keys() == {"a", "b"}
+
+
 def test_members_and_kv_are_available_synchronously():
     with pair() as (a, b, _, _):
         assert a.members().keys() == {"a", "b"}

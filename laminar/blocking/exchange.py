@@ -8,7 +8,7 @@ from collections.abc import (
     Iterator,
 )
 from contextlib import contextmanager, suppress
-from typing import Any, Final, Self
+from typing import Any, Self
 
 import pyarrow as pa
 
@@ -17,9 +17,6 @@ from laminar.blocking.portal import BlockingIterator, blocking, checked_timeout,
 from laminar.errors import (
     ChannelEndedError,
     ClosedError,
-    ConfigError,
-    PartitionerMismatchError,
-    PeerRestartedError,
     RemoteError,
     UnknownPeerError,
 )
@@ -32,8 +29,6 @@ from laminar.support.loop_thread import Call, LoopThread, result_of
 from laminar.wire.messages import Data
 
 _log = logging.getLogger("laminar.blocking")
-
-_REPORTED_ONCE: Final = (ConfigError, PartitionerMismatchError, PeerRestartedError)
 
 
 def _has_rows(item: object) -> bool:
@@ -76,9 +71,10 @@ class BlockingExchange(BlockingIterator[Aligned]):
     def _raise_prefetched_error(self) -> None:
         """Raise an error that closing would report, had prefetching not found it first."""
         ahead = self._ahead.copy()
-        if ahead and isinstance(ahead[-1], _REPORTED_ONCE) and not any(map(_has_rows, ahead)):
+        error = self._exchange._closing_error
+        if error is not None and error in ahead and not any(map(_has_rows, ahead)):
             self._ahead.clear()
-            raise ahead[-1]
+            raise error
 
     def _is_node_open(self) -> bool:
         """If not, the exchange is closed too, or is the parent process's to close."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -18,6 +18,7 @@ from laminar.errors import (
     ChannelClosedError,
     ClosedError,
     ConfigError,
+    LaminarError,
     PartitionerMismatchError,
     RemoteError,
 )
@@ -85,6 +86,8 @@ class Exchange:
         self.channel = channel = channel_of(name, epoch)
         """The name and epoch combined, as used in messages and statistics."""
         self.closed = False
+        self._closing_error: LaminarError | None = None
+        """An error that iteration has raised, and that closing would have raised otherwise."""
         local = sender.local_id
         self._roles = roles = Roles(local, partitioner, inputs)
         self._aligner: BarrierAligner[Item] = BarrierAligner(roles.inputs, channel)
@@ -236,6 +239,13 @@ class Exchange:
         """Raise for rows that have no consumer here, unless the caller has stopped early."""
         if not self.closed and (self._aligner.done or not self._roles.is_destination):
             self._input.check_strangers()
+
+    def _check_as_closing(self, check: Callable[[], None]) -> None:
+        try:
+            check()
+        except LaminarError as error:
+            self._closing_error = error
+            raise
 
     def _check_reruns(self) -> None:
         """Raise if an input that waits for nothing from here has restarted and sends again."""
@@ -446,16 +456,21 @@ class Exchange:
             while self._inbox.needs_prefetch():
                 await self._inbox.prefetch()
             self._check_open()
-            if (event := self._input.next_event()) is not None:
-                return event
+            try:
+                if (event := self._input.next_event()) is not None:
+                    return event
+            except ConfigError as error:  # rows of a stranger
+                if self._aligner.done:
+                    self._closing_error = error
+                raise
             if self._losses.deadline < inf:
                 self._check_losses(inf if self._aligner.done else anyio.current_time())
             if self._aligner.done:
                 self._inbox.has_read = True
-                self._input.check_strangers()
+                self._check_as_closing(self._input.check_strangers)
                 nodes, lost = self._partitioner.nodes, self._output.has_lost_rows
                 self._completeness.check_destinations(nodes, lost, self._input_incarnation)
-                self._check_reruns()
+                self._check_as_closing(self._check_reruns)
                 raise StopAsyncIteration
             self._monitor.start()
             if (deadline := min(self._stall.check(), self._losses.deadline)) == inf:
