@@ -29,27 +29,29 @@ class Concatenator:
 
     def __init__(self, schema: pa.Schema, unified_bytes_max: int = UNIFIED_BYTES_MAX) -> None:
         self.schema = schema
-        self.prunes = False
-        """Whether large dictionaries may lose the values that a batch does not use."""
+        self.pruned_columns: list[int] = []
+        """The columns whose large dictionaries lose the values that a batch does not use."""
         self.grain_bytes = 2048 + 8 * size_of(empty_batch(schema))
         """The size below which a batch costs more in metadata and calls than in its rows."""
         kinds = schema.types
-        self._encoded = [n for n, kind in enumerate(kinds) if any_type(kind, pat.is_dictionary)]
+        self.encoded_columns = [
+            n for n, kind in enumerate(kinds) if any_type(kind, pat.is_dictionary)
+        ]
         self._untrimmed = [n for n in columns_to_trim(schema) if not is_view(kinds[n])]
         self._views = [n for n, kind in enumerate(kinds) if is_view(kind)]
-        self._unifies = all(_may_be_unified(kinds[n]) for n in self._encoded)
+        self._unifies = all(_may_be_unified(kinds[n]) for n in self.encoded_columns)
         self._unified_bytes_max = min(unified_bytes_max, UNIFIED_BYTES_MAX)
-        self._is_flat = bool(kinds) and not self._encoded and all(map(_is_flat, kinds))
+        self._is_flat = bool(kinds) and not self.encoded_columns and all(map(_is_flat, kinds))
 
     @property
     def has_dictionaries(self) -> bool:
         """Whether any column, at any depth, is dictionary-encoded."""
-        return bool(self._encoded)
+        return bool(self.encoded_columns)
 
     @cached_property
     def index_schema(self) -> pa.Schema:
         """The schema with indices in place of dictionary-encoded arrays."""
-        return index_schema(self.schema) if self._encoded else self.schema
+        return index_schema(self.schema) if self.encoded_columns else self.schema
 
     def size_of(self, batch: pa.RecordBatch) -> int:
         """About the size of the rows of ``batch``, even if it is a slice of a view array."""
@@ -73,8 +75,8 @@ class Concatenator:
         return trim(with_views(batch, self.schema, self._views), self._untrimmed)
 
     def prune(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """``batch`` without the unused values of large dictionaries, if :attr:`prunes`."""
-        return pruned(batch, self._encoded) if self.prunes else batch
+        """``batch`` without the unused values of the :attr:`pruned_columns`."""
+        return pruned(batch, self.pruned_columns) if self.pruned_columns else batch
 
     def join(self, batches: list[pa.RecordBatch]) -> list[pa.RecordBatch]:
         """``batches`` as one batch, or separate if that is impossible or costs too much."""
@@ -82,7 +84,7 @@ class Concatenator:
             return batches
         if self._views and any(batch.schema != batches[0].schema for batch in batches):
             batches = list(map(self.trim, batches))  # for_sorting() has converted only some
-        if self._encoded and not self.share_dictionaries(batches):
+        if self.encoded_columns and not self.share_dictionaries(batches):
             batches = list(map(self.prune, batches))
             if not self._is_worth_unifying(batches):
                 return batches
@@ -94,7 +96,7 @@ class Concatenator:
     def dictionary_buffers(self, batch: pa.RecordBatch) -> dict[int, int]:
         """The size of each buffer of the dictionaries of ``batch``, by address."""
         buffers = (
-            buffer for array in self.dictionaries(batch) for buffer in array.buffers() if buffer
+            buffer for array in self._dictionaries(batch) for buffer in array.buffers() if buffer
         )
         return {buffer.address: buffer.size for buffer in buffers}
 
@@ -104,7 +106,7 @@ class Concatenator:
         Returns ``None`` unless all that memory is ``among`` these addresses.
         """
         key = []
-        for array in self.dictionaries(batch):
+        for array in self._dictionaries(batch):
             addresses = [buffer.address for buffer in array.buffers() if buffer]
             # The children of a nested array have offsets of their own.
             if array.type.num_fields or not among >= set(addresses):
@@ -112,22 +114,21 @@ class Concatenator:
             key.append((len(array), array.offset, *addresses))
         return tuple(key)
 
-    def dictionaries(self, batch: pa.RecordBatch) -> list[Any]:
-        """The dictionaries of ``batch``, depth first."""
+    def _dictionaries(self, batch: pa.RecordBatch) -> list[Any]:
         if self._unifies:  # then no dictionary is nested
-            columns: Iterator[Any] = map(batch.column, self._encoded)
+            columns: Iterator[Any] = map(batch.column, self.encoded_columns)
             return [column.dictionary for column in columns]
-        return [found for n in self._encoded for found in dictionaries_in(batch.column(n))]
+        return [found for n in self.encoded_columns for found in dictionaries_in(batch.column(n))]
 
     def share_dictionaries(self, batches: list[pa.RecordBatch]) -> bool:
         """Whether all ``batches`` have identical dictionaries."""
-        first, others = self.dictionaries(batches[0]), map(self.dictionaries, batches[1:])
+        first, others = self._dictionaries(batches[0]), map(self._dictionaries, batches[1:])
         return all(all(map(_is_identical, first, other)) for other in others)
 
     def _is_worth_unifying(self, batches: list[pa.RecordBatch]) -> bool:
         """Unifying reads every differing dictionary, however few of its values the rows use."""
         size = 0
-        for first, *others in zip(*map(self.dictionaries, batches), strict=True):
+        for first, *others in zip(*map(self._dictionaries, batches), strict=True):
             if not all(_is_identical(first, other) for other in others):
                 size += sum(array.get_total_buffer_size() for array in (first, *others))
         worthwhile = 16 * sum(size_of(batch) + self.grain_bytes for batch in batches)

@@ -2,7 +2,7 @@
 
 A block is stored with its whole dictionaries, so that a reader gets the writer's codes. If each
 batch of an output has a large dictionary of its own, no common codes exist, and every partition
-would need all these dictionaries. Only such an output is pruned.
+would need all these dictionaries. Only such a column is pruned.
 
 Invariant: no value, null or type changes, and the remaining values keep their order. An ordered
 dictionary stays whole, because its unused values define how the values of other batches compare.
@@ -11,7 +11,7 @@ dictionary stays whole, because its unused values define how the values of other
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Any, Final
 
 import numpy as np
@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.codec import size_of
-from laminar.arrow.dictionaries import has_codes_of
+from laminar.arrow.dictionaries import dictionaries_in, has_codes_of
 from laminar.arrow.nested_types import any_type, child_arrays
 from laminar.partition.gather import bitmap_of, buffer_of, gather, valid_rows
 
@@ -30,6 +30,9 @@ DISTINCT_BYTES_MAX: Final = 16 << 20
 DISTINCT_COUNT_MAX: Final = 16
 """The different dictionaries of an output that stay whole. A reader can cache all of them."""
 
+REPEATED_BYTES_MAX: Final = 256 << 10
+"""Each pruned block repeats the dictionaries of the other columns, so these must be small."""
+
 _ENUM_KEY: Final = b"_PL_ENUM_VALUES2"
 """Field metadata with the categories of a polars Enum, to which the indices refer."""
 
@@ -38,22 +41,29 @@ class DistinctDictionaries:
     """The large dictionaries that one output has had, apart from those whose codes agree."""
 
     def __init__(self) -> None:
-        self._by_position: dict[int, list[Any]] = defaultdict(list)
+        self._known: dict[tuple[int, int], list[Any]] = defaultdict(list)
+        """By column, and by position within that column."""
 
-    def add(self, dictionaries: Sequence[Any]) -> None:
-        """Record the dictionaries of a batch."""
-        for position, new in enumerate(dictionaries):
-            if new.get_total_buffer_size() <= WHOLE_BYTES:
-                continue
-            known = self._by_position[position]
-            if not _exceed_limits(known) and not any(has_codes_of(old, new) for old in known):
-                known[:] = [*(old for old in known if not has_codes_of(new, old)), new]
+    def add(self, batch: pa.RecordBatch, columns: Iterable[int]) -> None:
+        """Record the dictionaries in ``columns`` of ``batch``."""
+        for column in columns:
+            for position, new in enumerate(dictionaries_in(batch.column(column))):
+                if new.get_total_buffer_size() > WHOLE_BYTES:
+                    _add_distinct(self._known[column, position], new)
 
-    @property
-    def need_pruning(self) -> bool:
-        """Whether they are too many, and no column has common codes that pruning would destroy."""
-        columns = self._by_position.values()
-        return all(len(known) > 1 for known in columns) and any(map(_exceed_limits, columns))
+    def columns_to_prune(self) -> list[int]:
+        """The columns without common codes, once any has too many dictionaries."""
+        if not any(map(_exceed_limits, self._known.values())):
+            return []
+        shared = {place: known[0] for place, known in self._known.items() if len(known) == 1}
+        if sum(it.get_total_buffer_size() for it in shared.values()) > REPEATED_BYTES_MAX:
+            return []
+        return sorted({column for column, _ in self._known} - {column for column, _ in shared})
+
+
+def _add_distinct(known: list[Any], new: Any) -> None:
+    if not _exceed_limits(known) and not any(has_codes_of(old, new) for old in known):
+        known[:] = [*(old for old in known if not has_codes_of(new, old)), new]
 
 
 def _exceed_limits(dictionaries: list[Any]) -> bool:

@@ -11,14 +11,12 @@ methods are thread-safe and may block on the disk: call them in a worker thread.
 
 from __future__ import annotations
 
-import logging
 import os
 import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
-from functools import cache
 from pathlib import Path
 from threading import RLock
 from typing import Final, Self, TypeAlias
@@ -53,8 +51,6 @@ from laminar.arrow.readers import reader_of
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
 from laminar.support.forks import is_free, refuse_after_fork
-
-_log = logging.getLogger(__name__)
 
 Folder: TypeAlias = str | os.PathLike[str]
 SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
@@ -95,14 +91,6 @@ def check_no_spill_dir(spill_dir: SpillFolders) -> None:
     """Raise ``ConfigError`` for a ``spill_dir`` beside a pool, which has folders of its own."""
     if spill_dir is not None:
         raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
-
-
-@cache  # once per process
-def _note_pruning() -> None:
-    _log.warning(
-        "the batches of an output have large categories that differ, so its readers get neither "
-        "unused categories nor the written codes: to keep them, give all batches one dictionary"
-    )
 
 
 class BufferPool:
@@ -283,10 +271,9 @@ class PartitionBuffer:
         self._make_room()
 
     def _watch_dictionaries(self, distinct: DistinctDictionaries, batch: pa.RecordBatch) -> None:
-        distinct.add(self._concatenator.dictionaries(batch))
-        if distinct.need_pruning:
-            self._concatenator.prunes, self._distinct = True, None
-            _note_pruning()
+        distinct.add(batch, self._concatenator.encoded_columns)
+        if columns := distinct.columns_to_prune():
+            self._concatenator.pruned_columns, self._distinct = columns, None
 
     def _hold(self, segment: Segment) -> None:
         size = segment.size_bytes + segment.by_partition.size_bytes + SEGMENT_OVERHEAD_BYTES

@@ -7,9 +7,11 @@ becomes readable with ``finish()``, and is freed by ``close()``.
 
 from __future__ import annotations
 
+import logging
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Container
+from functools import lru_cache
 from itertools import accumulate
 from threading import Lock
 from typing import Final
@@ -28,6 +30,8 @@ from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
 from laminar.shuffle.retained.messages import PartRequest, Selection
 from laminar.shuffle.retained.origins import Origins
 from laminar.shuffle.retained.response import select_slices
+
+_log = logging.getLogger(__name__)
 
 # The size of a run is bounded because its rows are in memory twice while they are encoded.
 RUN_BYTES_MIN: Final = 16 << 20
@@ -109,6 +113,8 @@ class Output:
         buffer = self.open(schema)
         buffer._seal()
         buffer._distinct = None  # frees the writer's dictionaries
+        for column in buffer._concatenator.pruned_columns:
+            _note_pruning(self.name, schema.field(column).name)
         runs = buffer._runs.copy()
         self._index_runs(runs)
         location = self._current_location()._replace(
@@ -178,6 +184,16 @@ class Output:
             stop_run = bisect_left(self._min_partition_from_run, max(range_stops))
             runs = runs[first_run:stop_run]
         return select_slices(runs, part, self.buffer._concatenator, known_headers)
+
+
+@lru_cache(maxsize=1024)  # one warning, however many outputs the shuffle has
+def _note_pruning(shuffle: str, column: str) -> None:
+    _log.warning(
+        "shuffle %r: column %r has large categories that differ between batches, so its unused "
+        "categories are dropped: to keep them and the codes, give all batches one dictionary",
+        shuffle,
+        column,
+    )
 
 
 def _partition_totals(

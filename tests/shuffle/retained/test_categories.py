@@ -160,6 +160,21 @@ def test_a_column_with_common_codes_keeps_them_beside_one_without(nodes, grows):
     nodes[0].drop_shuffle("s")
 
 
+def test_each_shuffle_warns_of_a_pruned_column_and_keeps_a_common_one(nodes, monkeypatch, caplog):
+    monkeypatch.setattr("laminar.arrow.concatenation.UNIFIED_BYTES_MAX", 50_000)
+    common, tables = rows_of(names(500), 100), []
+    for number in range(40):
+        other = rows_of(names(2000, f"batch {number}"), 100)["product"]
+        tables.append(common.append_column("other", other))
+    for name in ("first", "second"):
+        output = nodes[0].write_shuffle(name, tables, by="code", partitions=4)
+        for batch in nodes[1].read_shuffle(output):
+            assert batch["product"].dictionary == names(500)
+            assert len(batch["other"].dictionary) < 2000
+        assert f"shuffle '{name}': column 'other' has large categories" in caplog.text
+        nodes[0].drop_shuffle(name)
+
+
 def test_headers_that_the_reader_has_take_no_room_in_a_response(monkeypatch):
     monkeypatch.setattr("laminar.arrow.concatenation.UNIFIED_BYTES_MAX", 0)
     tables = [rows_of(names(20_000, prefix), 2000) for prefix in "wxyz"]
