@@ -322,15 +322,30 @@ def test_a_view_in_a_schema_is_not_taken_for_another_view(context):
     assert rows(context, "drop view staging.w; describe extended v")[0][1] == "Int64"
 
 
-def test_a_reader_that_has_failed_is_refused(context):
+@pytest.mark.parametrize("failure", [OSError, KeyboardInterrupt])
+def test_a_reader_that_has_ended_with_a_failure_is_refused(context, failure):
     def batches():
-        raise OSError("gone")
+        raise failure("gone")
         yield
 
     inputs = {"r": pa.RecordBatchReader.from_batches(ORDERS.schema, batches())}
-    for problem in ("gone", "already read"):
-        with pytest.raises(InputError, match=problem):
-            context.sql("select count(*) from r", inputs)
+    with pytest.raises(InputError if failure is OSError else failure, match="gone"):
+        context.sql("select count(*) from r", inputs)
+    with pytest.raises(InputError, match="failed in an earlier call"):
+        context.sql("select count(*) from r", inputs)
+
+
+def test_a_reader_that_recovers_before_its_first_batch_gives_all_rows(context):
+    def checked(batch):
+        if batch is None:
+            raise TimeoutError("not yet")
+        return batch
+
+    batches = map(checked, [None, *ORDERS.to_batches()])
+    inputs = {"r": pa.RecordBatchReader.from_batches(ORDERS.schema, batches)}
+    with pytest.raises(InputError, match="not yet"):
+        context.sql("select count(*) from r", inputs)
+    assert rows(context, "select count(*) from r", inputs) == [(100,)]
 
 
 def test_any_reader_is_refused_the_second_time(context):

@@ -26,7 +26,7 @@ class _Usage:
     has_rest: bool = True
     """Whether the caller may pass on the other rows."""
     has_failed: bool = False
-    """Whether it has raised an error, after which it would seem to have no more rows."""
+    """Whether it has raised an error, after which a generator seems to have no more rows."""
 
 
 _usages: Final[weakref.WeakKeyDictionary[pa.RecordBatchReader, _Usage]] = (
@@ -45,7 +45,7 @@ def tracked_reader(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> pa.R
 def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
     """The remaining rows of ``reader``. Raises ``InputError`` if it is used up."""
     usage = _usages.setdefault(reader, _Usage())
-    if usage.has_failed or (usage.rows and not usage.has_rest):
+    if usage.rows and not usage.has_rest:
         raise InputError(
             "an input is a result or other reader that was already read: to use its rows again, "
             "keep them with CREATE TABLE … AS, context.register or read_all()"
@@ -59,6 +59,8 @@ def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
     def batches() -> Iterator[pa.RecordBatch]:
         usage.has_rest = False
         yield from _counted(stream, usage)
+        if usage.has_failed and not usage.rows:
+            raise InputError("an input is a reader that failed in an earlier call: pass a new one")
 
     return pa.RecordBatchReader.from_batches(stream.schema, batches())
 
@@ -68,7 +70,9 @@ def _counted(batches: Iterable[pa.RecordBatch], usage: _Usage) -> Iterator[pa.Re
         for batch in batches:
             usage.rows += batch.num_rows
             yield batch
-    except Exception:
+    except GeneratorExit:
+        raise
+    except BaseException:
         usage.has_failed = True
         raise
     finally:
