@@ -102,6 +102,7 @@ IGNORED = {
     "select distinct first_value(distinct a) over (order by a desc nulls last) from lookup": None,
     "select first_value(x, true order by n) from (values (1, null), (2, 4)) t(n, x)": None,
     "with c as (select 1) from lookup select max(a)": None,
+    "with c as (select 1) from lookup select max(a) except all select 5": None,
     "select safe.abs(-4)": "SAFE is ignored",
     (
         "with recursive r as (select 1 as n union all by name select 1 as n from r where false) "

@@ -137,12 +137,18 @@ def _with_leading_from(query: Node) -> Node:
     tables = [cte["from"] for cte in _ctes_of(query) if cte["from"]]
     if not tables:
         return query
-    select = query["body"].get("Select")
-    if len(tables) > 1 or select is None or select["from"]:
-        raise UncheckedError("FROM directly after a CTE")
     (statement,) = parse(f"SELECT 1 FROM {quoted(name_of(tables[0]))}")
     sources = statement["Query"]["body"]["Select"]["from"]
-    return {**query, "body": {"Select": {**select, "from": sources}}}
+
+    def with_sources(body: Node) -> Node:
+        if operation := body.get("SetOperation"):
+            return {"SetOperation": {**operation, "left": with_sources(operation["left"])}}
+        select = body.get("Select")
+        if len(tables) > 1 or select is None or select["from"]:
+            raise UncheckedError("FROM directly after a CTE")
+        return {"Select": {**select, "from": sources}}
+
+    return {**query, "body": with_sources(query["body"])}
 
 
 def _define_cte(cte: Node, scope: Scope, *, may_recurse: bool) -> Scope:
