@@ -53,15 +53,21 @@ def aligned(
 def keys_beside_text(
     schemas: Mapping[str, pa.Schema], keys: Mapping[str, Sequence[str]]
 ) -> dict[str, frozenset[str]]:
-    """By input, the keys, in lower case, that are not text although those of another input are."""
+    """By input, the keys, in lower case, that are not text although those of another input are.
+
+    In an input without keys, a column that has the name of a key counts as one.
+    """
     found: dict[str, frozenset[str]] = {}
     for columns in zip(*keys.values(), strict=True):
+        peers = list(zip(keys, columns, strict=True))
+        for name in schemas.keys() - keys.keys():
+            peers += [(name, column) for column in set(columns) & set(schemas[name].names)]
         others = [
             (name, column)
-            for name, column in zip(keys, columns, strict=True)
+            for name, column in peers
             if not is_text(_decoded(schemas[name].field(column).type))
         ]
-        if len(others) < len(keys):
+        if len(others) < len(peers):
             for name, column in others:
                 found[name] = found.get(name, frozenset()) | {column.lower()}
     return found

@@ -7,32 +7,21 @@ from contextlib import closing
 from itertools import chain
 from typing import Final
 
-import pyarrow as pa
-
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.planner.input_schema import ExistingOutput
-from laminar.batch.planner.inputs import (
-    Partitioning,
-    detect_partitioning,
-    input_files,
-    naming_input,
-    output_texts,
-)
+from laminar.batch.planner.inputs import Partitioning, detect_partitioning
 from laminar.batch.planner.output.replacing import replacement_notes
-from laminar.batch.planner.planning import InputPlanner
-from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import PackedFunction, Query
-from laminar.compute.key_types import aligned, keys_beside_text
-from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan, with_select
-from laminar.compute.unshared_categories import unshared_categories
+from laminar.compute.input_plans import InputPlans
+from laminar.compute.key_types import aligned
+from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
+from laminar.compute.unshared_categories import Categories, sample_categories
 from laminar.errors import UnsupportedKeyError
 from laminar.io.memory_budget import MIB
-from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.plan import Plan, estimated_bytes
-from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
+from laminar.io.schema import pack_schema, selected
 
 PARTITIONS_IN_MEMORY: Final = 8
 """This many partitions must fit the memory limit: an engine needs a multiple of its input."""
@@ -55,36 +44,15 @@ def plan_compute(
 
     Raises what :func:`~laminar.batch.planner.planning.make_plan` raises.
     """
-    text_keys: dict[str, frozenset[str]] = {}
-
-    def planned(name: str, entry: str) -> Plan:
-        planner = InputPlanner(
-            PlanRequest(specs[name], cautious), listed[name], ExistingOutput(texts=texts)
-        )
-        planner.text_uses = TextUses(text_keys.get(name, frozenset()))
-        key = (entry, texts, planner.text_uses)
-        with naming_input(name):
-            return cache.get(key, specs[name], files[name], cautious, planner.plan)
-
-    specs, texts = spec.input_specs, output_texts(spec)
-    listed = input_files(spec, specs)
-    files = {name: listing.files for name, listing in listed.items()}
-    plans = {name: planned(name, name) for name in specs}
-    keys = {name: input_spec.by for name, input_spec in specs.items() if input_spec.by}
-    text_keys |= keys_beside_text(_stored_schemas(specs, plans), keys)
-    for name in text_keys:
-        if specs[name].reading.where is not None:  # a skipped file may make the key text
-            plans[name] = planned(name, name)
+    reading = InputPlans(spec, cache, cautious=cautious)
+    keys = {name: input_spec.by for name, input_spec in reading.specs.items() if input_spec.by}
+    reading.fit_keys(keys)
     function = packed.load()  # fail before the shuffle if it does not load
-    needed: dict[str, tuple[str, ...]] = {}
     if isinstance(function, Query):
         from laminar.compute import query_plan  # DuckDB is slow to import
 
-        needed = query_plan.needed_columns(function, spec, _stored_schemas(specs, plans))
-        for name, columns in needed.items():
-            specs[name] = with_select(specs[name], columns)
-            plans[name] = planned(name, f"{name}, selected")
-    stored = _stored_schemas(specs, plans)
+        reading.fit_query(function)
+    specs, plans, files, stored = reading.specs, reading.plans, reading.files, reading.schemas()
     try:
         schemas = aligned(stored, keys)
     except UnsupportedKeyError:  # the types of an input without rows are often guesses
@@ -117,13 +85,15 @@ def plan_compute(
         in_place = existing.get(name) == chosen
         shuffled = name in keys and not in_place
         schema = pack_schema(schemas[name])
-        unshared = unshared_categories(specs[name], plan, stored[name]) if shuffled else ()
-        inputs.append(InputPlan(name, plan, schema, shuffled, needed.get(name), unshared))
+        differing, unshared = (
+            sample_categories(specs[name], plan, stored[name]) if shuffled else Categories()
+        )
+        inputs.append(InputPlan(name, plan, schema, shuffled, reading.needed.get(name), unshared))
         notes += [f"input {name!r}: {note}" for note in plan.notes]
         notes += [
-            f"input {name!r}: column {column!r} has large categories that differ within the input, "
-            "so its codes differ between batches, and unused categories are dropped"
-            for column in unshared
+            f"input {name!r}: column {column!r} has categories that differ within the input, "
+            "so its codes differ between partitions, and unused categories may be dropped"
+            for column in (() if isinstance(function, Query) else differing)
         ]
         if in_place:
             notes.append(f"input {name!r} is already partitioned by its key and is not shuffled")
@@ -140,15 +110,6 @@ def default_partitions(size_bytes: float, workers: int, memory_limit_bytes: int)
     """A multiple of ``workers`` for which a partition is a small share of the memory limit."""
     target = min(PARTITION_BYTES_MAX, memory_limit_bytes // PARTITIONS_IN_MEMORY)
     return min(PARTITIONS_MAX, workers * max(1, math.ceil(size_bytes / target / workers)))
-
-
-def _stored_schemas(specs: dict[str, JobSpec], plans: dict[str, Plan]) -> dict[str, pa.Schema]:
-    return {
-        name: physical_schema(
-            selected(unpack_schema(plan.layout.schema), specs[name].reading.select), ()
-        )
-        for name, plan in plans.items()
-    }
 
 
 def _is_empty(spec: JobSpec, plan: Plan) -> bool:

@@ -22,11 +22,31 @@ from laminar.compute.map_sql.relations import Column, Origin, positional
 from laminar.compute.map_sql.syntax import Parser
 from laminar.compute.map_sql.used_columns import used_columns
 from laminar.errors import ConfigError, JobError
-from laminar.io.nested import map_fields, with_tag
+from laminar.io.nested import is_text, map_fields, with_tag
+from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.row_filter import time_zone
 from laminar.io.read.where.sql import SqlError
+from laminar.io.read.where.text_uses import text_uses_below
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
+
+
+def text_uses(query: Query, schemas: Mapping[str, pa.Schema], inputs: Sequence[str]) -> TextUses:
+    """The columns of these ``inputs`` that the query uses as text, although they are not."""
+    fields = (field for name in inputs for field in schemas[name])
+    if names := frozenset(field.name.lower() for field in fields if not is_text(field.type)):
+        with Database(QueryPlan()) as database, suppress(RecursionError):
+            if (tree := Parser(database.connection).parse(query.sql)) is not None:
+                return text_uses_below(tree) & names
+    return TextUses()
+
+
+def is_valid(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) -> bool:
+    """Whether DuckDB can plan the query. If not, :func:`plan_query` gives the reason."""
+    with Database(QueryPlan()) as database, suppress(duckdb.Error):
+        database.schema(query.sql, schemas, spec.memory_limit_bytes)
+        return True
+    return False
 
 
 def needed_columns(

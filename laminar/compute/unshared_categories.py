@@ -8,7 +8,7 @@ whole input. Such a column is shuffled as plain values, and encoded again for th
 from __future__ import annotations
 
 from contextlib import closing
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.types as pat
@@ -27,25 +27,36 @@ VALUE_BYTES_MAX: Final = 4096
 """Longer values stay encoded, because a batch that repeats them would become huge."""
 
 
-def unshared_categories(spec: JobSpec, plan: Plan, schema: pa.Schema) -> tuple[str, ...]:
-    """Return the names of those columns of ``schema``, judging by up to five splits of ``plan``."""
+class Categories(NamedTuple):
+    """The names of the categorical columns that have no common codes."""
+
+    differing: tuple[str, ...] = ()
+    unshared: tuple[str, ...] = ()
+    """Those of them that are too large to be shuffled with their dictionaries."""
+
+
+def sample_categories(spec: JobSpec, plan: Plan, schema: pa.Schema) -> Categories:
+    """Classify the columns of ``schema``, judging by up to five splits of ``plan``."""
     candidates = [field.name for field in schema if _has_free_codes(field)]
     count = len(plan.splits)
     if not candidates or count < 2:
-        return ()
+        return Categories()
     splits = [plan.splits[index] for index in sorted({0, 1, count // 2, count - 2, count - 1})]
     with closing(SplitReader(spec, plan.layout, candidates)) as reader:
         samples = [next(reader.batches(split), None) for split in splits]
     batches = [batch for batch in samples if batch is not None]
     if len(batches) < len(samples):  # the filter leaves no rows in some
-        return ()
+        return Categories()
 
     files = len({split.source for split in plan.splits})
     sampled_files = len({split.source for split in splits})
-    unshared = []
+    differing, unshared = [], []
     for name in candidates:
         columns: list[Any] = [batch.column(name) for batch in batches]
         distinct = _with_distinct_codes([column.dictionary for column in columns])
+        if len(distinct) == 1:
+            continue
+        differing.append(name)
         estimated_count = len(distinct)
         if len(distinct) == len(splits):
             estimated_count = count
@@ -54,9 +65,9 @@ def unshared_categories(spec: JobSpec, plan: Plan, schema: pa.Schema) -> tuple[s
         sample_bytes = sum(dictionary.nbytes for dictionary in distinct)
         has_short_values = sample_bytes <= VALUE_BYTES_MAX * sum(map(len, distinct))
         is_large = estimated_count * sample_bytes > len(distinct) * DICTIONARIES_BYTES_MAX
-        if len(distinct) > 1 and has_short_values and is_large:
+        if has_short_values and is_large:
             unshared.append(name)
-    return tuple(unshared)
+    return Categories(tuple(differing), tuple(unshared))
 
 
 def _with_distinct_codes(dictionaries: list[Any]) -> list[Any]:

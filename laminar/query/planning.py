@@ -28,6 +28,7 @@ from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, QueryError
+from laminar.io.read.dirty_columns import smaller_sets
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
@@ -135,7 +136,7 @@ def _plan_with_text_uses(
     """Plan so that a dirty CSV column stays text if the query uses it as text.
 
     A query may also compute with such a column, as in ``sum(n) … WHERE n = '1'``. If it is invalid,
-    it is therefore planned again without each of these columns, and last without all of them.
+    it is therefore planned again with fewer of these columns, and last with none.
     """
 
     def plan(
@@ -157,10 +158,11 @@ def _plan_with_text_uses(
             if not texts:
                 raise
             break
-    for column in sorted(texts) if len(texts) > 1 else ():
+    *subsets, none = smaller_sets(texts)
+    for subset in subsets:
         with suppress(QueryError):  # the last attempt reports the error
-            return plan(texts - {column}, is_final=True)
-    return plan(frozenset(), is_final=True)
+            return plan(subset, is_final=True)
+    return plan(none, is_final=True)
 
 
 def _plan_with_fallback(
@@ -242,7 +244,7 @@ def _choose_files(job: SqlJob, inputs: Sequence[QueryInput], folder: Path) -> bo
         table = query_input.table()
         inputs_by_number[table.number] = query_input
         # Unless a table is plain, every condition on it stays in the plan as a filter.
-        tables[table.number] = replace(table, is_plain=False)
+        tables[table.number] = replace(table, is_plain=False, is_sample=not query_input.has_chosen)
     engine, compiled = _compile(job, list(tables.values()), folder)
     added_by_scan: list[bool] = []
 

@@ -49,6 +49,15 @@ async def test_a_function_sees_the_categories_and_codes_of_its_input(compute, tm
     assert set(result["count"]) == {2000}
 
 
+async def test_a_note_names_a_column_whose_files_have_other_codes(compute, tmp_path):
+    (tmp_path / "in").mkdir()
+    for file, names in enumerate(["ab", "ba"]):
+        rows = pa.table({"k": [1, 2], "name": pa.array(list(names)).dictionary_encode()})
+        pq.write_table(rows, tmp_path / "in" / f"{file}.parquet")
+    result = await compute(lambda rows: rows, {"rows": tmp_path / "in"})
+    assert any("'name' has categories that differ" in note for note in result.plan.notes)
+
+
 async def test_a_file_that_adds_a_category_changes_no_code(compute, tmp_path, monkeypatch):
     monkeypatch.setattr("laminar.compute.unshared_categories.DICTIONARIES_BYTES_MAX", 1000)
     (tmp_path / "in").mkdir()

@@ -1,9 +1,12 @@
 """A column that is dirty only in skipped files is text, with a note, if the job uses it so."""
 
+from itertools import permutations
+
 import pyarrow as pa
 import pytest
 
 import laminar
+from laminar.compute.function import Query
 from tests.io.read.generated import read_as_job
 
 pytest.importorskip("datafusion", reason="NOT TESTED: pip install datafusion")
@@ -56,6 +59,13 @@ QUERIES = [
     ("id", "code ~ '0$' and code similar to '1%'", [(3,)], ["code"]),
     ("string_agg(code, ' ' order by id)", "true", [("1.10 1.1 12",)], ["code"]),
     ("'max: ' || max(amount)", "amount > '5'", [("max: 10",)], []),
+    ("case when id < 4 then code else 'n/a' end", "id = 3", [("1.10",)], ["code"]),
+    ("nth_value(code, 1) over (order by id) || ''", "id = 3", [("1.10",)], ["code"]),
+    ("array_to_string(array_agg(code order by id), ' ')", "id < 5", [("1.10 1.1",)], ["code"]),
+    ("string_agg(code, ' ' order by amount, id)", "true", [("1.10 1.1 12",)], ["code"]),
+    ("first_value(code order by amount) || ''", "true", [("1.10",)], ["code"]),
+    ("arrow_cast(code, 'Utf8')", "id = 3", [("1.10",)], ["code"]),
+    ("case when amount > 9 then 'many' end", "id = 4", [("many",)], []),
 ]
 
 
@@ -90,21 +100,49 @@ def test_a_use_is_followed_through_other_relations(folder, query, values):
     assert sorted(run(text, {"t": folder}, workers=1).table[0].to_pylist()) == values
 
 
+def write_years(folder, header, lines_by_year):
+    for year, lines in lines_by_year.items():
+        (folder / f"year={year}").mkdir()
+        (folder / f"year={year}/a.csv").write_text(f"{header}\n{lines}\n")
+    return {"t": folder}
+
+
+@pytest.mark.parametrize("years", list(permutations([2024, 2025, 2026])))
+def test_text_in_a_sample_file_is_not_a_use_as_text(tmp_path, years):
+    lines = ["9,10,1\n10,9,100", "x,1,x", "1,pending,1"]
+    inputs = write_years(tmp_path, "a,b,v", dict(zip(years, lines, strict=True)))
+    outcome = run(f"select sum(v) from t where year = {years[0]} and a < b", inputs, workers=1)
+    assert (rows_of(outcome.table), text_columns(outcome.notes)) == ([(1,)], [])
+
+
+def test_a_column_stays_text_beside_several_that_must_be_numbers(tmp_path):
+    inputs = write_years(tmp_path, "code,n,m", {2025: "x,x,x", 2026: "1.10,9,1\n1.1,10,2"})
+    condition = "year = 2026 and n <> '5' and m <> '5' and code = '1.10'"
+    outcome = run(f"select sum(n), sum(m) from t where {condition}", inputs, workers=1)
+    assert rows_of(outcome.table) == [(9, 1)]
+
+
 def test_a_number_that_is_cast_to_a_date_is_text(tmp_path):
-    for year, value in {2025: "never", 2026: "20260105"}.items():
-        (tmp_path / f"year={year}").mkdir()
-        (tmp_path / f"year={year}/a.csv").write_text(f"day\n{value}\n")
+    inputs = write_years(tmp_path, "day", {2025: "never", 2026: "20260105"})
     text = "select cast(cast(day as date) as text) from t where year = 2026"
-    assert rows_of(run(text, {"t": tmp_path}, workers=1).table) == [("2026-01-05",)]
+    assert rows_of(run(text, inputs, workers=1).table) == [("2026-01-05",)]
 
 
 @pytest.mark.slow
-def test_a_key_is_text_if_that_of_another_input_is(folder):
+@pytest.mark.parametrize("placing", [{"by": "code"}, {"by": {"t": "code"}, "broadcast": ["u"]}])
+def test_a_key_is_text_if_that_of_another_input_is(folder, placing):
     def join(t, u):
         return t.read_all().join(u.read_all(), "code", join_type="inner").select(["id"])
 
     inputs = {"t": folder, "u": pa.table({"code": ["1.10", "A"]})}
-    result = laminar.map_partitions(join, inputs, by="code", where={"t": "year = 2026"}, workers=1)
+    result = laminar.map_partitions(join, inputs, where={"t": "year = 2026"}, workers=1, **placing)
+    assert rows_of(result.read_all()) == [(3,)]
+
+
+@pytest.mark.slow
+def test_the_query_of_a_map_gets_text_where_it_uses_text(folder):
+    query = Query("select id from t where t.code = '1.10' and amount <> '7' and amount > 5")
+    result = laminar.map_partitions(query, {"t": folder}, by="id", where="year = 2026", workers=1)
     assert rows_of(result.read_all()) == [(3,)]
 
 
@@ -122,6 +160,12 @@ def test_a_key_is_text_if_that_of_another_input_is(folder):
         ("nullif(amount, 'unknown') is not null", [3, 4, 5], ["amount"]),
         ("code = trim(' 1.10')", [3], ["code"]),
         ("amount = length('nine more')", [3], []),
+        ("code::string = '1.10'", [3], ["code"]),
+        ("(code, amount) in (('1.10', 9), ('1.10', 10))", [3], ["code"]),
+        ("if(id > 0, code, '') = '1.10'", [3], ["code"]),
+        ("case when id > 0 then code end = '1.10'", [3], ["code"]),
+        ("code in ['1.10'] and amount in [9, 10]", [3], ["code"]),
+        ("code = '1.10' and amount > 5 and amount <> '7'", [3], ["code"]),
     ],
 )
 def test_a_filter_gets_text_where_it_uses_text(folder, condition, ids, texts):

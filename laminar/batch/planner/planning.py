@@ -37,7 +37,12 @@ from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarErro
 from laminar.io import memory_budget
 from laminar.io.commit.tables import open_table
 from laminar.io.nested import is_text
-from laminar.io.read.dirty_columns import TextUses, fallback_notes, without_dirty_columns
+from laminar.io.read.dirty_columns import (
+    TextUses,
+    fallback_notes,
+    smaller_sets,
+    without_dirty_columns,
+)
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
@@ -199,8 +204,8 @@ class InputPlanner:
         """The columns of the last plan that would be text with the skipped files."""
         self.is_fallback = False
         """Whether files are read only because the job does not fit the types of the others."""
-        self._trusts_where = True
-        """Whether a column that ``--where`` uses as text stays text."""
+        self._where_texts: frozenset[str] | None = None
+        """The only columns that ``--where`` may keep as text, if it is invalid with all."""
 
     def plan(
         self,
@@ -237,11 +242,12 @@ class InputPlanner:
         except ColumnTypeError:
             raise
         except (ConfigError, InputError):
-            if self._trusts_where and text_uses_in(where).names:  # as in "n = '1' or n > 5"
-                self._trusts_where = False
-                with suppress(ConfigError, InputError):
-                    return plan_files(chosen, pruned=pruned)
-                self._trusts_where = True
+            if self._where_texts is None and (texts := text_uses_in(where).names):
+                for subset in smaller_sets(texts):  # as in "n = '1' or n > 5"
+                    self._where_texts = subset
+                    with suppress(ConfigError, InputError):
+                        return plan_files(chosen, pruned=pruned)
+                self._where_texts = None
             for stand_in in () if chosen else self.selection.stand_ins():
                 self.selection.stand_in = stand_in
                 with suppress(ConfigError, InputError):
@@ -317,8 +323,9 @@ class InputPlanner:
         read = {file.name for file in chosen or ([stand_in] if stand_in else [])}
         texts = self._earlier_texts()
         uses = self.text_uses
-        if self._trusts_where and any(file.format == "csv" for file in self.selection.sources):
-            uses |= text_uses_in(request.spec.reading.where)
+        if any(file.format == "csv" for file in self.selection.sources):
+            in_where = text_uses_in(request.spec.reading.where)
+            uses |= in_where if self._where_texts is None else in_where & self._where_texts
 
         def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
             facts, notes, self.dirty_columns = without_dirty_columns(facts, read, texts, uses)

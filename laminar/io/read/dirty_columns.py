@@ -9,13 +9,19 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from itertools import combinations, islice
+from typing import Final, NamedTuple, TypeVar
 
 import pyarrow as pa
 
 from laminar.io.nested import is_text
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.text.csv_types import DATE_ORDERS, Types, counterparts, settle
+
+ATTEMPTS_MAX: Final = 32
+"""The most attempts to plan an invalid job with fewer text columns."""
+
+_Column = TypeVar("_Column", bound=str | tuple[str, str])
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +41,22 @@ class TextUses:
     def __or__(self, other: TextUses) -> TextUses:
         return TextUses(self.operands | other.operands, self.compared | other.compared)
 
+    def __and__(self, names: frozenset[str]) -> TextUses:
+        return TextUses(self.operands & names, self.compared & names)
+
     def includes(self, name: str, own_type: pa.DataType) -> bool:
         """Whether a column whose values fit ``own_type`` is meant to be text."""
         if name.lower() in self.operands:
             return True
         is_time = pa.types.is_temporal(own_type) or own_type in DATE_ORDERS.values()
         return name.lower() in self.compared and not is_time
+
+
+def smaller_sets(columns: frozenset[_Column]) -> list[frozenset[_Column]]:
+    """The columns to try as text if the job is invalid with all: the most first, and last none."""
+    ordered, sizes = sorted(columns), range(len(columns) - 1, 0, -1)
+    subsets = (frozenset(some) for size in sizes for some in combinations(ordered, size))
+    return [*islice(subsets, ATTEMPTS_MAX - 1), frozenset()]
 
 
 class Cleaned(NamedTuple):

@@ -18,29 +18,34 @@ from laminar.arrow.nested_types import any_type
 from laminar.io.nested import is_text, storage
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr, Subquery
+from laminar.query.corrections.algebra.expressions import Column, Expr, Subquery, case_results
 from laminar.query.corrections.faults import UncheckedError
+from laminar.query.corrections.rules.scalars.casts import CASTS
 
 InputColumn: TypeAlias = tuple[str, str]
 """The name of an input, and that of its column in lower case."""
 
 _FIRST_IS_TEXT: Final = frozenset(
     """LIKE ILIKE SIMILARTO RLIKE TRIM SUBSTRING OVERLAY
-    ascii bit_length btrim char_length character_length contains ends_with initcap instr left
-    len length levenshtein lower lpad ltrim md5 octet_length regexp_count regexp_extract
-    regexp_like regexp_match regexp_replace repeat replace reverse right rpad rtrim sha256 split
-    split_part starts_with string_to_array strpos substr substr_index substring_index
+    array_to_string ascii bit_length btrim char_length character_length contains ends_with initcap
+    instr left len length levenshtein lower lpad ltrim md5 octet_length regexp_count
+    regexp_extract regexp_like regexp_match regexp_replace repeat replace reverse right rpad rtrim
+    sha256 split split_part starts_with string_to_array strpos substr substr_index substring_index
     translate upper""".split()  # noqa: SIM905
 )
 """The operators whose first argument is text. Later ones may be counts or positions."""
 
 _ALL_ARE_TEXT: Final = frozenset(
-    ("||", "~", "~*", "!~", "!~*", "POSITION", "concat", "concat_ws", "string_agg")
+    ("||", "~", "~*", "!~", "!~*", "POSITION", "concat", "concat_ws", "format_string")
 )
 _CHOICES: Final = frozenset(("UNION", "nullif", "coalesce", "ifnull", "nvl"))
 """The operators that return one of their arguments, which have a common type."""
 
-_PASS_VALUES: Final = _CHOICES | {"CASE", "any_value", "first_value", "last_value", "lag", "lead"}
+_PASS_FIRST: Final = frozenset(
+    ("any_value", "first_value", "last_value", "nth_value", "lag", "lead", "array_agg")
+)
+"""The functions that return values of their first argument, without comparing them."""
+
 _EQUALITIES: Final = frozenset(
     {"=", "<>", "IS DISTINCT FROM", "IS NOT DISTINCT FROM", "IN", "ANYOP", "ALLOP"}
     | {"array_has", "array_contains", "array_position", "list_has", "list_contains"}
@@ -76,23 +81,33 @@ def _expressions_of(relation: rel.Relation) -> list[Expr]:
     return relation.expressions
 
 
+def _first_argument(call: Expr) -> Expr:
+    """The operands of an aggregate or window call are its filter, its arguments and its keys."""
+    return call.args[1]
+
+
 class _Finder:
     """Applies the rules to the expressions of one query."""
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
         self._sources = cache(self._find_sources)
+        self._has_samples = any(table.is_sample for table in catalog.tables.values())
 
     def used_as_text(self, node: Expr) -> Iterator[Column]:
         """The dirty columns that ``node`` itself takes as text."""
         if node.op in _FIRST_IS_TEXT or node.op in _ALL_ARE_TEXT:
             for operand in node.args if node.op in _ALL_ARE_TEXT else node.args[:1]:
                 yield from self._sources(operand)
-        elif node.op == "CAST":
+        elif node.op == "string_agg":
+            yield from self._sources(_first_argument(node))
+        elif node.op in CASTS:
             yield from (it for it in self._sources(node.args[0]) if self._casts_text(node, it))
         elif isinstance(node, Subquery):
             for pair in zip(node.args, node.relation.columns, strict=False):
                 yield from self._beside_text(pair)
+        elif node.op == "CASE":
+            yield from self._beside_text(case_results(node))
         elif node.op in _EQUALITIES or node.op in _CHOICES:
             yield from self._beside_text(node.args)
         elif node.op in _ORDERINGS:  # amount > '5' compares numbers
@@ -107,8 +122,12 @@ class _Finder:
             origins = [value.origin] if isinstance(value.origin, Expr) else ()
         elif isinstance(value, Subquery):
             origins = value.relation.columns if value.kind == "scalar" else ()
-        elif value.op in _PASS_VALUES:
+        elif value.op == "CASE":
+            origins = case_results(value)
+        elif value.op in _CHOICES:
             origins = value.args
+        elif value.op in _PASS_FIRST:
+            origins = [_first_argument(value)]
         return frozenset().union(*map(self._sources, origins))
 
     def _casts_text(self, cast: Expr, column: Column) -> bool:
@@ -126,6 +145,8 @@ class _Finder:
                 yield column
 
     def _has_text(self, value: Expr) -> bool:
+        if self._has_samples and not value.is_constant:  # it may be text in the sample alone
+            return False
         return any_type(self._type_of(value), lambda kind: is_text(storage(kind)))
 
     def _type_of(self, value: Expr) -> pa.DataType:

@@ -88,6 +88,8 @@ class Table:
     """Whether scans give large strings where they would otherwise give string views."""
     dirty_columns: frozenset[str] = frozenset()
     """In lower case, the columns that would be text with the skipped files."""
+    is_sample: bool = False
+    """Whether the query will be compiled again, with the types of the files that it needs."""
 
     _ranges: dict[tuple[str, str], list[Ranges]] = field(default_factory=dict)
     """A cache of the statistics of each row group, by file and column."""

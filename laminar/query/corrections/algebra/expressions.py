@@ -236,6 +236,12 @@ def case(*args: Expr) -> Expr:
     return Expr("CASE", f"(CASE {clauses} END)", args)
 
 
+def case_results(node: Expr) -> tuple[Expr, ...]:
+    """The operands of ``CASE`` that follow ``THEN`` or ``ELSE``."""
+    has_else = len(node.args) % 2 == 1
+    return (*node.args[1::2], node.args[-1]) if has_else else node.args[1::2]
+
+
 def cast(arg: Expr, arrow_type: str) -> Expr:
     """Build a cast to a type that is spelled as ``arrow_typeof`` does, such as ``Int64``."""
     return call("arrow_cast", arg, string(arrow_type))

@@ -208,11 +208,7 @@ def _shallow_definition(value: Expr) -> Expr:
 def _bounding_operands(node: Expr) -> tuple[Expr, ...]:
     """Return operands whose largest magnitude ``node`` cannot exceed; none if that is unknown."""
     if node.op == "CASE":
-        results = node.args[1::2]
-        has_else = len(node.args) % 2 == 1
-        if has_else:
-            return (*results, node.args[-1])
-        return results
+        return ex.case_results(node)
     if node.op == "%":
         return node.args[1:]
     if node.op in ("/", "CAST", "abs", "nullif"):

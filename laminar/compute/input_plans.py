@@ -1,0 +1,80 @@
+"""Plans how the inputs of ``map_partitions`` are read: which columns, and with which types."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import pyarrow as pa
+
+from laminar.batch.planner.input_cache import InputCache
+from laminar.batch.planner.input_schema import ExistingOutput
+from laminar.batch.planner.inputs import input_files, naming_input, output_texts
+from laminar.batch.planner.planning import InputPlanner
+from laminar.batch.planner.request import PlanRequest
+from laminar.batch.request.spec import JobSpec
+from laminar.compute.function import Query
+from laminar.compute.key_types import keys_beside_text
+from laminar.compute.plan import with_select
+from laminar.io.read.dirty_columns import TextUses, smaller_sets
+from laminar.io.read.plan import Plan
+from laminar.io.schema import physical_schema, selected, unpack_schema
+
+
+class InputPlans:
+    """The files and the plan of each input, by name. Raises what a batch job's planner raises."""
+
+    def __init__(self, spec: JobSpec, cache: InputCache, *, cautious: bool) -> None:
+        self.specs = spec.input_specs
+        self.plans: dict[str, Plan] = {}
+        self.needed: dict[str, tuple[str, ...]] = {}
+        """The columns to read, for each input that has others too."""
+        self._spec, self._cache, self._cautious = spec, cache, cautious
+        self._output_texts = output_texts(spec)
+        self._listings = input_files(spec, self.specs)
+        self.files = {name: listing.files for name, listing in self._listings.items()}
+        self._filtered = [name for name, it in self.specs.items() if it.reading.where is not None]
+        """The inputs in which a skipped file may make a column text."""
+        self._text_keys: dict[str, frozenset[str]] = {}
+        self._query_uses = TextUses()
+        self._plan(self.specs)
+
+    def schemas(self) -> dict[str, pa.Schema]:
+        """The columns that are read, as they are stored."""
+        return {
+            name: physical_schema(
+                selected(unpack_schema(plan.layout.schema), self.specs[name].reading.select), ()
+            )
+            for name, plan in self.plans.items()
+        }
+
+    def fit_keys(self, keys: Mapping[str, Sequence[str]]) -> None:
+        """Let skipped files make a key text if that of another input is text."""
+        self._text_keys = keys_beside_text(self.schemas(), keys)
+        self._plan(name for name in self._filtered if name in self._text_keys)
+
+    def fit_query(self, query: Query) -> None:
+        """Let skipped files make text what ``query`` uses so, and read only its columns."""
+        from laminar.compute import query_plan  # DuckDB is slow to import
+
+        uses = query_plan.text_uses(query, self.schemas(), self._filtered)
+        for subset in (uses.names, *smaller_sets(uses.names)) if uses.names else ():
+            self._query_uses = uses & subset
+            self._plan(self._filtered)
+            if query_plan.is_valid(query, self._spec, self.schemas()):
+                break
+        self.needed = query_plan.needed_columns(query, self._spec, self.schemas())
+        for name, columns in self.needed.items():
+            self.specs[name] = with_select(self.specs[name], columns)
+        self._plan(self.needed)
+
+    def _plan(self, names: Iterable[str]) -> None:
+        for name in names:
+            spec, texts = self.specs[name], self._output_texts
+            request = PlanRequest(spec, self._cautious)
+            planner = InputPlanner(request, self._listings[name], ExistingOutput(texts=texts))
+            planner.text_uses = TextUses(self._text_keys.get(name, frozenset())) | self._query_uses
+            key = (f"{name}, selected" if name in self.needed else name, texts, planner.text_uses)
+            with naming_input(name):
+                self.plans[name] = self._cache.get(
+                    key, spec, self.files[name], self._cautious, planner.plan
+                )
