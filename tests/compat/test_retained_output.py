@@ -42,7 +42,7 @@ def test_pickled_handles_keep_their_owner_and_sources(commit, tmp_path):
     handles = pickle.loads(stored.read_bytes())
     *halves, merged = handles
     assert [(handle.owner, handle.rows) for handle in handles] == [("old", n) for n in (50, 30, 80)]
-    assert list(merged.sources) == halves
+    assert merged.sources == set(halves)
     assert merged.schema == EVENTS.schema
     assert pickle.loads(pickle.dumps(handles)) == handles
 

@@ -151,10 +151,9 @@ async def test_barrier_after_a_gap_is_never_emitted():
 @limited
 async def test_a_node_that_leaves_before_it_opened_the_channel_is_an_error(leaves):
     """It had connected for another stage; this exchange would wait for it for ever."""
+    config = replace(SHORT_RECONNECT, input_timeout_s=600)  # by default both would expire together
     async with AsyncExitStack() as stack:
-        receiver = await stack.enter_async_context(
-            ShuffleReceiver.bind("b", config=SHORT_RECONNECT)
-        )
+        receiver = await stack.enter_async_context(ShuffleReceiver.bind("b", config=config))
         own = await stack.enter_async_context(ShuffleSender("b", config=QUICK))
         exchange = Node(own, receiver, None).exchange(("a", "b"))
         if leaves == "without":
