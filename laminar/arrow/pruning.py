@@ -51,14 +51,17 @@ class DistinctDictionaries:
                 if new.get_total_buffer_size() > WHOLE_BYTES:
                     _add_distinct(self._known[column, position], new)
 
-    def columns_to_prune(self) -> list[int]:
-        """The columns without common codes, once any has too many dictionaries."""
+    def pop_columns_to_prune(self) -> list[int]:
+        """Forget and return the columns without common codes, once any has many dictionaries."""
         if not any(map(_exceed_limits, self._known.values())):
             return []
         shared = {place: known[0] for place, known in self._known.items() if len(known) == 1}
         if sum(it.get_total_buffer_size() for it in shared.values()) > REPEATED_BYTES_MAX:
             return []
-        return sorted({column for column, _ in self._known} - {column for column, _ in shared})
+        columns = {column for column, _ in self._known} - {column for column, _ in shared}
+        for place in [place for place in self._known if place[0] in columns]:
+            del self._known[place]
+        return sorted(columns)
 
 
 def _add_distinct(known: list[Any], new: Any) -> None:

@@ -170,7 +170,7 @@ class PartitionBuffer:
         self._concatenator = Concatenator(schema)
         may_prune = self._is_retained and self._concatenator.has_dictionaries
         self._distinct = DistinctDictionaries() if may_prune else None
-        """Kept while retained output is written with whole dictionaries."""
+        """Kept while a retained output with dictionaries is written."""
         self._shared_bytes = self._concatenator.grain_bytes
         """The size of the blocks that small partitions share."""
         self._read_share = 0.0
@@ -271,9 +271,9 @@ class PartitionBuffer:
         self._make_room()
 
     def _watch_dictionaries(self, distinct: DistinctDictionaries, batch: pa.RecordBatch) -> None:
-        distinct.add(batch, self._concatenator.encoded_columns)
-        if columns := distinct.columns_to_prune():
-            self._concatenator.pruned_columns, self._distinct = columns, None
+        pruned = self._concatenator.pruned_columns
+        distinct.add(batch, set(self._concatenator.encoded_columns).difference(pruned))
+        self._concatenator.pruned_columns = [*pruned, *distinct.pop_columns_to_prune()]
 
     def _hold(self, segment: Segment) -> None:
         size = segment.size_bytes + segment.by_partition.size_bytes + SEGMENT_OVERHEAD_BYTES

@@ -170,9 +170,25 @@ def test_each_shuffle_warns_of_a_pruned_column_and_keeps_a_common_one(nodes, mon
         output = nodes[0].write_shuffle(name, tables, by="code", partitions=4)
         for batch in nodes[1].read_shuffle(output):
             assert batch["product"].dictionary == names(500)
-            assert len(batch["other"].dictionary) < 2000
+            assert len(batch["other"].dictionary) <= output.rows
         assert f"shuffle '{name}': column 'other' has large categories" in caplog.text
         nodes[0].drop_shuffle(name)
+
+
+def test_a_column_whose_dictionaries_become_large_later_is_pruned_too(nodes, monkeypatch):
+    monkeypatch.setattr("laminar.arrow.concatenation.UNIFIED_BYTES_MAX", 50_000)
+    tables = []
+    for number in range(80):
+        late = rows_of(names(2000, f"late {number}") if number >= 30 else names(3), 100)
+        rows = rows_of(names(2000, f"batch {number}"), 100)
+        tables.append(rows.append_column("late", late["product"]))
+    output = nodes[0].write_shuffle("late", tables, by="code", partitions=4)
+    result = nodes[1].read_shuffle(output).read_all()
+    assert sum(len(chunk.dictionary) for chunk in result["late"].chunks) < 50 * 2000
+    assert sorted(result["late"].to_pylist()) == sorted(
+        pa.concat_tables(tables)["late"].to_pylist()
+    )
+    nodes[0].drop_shuffle("late")
 
 
 def test_headers_that_the_reader_has_take_no_room_in_a_response(monkeypatch):
