@@ -15,6 +15,7 @@ from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query
 from laminar.compute.key_types import keys_beside_text
 from laminar.compute.plan import with_select
+from laminar.errors import ConfigError
 from laminar.io.read.dirty_columns import TextUses, smaller_sets
 from laminar.io.read.plan import Plan
 from laminar.io.schema import physical_schema, selected, unpack_schema
@@ -56,16 +57,31 @@ class InputPlans:
         """Let skipped files make text what ``query`` uses so, and read only its columns."""
         from laminar.compute import query_plan  # DuckDB is slow to import
 
-        uses = query_plan.text_uses(query, self.schemas(), self._filtered)
-        for subset in (uses.names, *smaller_sets(uses.names)) if uses.names else ():
-            self._query_uses = uses & subset
-            self._plan(self._filtered)
-            if query_plan.is_valid(query, self._spec, self.schemas()):
-                break
+        before = self.schemas()
+        uses = query_plan.text_uses(query, before, self._filtered)
+        if uses.names:
+            candidates = uses.names
+            if self._plan_with(uses):  # then only the dirty ones have changed
+                candidates = _changed_columns(before, self.schemas())
+            for subset in (candidates, *smaller_sets(candidates)):
+                is_planned = self._plan_with(uses & subset)
+                if is_planned and query_plan.is_valid(query, self._spec, self.schemas()):
+                    break
         self.needed = query_plan.needed_columns(query, self._spec, self.schemas())
         for name, columns in self.needed.items():
             self.specs[name] = with_select(self.specs[name], columns)
         self._plan(self.needed)
+
+    def _plan_with(self, uses: TextUses) -> bool:
+        """Returns whether the filters of the inputs are valid with these text columns."""
+        self._query_uses = uses
+        try:
+            self._plan(self._filtered)
+        except ConfigError:
+            if not uses.names:
+                raise
+            return False
+        return True
 
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:
@@ -78,3 +94,12 @@ class InputPlans:
                 self.plans[name] = self._cache.get(
                     key, spec, self.files[name], self._cautious, planner.plan
                 )
+
+
+def _changed_columns(
+    before: Mapping[str, pa.Schema], after: Mapping[str, pa.Schema]
+) -> frozenset[str]:
+    """The names, in lower case, of the columns that have a new type."""
+    return frozenset(
+        field.name.lower() for name in after for field in after[name] if field not in before[name]
+    )

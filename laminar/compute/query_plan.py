@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 import duckdb
@@ -25,19 +26,27 @@ from laminar.errors import ConfigError, JobError
 from laminar.io.nested import is_text, map_fields, with_tag
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.row_filter import time_zone
-from laminar.io.read.where.sql import SqlError
+from laminar.io.read.where.sql import SqlError, descendants
 from laminar.io.read.where.text_uses import text_uses_below
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
 
 
 def text_uses(query: Query, schemas: Mapping[str, pa.Schema], inputs: Sequence[str]) -> TextUses:
-    """The columns of these ``inputs`` that the query uses as text, although they are not."""
-    fields = (field for name in inputs for field in schemas[name])
-    if names := frozenset(field.name.lower() for field in fields if not is_text(field.type)):
-        with Database(QueryPlan()) as database, suppress(RecursionError):
-            if (tree := Parser(database.connection).parse(query.sql)) is not None:
-                return text_uses_below(tree) & names
+    """The columns of these ``inputs`` that the query uses as text, although they are not.
+
+    Columns are matched by name, so a name that may also mean something else is left out.
+    """
+    names = {field.name.lower() for name in inputs for field in schemas[name]}
+    names -= {field.name.lower() for field in chain(*schemas.values()) if is_text(field.type)}
+    if not names:
+        return TextUses()
+    with Database(QueryPlan()) as database, suppress(RecursionError):
+        parser = Parser(database.connection)
+        if (tree := parser.parse(query.sql)) is not None:
+            aliased = (node for node in descendants(tree) if "class" in node and node["alias"])
+            names -= {node["alias"].lower() for node in aliased if parser.is_aggregate(node)}
+            return text_uses_below(tree) & frozenset(names)
     return TextUses()
 
 

@@ -335,7 +335,7 @@ def test_a_reader_that_has_ended_with_a_failure_is_refused(context, failure):
         context.sql("select count(*) from r", inputs)
 
 
-def test_a_reader_that_recovers_before_its_first_batch_gives_all_rows(context):
+def test_a_reader_that_recovers_before_its_first_batch_is_read_with_a_warning(context, caplog):
     def checked(batch):
         if batch is None:
             raise TimeoutError("not yet")
@@ -346,6 +346,7 @@ def test_a_reader_that_recovers_before_its_first_batch_gives_all_rows(context):
     with pytest.raises(InputError, match="not yet"):
         context.sql("select count(*) from r", inputs)
     assert rows(context, "select count(*) from r", inputs) == [(100,)]
+    assert "may have skipped a batch" in caplog.text
 
 
 def test_any_reader_is_refused_the_second_time(context):

@@ -61,7 +61,8 @@ QUERIES = [
     ("'max: ' || max(amount)", "amount > '5'", [("max: 10",)], []),
     ("case when id < 4 then code else 'n/a' end", "id = 3", [("1.10",)], ["code"]),
     ("nth_value(code, 1) over (order by id) || ''", "id = 3", [("1.10",)], ["code"]),
-    ("array_to_string(array_agg(code order by id), ' ')", "id < 5", [("1.10 1.1",)], ["code"]),
+    ("array_to_string(array_agg(amount order by amount), ' ')", "id < 5", [("9 10",)], []),
+    ("format_string('%03d', amount)", "id = 3", [("009",)], []),
     ("string_agg(code, ' ' order by amount, id)", "true", [("1.10 1.1 12",)], ["code"]),
     ("first_value(code order by amount) || ''", "true", [("1.10",)], ["code"]),
     ("arrow_cast(code, 'Utf8')", "id = 3", [("1.10",)], ["code"]),
@@ -140,10 +141,26 @@ def test_a_key_is_text_if_that_of_another_input_is(folder, placing):
 
 
 @pytest.mark.slow
-def test_the_query_of_a_map_gets_text_where_it_uses_text(folder):
-    query = Query("select id from t where t.code = '1.10' and amount <> '7' and amount > 5")
-    result = laminar.map_partitions(query, {"t": folder}, by="id", where="year = 2026", workers=1)
-    assert rows_of(result.read_all()) == [(3,)]
+@pytest.mark.parametrize(
+    ("query", "condition", "value"),
+    [
+        ("select id from t where t.code = '1.10' and amount <> '7' and amount > 5", "true", 3),
+        ("select 'n=' || amount from t where id = 3", "amount > 5", "n=9"),
+        ("select 'max: ' || amount from (select max(amount) amount from t)", "true", "max: 10"),
+        ("select max(t.amount) from t, u where u.amount = 'a'", "true", 10),
+    ],
+)
+def test_the_query_of_a_map_gets_text_where_it_uses_text(folder, query, condition, value):
+    result = laminar.map_partitions(
+        Query(query),
+        {"t": folder, "u": pa.table({"amount": ["a"]})},
+        by={"t": "id"},
+        broadcast=["u"],
+        where={"t": f"year = 2026 and {condition}"},
+        partitions=1,
+        workers=1,
+    )
+    assert rows_of(result.read_all()) == [(value,)]
 
 
 @pytest.mark.parametrize(

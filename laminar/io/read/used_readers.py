@@ -59,8 +59,11 @@ def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
     def batches() -> Iterator[pa.RecordBatch]:
         usage.has_rest = False
         yield from _counted(stream, usage)
-        if usage.has_failed and not usage.rows:
-            raise InputError("an input is a reader that failed in an earlier call: pass a new one")
+        if usage.has_failed:
+            problem = "an input is a reader that failed in an earlier call"
+            if not usage.rows:
+                raise InputError(f"{problem}: pass a new one")
+            _log.warning("%s, so it may have skipped a batch", problem)
 
     return pa.RecordBatchReader.from_batches(stream.schema, batches())
 

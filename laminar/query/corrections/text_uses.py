@@ -27,22 +27,20 @@ InputColumn: TypeAlias = tuple[str, str]
 
 _FIRST_IS_TEXT: Final = frozenset(
     """LIKE ILIKE SIMILARTO RLIKE TRIM SUBSTRING OVERLAY
-    array_to_string ascii bit_length btrim char_length character_length contains ends_with initcap
-    instr left len length levenshtein lower lpad ltrim md5 octet_length regexp_count
-    regexp_extract regexp_like regexp_match regexp_replace repeat replace reverse right rpad rtrim
-    sha256 split split_part starts_with string_to_array strpos substr substr_index substring_index
+    ascii bit_length btrim char_length character_length contains ends_with initcap instr left len
+    length levenshtein lower lpad ltrim md5 octet_length regexp_count regexp_extract regexp_like
+    regexp_match regexp_replace repeat replace reverse right rpad rtrim sha256 split split_part
+    starts_with string_to_array strpos substr substr_index substring_index
     translate upper""".split()  # noqa: SIM905
 )
 """The operators whose first argument is text. Later ones may be counts or positions."""
 
-_ALL_ARE_TEXT: Final = frozenset(
-    ("||", "~", "~*", "!~", "!~*", "POSITION", "concat", "concat_ws", "format_string")
-)
+_ALL_ARE_TEXT: Final = frozenset(("||", "~", "~*", "!~", "!~*", "POSITION", "concat", "concat_ws"))
 _CHOICES: Final = frozenset(("UNION", "nullif", "coalesce", "ifnull", "nvl"))
 """The operators that return one of their arguments, which have a common type."""
 
 _PASS_FIRST: Final = frozenset(
-    ("any_value", "first_value", "last_value", "nth_value", "lag", "lead", "array_agg")
+    ("any_value", "first_value", "last_value", "nth_value", "lag", "lead")
 )
 """The functions that return values of their first argument, without comparing them."""
 
@@ -81,9 +79,9 @@ def _expressions_of(relation: rel.Relation) -> list[Expr]:
     return relation.expressions
 
 
-def _first_argument(call: Expr) -> Expr:
+def _first_argument(call: Expr) -> Sequence[Expr]:
     """The operands of an aggregate or window call are its filter, its arguments and its keys."""
-    return call.args[1]
+    return call.args[1:2]
 
 
 class _Finder:
@@ -100,7 +98,8 @@ class _Finder:
             for operand in node.args if node.op in _ALL_ARE_TEXT else node.args[:1]:
                 yield from self._sources(operand)
         elif node.op == "string_agg":
-            yield from self._sources(_first_argument(node))
+            for operand in _first_argument(node):
+                yield from self._sources(operand)
         elif node.op in CASTS:
             yield from (it for it in self._sources(node.args[0]) if self._casts_text(node, it))
         elif isinstance(node, Subquery):
@@ -127,7 +126,7 @@ class _Finder:
         elif value.op in _CHOICES:
             origins = value.args
         elif value.op in _PASS_FIRST:
-            origins = [_first_argument(value)]
+            origins = _first_argument(value)
         return frozenset().union(*map(self._sources, origins))
 
     def _casts_text(self, cast: Expr, column: Column) -> bool:

@@ -4,6 +4,7 @@
 # ruff: noqa: PT012, SIM117
 
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 import anyio
 import pytest
