@@ -50,8 +50,15 @@ class InputPlans:
 
     def fit_keys(self, keys: Mapping[str, Sequence[str]]) -> None:
         """Let skipped files make a key text if that of another input is text."""
-        self._text_keys = keys_beside_text(self.schemas(), keys)
-        self._plan(name for name in self._filtered if name in self._text_keys)
+        before = self.schemas()
+        self._text_keys = keys_beside_text(before, keys)
+        affected = [name for name in self._filtered if name in self._text_keys]
+        self._plan(affected)
+        after = self.schemas()
+        if keys_beside_text({name: after[name] for name in keys}, keys):
+            # A key remains a number, so a broadcast column of its name means something else.
+            self._text_keys = keys_beside_text({name: before[name] for name in keys}, keys)
+            self._plan(affected)
 
     def fit_query(self, query: Query) -> None:
         """Let skipped files make text what ``query`` uses so, and read only its columns."""
@@ -100,6 +107,10 @@ def _changed_columns(
     before: Mapping[str, pa.Schema], after: Mapping[str, pa.Schema]
 ) -> frozenset[str]:
     """The names, in lower case, of the columns that have a new type."""
+    old = {(name, field.name): field.type for name in before for field in before[name]}
     return frozenset(
-        field.name.lower() for name in after for field in after[name] if field not in before[name]
+        field.name.lower()
+        for name in after
+        for field in after[name]
+        if old.get((name, field.name)) != field.type
     )

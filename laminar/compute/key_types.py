@@ -55,12 +55,12 @@ def keys_beside_text(
 ) -> dict[str, frozenset[str]]:
     """By input, the keys, in lower case, that are not text although those of another input are.
 
-    If only one input has keys, the columns of those names in the others count as keys.
+    In an input without keys, a column that has the name of a key counts as one.
     """
     found: dict[str, frozenset[str]] = {}
     for columns in zip(*keys.values(), strict=True):
         peers = list(zip(keys, columns, strict=True))
-        for name in schemas.keys() - keys.keys() if len(keys) == 1 else ():
+        for name in schemas.keys() - keys.keys():
             peers += [(name, column) for column in set(columns) & set(schemas[name].names)]
         others = [
             (name, column)

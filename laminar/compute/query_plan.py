@@ -20,34 +20,59 @@ from laminar.compute.map_sql.crossings import Inspection
 from laminar.compute.map_sql.database import Database
 from laminar.compute.map_sql.plan import QueryPlan
 from laminar.compute.map_sql.relations import Column, Origin, positional
-from laminar.compute.map_sql.syntax import Parser
+from laminar.compute.map_sql.syntax import Parser, nodes
 from laminar.compute.map_sql.used_columns import used_columns
 from laminar.errors import ConfigError, JobError
 from laminar.io.nested import is_text, map_fields, with_tag
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.row_filter import time_zone
-from laminar.io.read.where.sql import SqlError, descendants
+from laminar.io.read.where.sql import Node, SqlError, descendants
 from laminar.io.read.where.text_uses import text_uses_below
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
 
 
 def text_uses(query: Query, schemas: Mapping[str, pa.Schema], inputs: Sequence[str]) -> TextUses:
-    """The columns of these ``inputs`` that the query uses as text, although they are not.
-
-    Columns are matched by name, so a name that may also mean something else is left out.
-    """
-    names = {field.name.lower() for name in inputs for field in schemas[name]}
-    names -= {field.name.lower() for field in chain(*schemas.values()) if is_text(field.type)}
-    if not names:
-        return TextUses()
-    with Database(QueryPlan()) as database, suppress(RecursionError):
-        parser = Parser(database.connection)
-        if (tree := parser.parse(query.sql)) is not None:
-            aliased = (node for node in descendants(tree) if "class" in node and node["alias"])
-            names -= {node["alias"].lower() for node in aliased if parser.is_aggregate(node)}
-            return text_uses_below(tree) & frozenset(names)
+    """The columns of these ``inputs`` that the query uses as text, although they are not."""
+    columns = {
+        (name.lower(), field.name.lower())
+        for name in inputs
+        for field in schemas[name]
+        if not is_text(field.type)
+    }
+    texts = {field.name.lower() for field in chain(*schemas.values()) if is_text(field.type)}
+    if columns:
+        with Database(QueryPlan()) as database, suppress(RecursionError):
+            parser = Parser(database.connection)
+            if (tree := parser.parse(query.sql)) is not None:
+                _drop_references(tree, texts | _inner_aggregates(tree, parser), columns)
+                lists = (node.get("using_columns", ()) for node in nodes(tree))
+                joined = set(map(str.lower, chain.from_iterable(lists)))
+                uses = text_uses_below(tree) | TextUses(frozenset(joined & texts))
+                return uses & frozenset(column for _, column in columns)
     return TextUses()
+
+
+def _inner_aggregates(tree: Node, parser: Parser) -> set[str]:
+    """The names that subqueries and CTEs give to aggregates."""
+    inner = nodes([tree.get("from_table"), tree.get("cte_map")])
+    selected_items = (item for node in inner for item in node.get("select_list", ()))
+    return {item["alias"].lower() for item in selected_items if parser.is_aggregate(item)}
+
+
+def _drop_references(tree: Node, ambiguous: set[str], kept: set[tuple[str, str]]) -> None:
+    """Blank the ``ambiguous`` names in ``tree``, unless their table and column are ``kept``."""
+    tables = {
+        (node["alias"] or node["table_name"]).lower(): node["table_name"].lower()
+        for node in nodes(tree)
+        if node.get("type") == "BASE_TABLE"
+    }
+    for node in descendants(tree):
+        if node.get("class") == "COLUMN_REF":
+            *qualifiers, name = map(str.lower, node["column_names"])
+            meant = [tables.get(qualifiers[-1], "")] if qualifiers else []
+            if name in ambiguous and not any((table, name) in kept for table in meant):
+                node["column_names"] = []
 
 
 def is_valid(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) -> bool:

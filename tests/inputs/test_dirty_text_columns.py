@@ -141,6 +141,19 @@ def test_a_key_is_text_if_that_of_another_input_is(folder, placing):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("key", "count"), [("code", 1), ("amount", 5)])
+def test_keys_follow_a_broadcast_column_only_if_all_can(folder, key, count):
+    other = folder if key == "code" else pa.table({"amount": [9, 10, 10], "year": [2026] * 3})
+    inputs = {"t": folder, "v": other, "u": pa.table({key: ["1.10"]})}
+    last = "join u using (code)" if key == "code" else ", u"
+    query = Query(f"select count(*) from t join v using ({key}) {last}")
+    placing = {"by": {"t": key, "v": key}, "broadcast": ["u"], "partitions": 1, "workers": 1}
+    where = dict.fromkeys("tv", "year = 2026")
+    result = laminar.map_partitions(query, inputs, where=where, **placing)
+    assert rows_of(result.read_all()) == [(count,)]
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "condition", "value"),
     [
@@ -148,6 +161,9 @@ def test_a_key_is_text_if_that_of_another_input_is(folder, placing):
         ("select 'n=' || amount from t where id = 3", "amount > 5", "n=9"),
         ("select 'max: ' || amount from (select max(amount) amount from t)", "true", "max: 10"),
         ("select max(t.amount) from t, u where u.amount = 'a'", "true", 10),
+        ("select max(x.amount) from t as x, u where x.amount like '1%'", "true", "10"),
+        ("select count(*) from t join u using (amount)", "true", 0),
+        ("select count(code) as code from t where code = '1.10'", "true", 1),
     ],
 )
 def test_the_query_of_a_map_gets_text_where_it_uses_text(folder, query, condition, value):

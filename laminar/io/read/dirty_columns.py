@@ -18,7 +18,7 @@ from laminar.io.nested import is_text
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.text.csv_types import DATE_ORDERS, Types, counterparts, settle
 
-ATTEMPTS_MAX: Final = 16
+ATTEMPTS_MAX: Final = 32
 """The most attempts to plan an invalid job with fewer text columns."""
 
 _Column = TypeVar("_Column", bound=str | tuple[str, str])
