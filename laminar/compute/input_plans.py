@@ -53,9 +53,12 @@ class InputPlans:
         before = self.schemas()
         self._text_keys = keys_beside_text(before, keys)
         affected = [name for name in self._filtered if name in self._text_keys]
-        self._plan(affected)
-        after = self.schemas()
-        if keys_beside_text({name: after[name] for name in keys}, keys):
+        try:
+            self._plan(affected)
+            after = self.schemas()
+        except ConfigError:  # a filter computes with the key; if it must be text, this recurs below
+            after = None
+        if after is None or keys_beside_text({name: after[name] for name in keys}, keys):
             # A key remains a number, so a broadcast column of its name means something else.
             self._text_keys = keys_beside_text({name: before[name] for name in keys}, keys)
             self._plan(affected)

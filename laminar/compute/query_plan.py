@@ -46,33 +46,48 @@ def text_uses(query: Query, schemas: Mapping[str, pa.Schema], inputs: Sequence[s
             parser = Parser(database.connection)
             if (tree := parser.parse(query.sql)) is not None:
                 _drop_references(tree, texts | _inner_aggregates(tree, parser), columns)
-                lists = (node.get("using_columns", ()) for node in nodes(tree))
-                joined = set(map(str.lower, chain.from_iterable(lists)))
-                uses = text_uses_below(tree) | TextUses(frozenset(joined & texts))
+                uses = text_uses_below(tree) | TextUses(_joined_with_text(tree, schemas))
                 return uses & frozenset(column for _, column in columns)
     return TextUses()
 
 
+def _joined_with_text(tree: Node, schemas: Mapping[str, pa.Schema]) -> frozenset[str]:
+    """The columns of ``USING`` clauses that are text in one of the joined inputs."""
+    found: set[str] = set()
+    for join in nodes(tree):
+        if using := set(map(str.lower, join.get("using_columns", ()))):
+            tables = {node.get("table_name", "").lower() for node in nodes(join)}
+            fields = chain(*(schemas[name] for name in schemas if name.lower() in tables))
+            found |= using & {field.name.lower() for field in fields if is_text(field.type)}
+    return frozenset(found)
+
+
 def _inner_aggregates(tree: Node, parser: Parser) -> set[str]:
-    """The names that subqueries and CTEs give to aggregates."""
-    inner = nodes([tree.get("from_table"), tree.get("cte_map")])
-    selected_items = (item for node in inner for item in node.get("select_list", ()))
+    """The names of the aggregates that an outer query or a ``HAVING`` clause may refer to."""
+    selects = (node for node in nodes(tree) if node is not tree or node.get("having"))
+    selected_items = (item for node in selects for item in node.get("select_list", ()))
     return {item["alias"].lower() for item in selected_items if parser.is_aggregate(item)}
 
 
 def _drop_references(tree: Node, ambiguous: set[str], kept: set[tuple[str, str]]) -> None:
     """Blank the ``ambiguous`` names in ``tree``, unless their table and column are ``kept``."""
-    tables = {
-        (node["alias"] or node["table_name"]).lower(): node["table_name"].lower()
-        for node in nodes(tree)
-        if node.get("type") == "BASE_TABLE"
-    }
+    ctes = {cte["key"].lower() for node in nodes(tree) for cte in _ctes_of(node)}
+    tables: dict[str, set[str]] = {}
+    for node in nodes(tree):
+        if node.get("type") in ("BASE_TABLE", "SUBQUERY"):
+            table = node.get("table_name", "").lower()
+            meanings = tables.setdefault(node["alias"].lower() or table, set())
+            meanings.add("" if table in ctes else table)
     for node in descendants(tree):
         if node.get("class") == "COLUMN_REF":
             *qualifiers, name = map(str.lower, node["column_names"])
-            meant = [tables.get(qualifiers[-1], "")] if qualifiers else []
-            if name in ambiguous and not any((table, name) in kept for table in meant):
+            meant = tables.get(qualifiers[-1], {""}) if qualifiers else {""}
+            if name in ambiguous and not all((table, name) in kept for table in meant):
                 node["column_names"] = []
+
+
+def _ctes_of(node: Node) -> list[Node]:
+    return list(node.get("cte_map", {}).get("map", ()))
 
 
 def is_valid(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) -> bool:

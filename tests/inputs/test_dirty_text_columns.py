@@ -163,6 +163,9 @@ def test_keys_follow_a_broadcast_column_only_if_all_can(folder, key, count):
         ("select max(t.amount) from t, u where u.amount = 'a'", "true", 10),
         ("select max(x.amount) from t as x, u where x.amount like '1%'", "true", "10"),
         ("select count(*) from t join u using (amount)", "true", 0),
+        ("select max(amount) as amount from t group by year having amount = '10'", "true", 10),
+        ("with t as (select max(amount) amount from t) select t.amount || '' from t", "true", "10"),
+        ("select count(*) from t join t as b using (amount), u where t.amount > 9", "true", 4),
         ("select count(code) as code from t where code = '1.10'", "true", 1),
     ],
 )
