@@ -43,7 +43,8 @@ def has_codes_of(dictionary: Any, other: Any) -> bool:
 def index_schema(schema: pa.Schema) -> pa.Schema:
     """Return ``schema`` with each dictionary type replaced by the type of its indices."""
     index_type = attrgetter("index_type")
-    return pa.schema([it.with_type(replace_dictionaries(it.type, index_type)) for it in schema])
+    fields = [field.with_type(replace_dictionaries(field.type, index_type)) for field in schema]
+    return pa.schema(fields)
 
 
 def with_dictionaries(

@@ -56,7 +56,8 @@ class DistinctDictionaries:
         if not any(map(_exceed_limits, self._known.values())):
             return []
         shared = {place: known[0] for place, known in self._known.items() if len(known) == 1}
-        if sum(it.get_total_buffer_size() for it in shared.values()) > REPEATED_BYTES_MAX:
+        shared_bytes = sum(dictionary.get_total_buffer_size() for dictionary in shared.values())
+        if shared_bytes > REPEATED_BYTES_MAX:
             return []
         columns = {column for column, _ in self._known} - {column for column, _ in shared}
         for place in [place for place in self._known if place[0] in columns]:

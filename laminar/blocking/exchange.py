@@ -14,12 +14,7 @@ import pyarrow as pa
 
 from laminar.arrow.codec import ArrowData, batches_to_send
 from laminar.blocking.portal import BlockingIterator, blocking, checked_timeout, within
-from laminar.errors import (
-    ChannelEndedError,
-    ClosedError,
-    RemoteError,
-    UnknownPeerError,
-)
+from laminar.errors import ChannelEndedError, ClosedError, RemoteError, UnknownPeerError
 from laminar.model import CheckpointBarrier
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange

@@ -33,7 +33,7 @@ class InputPlans:
         self._output_texts = output_texts(spec)
         self._listings = input_files(spec, self.specs)
         self.files = {name: listing.files for name, listing in self._listings.items()}
-        self._filtered = [name for name, it in self.specs.items() if it.reading.where is not None]
+        self._filtered = [name for name in self.specs if self.specs[name].reading.where is not None]
         """The inputs in which a skipped file may make a column text."""
         self._text_keys: dict[str, frozenset[str]] = {}
         self._query_uses = TextUses()

@@ -32,7 +32,7 @@ class Categories(NamedTuple):
 
     differing: tuple[str, ...] = ()
     unshared: tuple[str, ...] = ()
-    """Those of them that are too large to be shuffled with their dictionaries."""
+    """The differing columns that are too large to be shuffled with their dictionaries."""
 
 
 def sample_categories(spec: JobSpec, plan: Plan, schema: pa.Schema) -> Categories:

@@ -101,7 +101,8 @@ class _Finder:
             for operand in _first_argument(node):
                 yield from self._sources(operand)
         elif node.op in CASTS:
-            yield from (it for it in self._sources(node.args[0]) if self._casts_text(node, it))
+            sources = self._sources(node.args[0])
+            yield from (column for column in sources if self._casts_text(node, column))
         elif isinstance(node, Subquery):
             for pair in zip(node.args, node.relation.columns, strict=False):
                 yield from self._beside_text(pair)

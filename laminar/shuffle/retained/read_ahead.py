@@ -44,7 +44,7 @@ class _Window:
 
     @property
     def reserved_bytes(self) -> int:
-        """Its size until all its rows are taken."""
+        """The window's size, or 0 once all its rows are taken."""
         return self.size_bytes if self.rows else 0
 
     def add(self, output: ShuffleOutput, slices: list[BlockSlice], row_counts: list[int]) -> None:
@@ -139,7 +139,7 @@ class ReadAhead:
         ]
 
     def _room_for(self, sequence: _Sequence) -> int:
-        """The size of its next window: an equal share, and at most half, if that much is free."""
+        """The next window size of ``sequence``: an equal share, at most half, if free."""
         share_bytes = self._bytes_max // max(2, len(self._sequences))
         others_bytes = self.reserved_bytes - sequence.window.reserved_bytes
         return min(share_bytes, self._bytes_max - others_bytes)

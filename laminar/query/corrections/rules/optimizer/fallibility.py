@@ -70,7 +70,7 @@ def _cast_always_succeeds(source: pa.DataType, target: pa.DataType) -> bool:
 def _coercion_can_fail(node: Expr, catalog: Catalog) -> bool:
     operands = node.args
     if node.op == "CASE":  # only the results are coerced, not the conditions
-        operands = (*node.args[1::2], node.args[-1])
+        operands = ex.case_results(node)
     all_types = {catalog.type_of(operand) for operand in operands} - {pa.null()}
     variable_types = [catalog.type_of(operand) for operand in operands if not operand.is_constant]
     if any(map(is_text, variable_types)):
