@@ -11,8 +11,11 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, SchemaError
 
+POLARS_ENUM: Final = b"_PL_ENUM_VALUES2"
+"""Field metadata with the categories of a polars Enum, to which the indices refer."""
+
 _TYPE_KEYS: Final = {
-    b"_PL_ENUM_VALUES2": "the categories of its polars Enum",
+    POLARS_ENUM: "the categories of its polars Enum",
     b"ARROW:extension:name": "its extension type",
     b"ARROW:extension:metadata": "the parameters of its extension type",
 }

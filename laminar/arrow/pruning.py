@@ -20,6 +20,7 @@ import pyarrow.types as pat
 
 from laminar.arrow.codec import size_of
 from laminar.arrow.dictionaries import dictionaries_in, has_codes_of
+from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.arrow.nested_types import any_type, child_arrays
 from laminar.partition.gather import bitmap_of, buffer_of, gather, valid_rows
 
@@ -32,9 +33,6 @@ DISTINCT_COUNT_MAX: Final = 16
 
 REPEATED_BYTES_MAX: Final = 256 << 10
 """Each pruned block repeats the dictionaries of the other columns, so these must be small."""
-
-_ENUM_KEY: Final = b"_PL_ENUM_VALUES2"
-"""Field metadata with the categories of a polars Enum, to which the indices refer."""
 
 
 class DistinctDictionaries:
@@ -97,7 +95,7 @@ def _pruned(array: Any, field: Any, whole_bytes: int) -> Any:
     if isinstance(kind, pa.BaseExtensionType):
         return array  # the extension may give the indices a meaning
     if pat.is_dictionary(kind):
-        is_fixed = kind.ordered or _ENUM_KEY in (field.metadata or ())
+        is_fixed = kind.ordered or POLARS_ENUM in (field.metadata or ())
         if is_fixed or array.dictionary.get_total_buffer_size() <= whole_bytes:
             return array
         return _with_used_values(array)
