@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import partial
 
 import pyarrow as pa
 
@@ -13,10 +15,11 @@ from laminar.batch.planner.planning import InputPlanner
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query
-from laminar.compute.key_types import keys_beside_text
 from laminar.compute.plan import with_select
+from laminar.compute.text_columns import TextColumns
 from laminar.errors import ConfigError
-from laminar.io.read.dirty_columns import TextUses, smaller_sets
+from laminar.io.read.dirty_columns import TextUses
+from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.plan import Plan
 from laminar.io.schema import physical_schema, selected, unpack_schema
 
@@ -33,10 +36,12 @@ class InputPlans:
         self._output_texts = output_texts(spec)
         self._listings = input_files(spec, self.specs)
         self.files = {name: listing.files for name, listing in self._listings.items()}
-        self._filtered = [name for name in self.specs if self.specs[name].reading.where is not None]
-        """The inputs in which a skipped file may make a column text."""
-        self._text_keys: dict[str, frozenset[str]] = {}
-        self._query_uses = TextUses()
+        self.keys = {name: each.by for name, each in self.specs.items() if each.by}
+        """The key columns of each input that is not broadcast."""
+        self._dirty: dict[str, frozenset[str]] = {}
+        """By input, the columns that skipped files would make text."""
+        self._texts: Mapping[str, frozenset[str]] = {}
+        """By input, the columns that skipped files may make text."""
         self._plan(self.specs)
 
     def schemas(self) -> dict[str, pa.Schema]:
@@ -48,72 +53,55 @@ class InputPlans:
             for name, plan in self.plans.items()
         }
 
-    def fit_keys(self, keys: Mapping[str, Sequence[str]]) -> None:
+    def fit_function(self) -> None:
         """Let skipped files make a key text if that of another input is text."""
-        before = self.schemas()
-        self._text_keys = keys_beside_text(before, keys)
-        affected = [name for name in self._filtered if name in self._text_keys]
-        try:
-            self._plan(affected)
-            after = self.schemas()
-        except ConfigError:  # a filter computes with the key; if it must be text, this recurs below
-            after = None
-        if after is None or keys_beside_text({name: after[name] for name in keys}, keys):
-            # A key remains a number, so a broadcast column of its name means something else.
-            self._text_keys = keys_beside_text({name: before[name] for name in keys}, keys)
-            self._plan(affected)
+        if any(self._dirty.values()):
+            columns = TextColumns(self.schemas(), self._dirty, self.keys)
+            preferred = columns.for_function()
+            self._choose_texts(columns, columns.nearest(preferred, sql=""), preferred)
 
     def fit_query(self, query: Query) -> None:
         """Let skipped files make text what ``query`` uses so, and read only its columns."""
         from laminar.compute import query_plan  # DuckDB is slow to import
 
-        before = self.schemas()
-        uses = query_plan.text_uses(query, before, self._filtered)
-        if uses.names:
-            candidates = uses.names
-            if self._plan_with(uses):  # then only the dirty ones have changed
-                candidates = _changed_columns(before, self.schemas())
-            for subset in (candidates, *smaller_sets(candidates)):
-                is_planned = self._plan_with(uses & subset)
-                if is_planned and query_plan.is_valid(query, self._spec, self.schemas()):
-                    break
+        if any(self._dirty.values()):
+            columns = TextColumns(self.schemas(), self._dirty, self.keys)
+            preferred = columns.for_query(query_plan.find_text_uses(query, self.schemas()))
+            with query_plan.checking(query, self._spec) as is_valid:
+                choices = columns.nearest(preferred, query.sql)
+                valid = (choice for choice in choices if is_valid(columns.schemas(choice)))
+                self._choose_texts(columns, valid, preferred)
         self.needed = query_plan.needed_columns(query, self._spec, self.schemas())
-        for name, columns in self.needed.items():
-            self.specs[name] = with_select(self.specs[name], columns)
+        for name, needed in self.needed.items():
+            self.specs[name] = with_select(self.specs[name], needed)
         self._plan(self.needed)
 
-    def _plan_with(self, uses: TextUses) -> bool:
-        """Returns whether the filters of the inputs are valid with these text columns."""
-        self._query_uses = uses
-        try:
-            self._plan(self._filtered)
-        except ConfigError:
-            if not uses.names:
-                raise
-            return False
-        return True
+    def _choose_texts(
+        self, columns: TextColumns, choices: Iterable[frozenset[str]], preferred: frozenset[str]
+    ) -> None:
+        """Plan with the first choice that the filters allow, or else fail with ``preferred``."""
+        affected = [name for name, dirty in self._dirty.items() if dirty]
+        for choice in choices:
+            self._texts = columns.names(choice)
+            with suppress(ConfigError):  # a filter computes with one of the columns
+                self._plan(affected)
+                return
+        self._texts = columns.names(preferred)
+        self._plan(affected)
 
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:
             spec, texts = self.specs[name], self._output_texts
             request = PlanRequest(spec, self._cautious)
             planner = InputPlanner(request, self._listings[name], ExistingOutput(texts=texts))
-            planner.text_uses = TextUses(self._text_keys.get(name, frozenset())) | self._query_uses
+            planner.text_uses = TextUses(self._texts.get(name, frozenset()))
             key = (f"{name}, selected" if name in self.needed else name, texts, planner.text_uses)
             with naming_input(name):
-                self.plans[name] = self._cache.get(
-                    key, spec, self.files[name], self._cautious, planner.plan
+                self.plans[name], self._dirty[name] = self._cache.get(
+                    key, spec, self.files[name], self._cautious, partial(_planned, planner)
                 )
 
 
-def _changed_columns(
-    before: Mapping[str, pa.Schema], after: Mapping[str, pa.Schema]
-) -> frozenset[str]:
-    """The names, in lower case, of the columns that have a new type."""
-    old = {(name, field.name): field.type for name in before for field in before[name]}
-    return frozenset(
-        field.name.lower()
-        for name in after
-        for field in after[name]
-        if old.get((name, field.name)) != field.type
-    )
+def _planned(planner: InputPlanner) -> tuple[tuple[Plan, frozenset[str]], list[FileFacts]]:
+    plan, facts = planner.plan()
+    return (plan, planner.dirty_columns), facts

@@ -10,7 +10,6 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
-from laminar.io.nested import is_text
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
 from laminar.partition.fingerprint import keys_colocate
 
@@ -32,7 +31,7 @@ def aligned(
         }
         typed = [name for name in fields if not pat.is_null(fields[name].type)]
         typed = [name for name in typed if name not in empty] or typed[:1]
-        kinds = [_decoded(fields[name].type) for name in typed] or [pa.null()]
+        kinds = [decoded(fields[name].type) for name in typed] or [pa.null()]
         alike = keys_colocate(kinds)
         common = kinds[0] if alike else _common(kinds)
         if common is None:
@@ -50,30 +49,8 @@ def aligned(
     return result
 
 
-def keys_beside_text(
-    schemas: Mapping[str, pa.Schema], keys: Mapping[str, Sequence[str]]
-) -> dict[str, frozenset[str]]:
-    """By input, the keys, in lower case, that are not text although those of another input are.
-
-    In an input without keys, a column that has the name of a key counts as one.
-    """
-    found: dict[str, frozenset[str]] = {}
-    for columns in zip(*keys.values(), strict=True):
-        peers = list(zip(keys, columns, strict=True))
-        for name in schemas.keys() - keys.keys():
-            peers += [(name, column) for column in set(columns) & set(schemas[name].names)]
-        others = [
-            (name, column)
-            for name, column in peers
-            if not is_text(_decoded(schemas[name].field(column).type))
-        ]
-        if len(others) < len(peers):
-            for name, column in others:
-                found[name] = found.get(name, frozenset()) | {column.lower()}
-    return found
-
-
-def _decoded(kind: Any) -> Any:
+def decoded(kind: Any) -> Any:
+    """The type of the values, if ``kind`` is a dictionary."""
     return kind.value_type if pat.is_dictionary(kind) else kind
 
 

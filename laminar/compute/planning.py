@@ -45,13 +45,14 @@ def plan_compute(
     Raises what :func:`~laminar.batch.planner.planning.make_plan` raises.
     """
     reading = InputPlans(spec, cache, cautious=cautious)
-    keys = {name: input_spec.by for name, input_spec in reading.specs.items() if input_spec.by}
-    reading.fit_keys(keys)
+    keys = reading.keys
     function = packed.load()  # fail before the shuffle if it does not load
     if isinstance(function, Query):
         from laminar.compute import query_plan  # DuckDB is slow to import
 
         reading.fit_query(function)
+    else:
+        reading.fit_function()
     specs, plans, files, stored = reading.specs, reading.plans, reading.files, reading.schemas()
     try:
         schemas = aligned(stored, keys)

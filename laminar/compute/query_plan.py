@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
-from itertools import chain
 from typing import Any
 
 import duckdb
@@ -20,82 +19,40 @@ from laminar.compute.map_sql.crossings import Inspection
 from laminar.compute.map_sql.database import Database
 from laminar.compute.map_sql.plan import QueryPlan
 from laminar.compute.map_sql.relations import Column, Origin, positional
-from laminar.compute.map_sql.syntax import Parser, nodes
+from laminar.compute.map_sql.syntax import Parser
+from laminar.compute.map_sql.text_uses import text_uses
 from laminar.compute.map_sql.used_columns import used_columns
 from laminar.errors import ConfigError, JobError
-from laminar.io.nested import is_text, map_fields, with_tag
+from laminar.io.nested import map_fields, with_tag
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.row_filter import time_zone
-from laminar.io.read.where.sql import Node, SqlError, descendants
-from laminar.io.read.where.text_uses import text_uses_below
+from laminar.io.read.where.sql import SqlError
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
 
 
-def text_uses(query: Query, schemas: Mapping[str, pa.Schema], inputs: Sequence[str]) -> TextUses:
-    """The columns of these ``inputs`` that the query uses as text, although they are not."""
-    columns = {
-        (name.lower(), field.name.lower())
-        for name in inputs
-        for field in schemas[name]
-        if not is_text(field.type)
-    }
-    texts = {field.name.lower() for field in chain(*schemas.values()) if is_text(field.type)}
-    if columns:
-        with Database(QueryPlan()) as database, suppress(RecursionError):
-            parser = Parser(database.connection)
-            if (tree := parser.parse(query.sql)) is not None:
-                _drop_references(tree, texts | _inner_aggregates(tree, parser), columns)
-                uses = text_uses_below(tree) | TextUses(_joined_with_text(tree, schemas))
-                return uses & frozenset(column for _, column in columns)
+def find_text_uses(query: Query, schemas: Mapping[str, pa.Schema]) -> TextUses:
+    """The columns that the query uses as text; none if it is not understood."""
+    with Database(QueryPlan()) as database, suppress(RecursionError):
+        parser = Parser(database.connection)
+        if (tree := parser.parse(query.sql)) is not None:
+            return text_uses(tree, Inspection(tree, parser, schemas, keys={}))
     return TextUses()
 
 
-def _joined_with_text(tree: Node, schemas: Mapping[str, pa.Schema]) -> frozenset[str]:
-    """The columns of ``USING`` clauses that are text in one of the joined inputs."""
-    found: set[str] = set()
-    for join in nodes(tree):
-        if using := set(map(str.lower, join.get("using_columns", ()))):
-            tables = {node.get("table_name", "").lower() for node in nodes(join)}
-            fields = chain(*(schemas[name] for name in schemas if name.lower() in tables))
-            found |= using & {field.name.lower() for field in fields if is_text(field.type)}
-    return frozenset(found)
+@contextmanager
+def checking(query: Query, spec: JobSpec) -> Iterator[Callable[[Mapping[str, pa.Schema]], bool]]:
+    """Tells whether DuckDB can plan the query. If not, :func:`plan_query` gives the reason."""
 
-
-def _inner_aggregates(tree: Node, parser: Parser) -> set[str]:
-    """The names of the aggregates that an outer query or a ``HAVING`` clause may refer to."""
-    selects = (node for node in nodes(tree) if node is not tree or node.get("having"))
-    selected_items = (item for node in selects for item in node.get("select_list", ()))
-    return {item["alias"].lower() for item in selected_items if parser.is_aggregate(item)}
-
-
-def _drop_references(tree: Node, ambiguous: set[str], kept: set[tuple[str, str]]) -> None:
-    """Blank the ``ambiguous`` names in ``tree``, unless their table and column are ``kept``."""
-    ctes = {cte["key"].lower() for node in nodes(tree) for cte in _ctes_of(node)}
-    tables: dict[str, set[str]] = {}
-    for node in nodes(tree):
-        if node.get("type") in ("BASE_TABLE", "SUBQUERY"):
-            table = node.get("table_name", "").lower()
-            meanings = tables.setdefault(node["alias"].lower() or table, set())
-            meanings.add("" if table in ctes else table)
-    for node in descendants(tree):
-        if node.get("class") == "COLUMN_REF":
-            *qualifiers, name = map(str.lower, node["column_names"])
-            meant = tables.get(qualifiers[-1], {""}) if qualifiers else {""}
-            if name in ambiguous and not all((table, name) in kept for table in meant):
-                node["column_names"] = []
-
-
-def _ctes_of(node: Node) -> list[Node]:
-    return list(node.get("cte_map", {}).get("map", ()))
-
-
-def is_valid(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) -> bool:
-    """Whether DuckDB can plan the query. If not, :func:`plan_query` gives the reason."""
-    with Database(QueryPlan()) as database, suppress(duckdb.Error):
-        database.schema(query.sql, schemas, spec.memory_limit_bytes)
+    def is_valid(schemas: Mapping[str, pa.Schema]) -> bool:
+        try:
+            database.schema(query.sql, schemas, spec.memory_limit_bytes)
+        except duckdb.Error:
+            return False
         return True
-    return False
+
+    with Database(QueryPlan()) as database:
+        yield is_valid
 
 
 def needed_columns(

@@ -142,7 +142,7 @@ def test_a_key_is_text_if_that_of_another_input_is(folder, placing):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("key", "count"), [("code", 1), ("amount", 5)])
-def test_keys_follow_a_broadcast_column_only_if_all_can(folder, key, count):
+def test_keys_follow_a_broadcast_column_only_in_a_join_with_it(folder, key, count):
     other = folder if key == "code" else pa.table({"amount": [9, 10, 10], "year": [2026] * 3})
     inputs = {"t": folder, "v": other, "u": pa.table({key: ["1.10"]})}
     last = "join u using (code)" if key == "code" else ", u"
@@ -151,6 +151,12 @@ def test_keys_follow_a_broadcast_column_only_if_all_can(folder, key, count):
     where = dict.fromkeys("tv", "year = 2026")
     result = laminar.map_partitions(query, inputs, where=where, **placing)
     assert rows_of(result.read_all()) == [(count,)]
+
+
+@pytest.fixture(scope="module")
+def context():
+    with laminar.Context(workers=1) as opened:
+        yield opened
 
 
 @pytest.mark.slow
@@ -163,21 +169,58 @@ def test_keys_follow_a_broadcast_column_only_if_all_can(folder, key, count):
         ("select max(t.amount) from t, u where u.amount = 'a'", "true", 10),
         ("select max(x.amount) from t as x, u where x.amount like '1%'", "true", "10"),
         ("select count(*) from t join u using (amount)", "true", 0),
+        ("select count(*) from t natural join u", "true", 0),
         ("select max(amount) as amount from t group by year having amount = '10'", "true", 10),
         ("with t as (select max(amount) amount from t) select t.amount || '' from t", "true", "10"),
         ("select count(*) from t join t as b using (amount), u where t.amount > 9", "true", 4),
         ("select count(code) as code from t where code = '1.10'", "true", 1),
+        ("select count(*) code from t group by id having bool_or(code = '1.10')", "true", 1),
+        ("select max(amount) from t where exists (from u as t where t.amount = 'a')", "true", 10),
+        ("select id from (select id, code as c from t) where c = '1.10'", "true", 3),
+        ("select id from t, (values ('1.10'), (null)) v (c) where code = c", "true", 3),
+        ("select id from t where code in (select '1.10')", "true", 3),
+        ("select id from t where code = (select '1.10')", "true", 3),
+        ("select id from t where code = any(['1.10'])", "true", 3),
+        ("select id from t where list_contains(['1.10'], code)", "true", 3),
+        ("select count(*) from t where code = padded", "true", 0),
+        ("select code from t intersect select '1.10'", "true", "1.10"),
+        ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),
+        ("select first(code order by id) || '' from t", "true", "1.10"),
+        ("select max(amount) from t where substring(code, 1, 2) = '1.'", "true", 10),
+        ("select sum(amount)::int from t where replace(code, '.', '') = '110'", "true", 9),
+        ("select max(amount) from t where amount = coalesce(id + 6, '0') or id = 5", "true", 10),
+        ("select count(*) from t, t b where t.code = '1.10' and t.code = b.amount", "true", 0),
     ],
 )
-def test_the_query_of_a_map_gets_text_where_it_uses_text(folder, query, condition, value):
-    result = laminar.map_partitions(
+def test_the_query_of_a_map_gets_text_where_it_uses_text(context, folder, query, condition, value):
+    result = context.map_partitions(
         Query(query),
         {"t": folder, "u": pa.table({"amount": ["a"]})},
         by={"t": "id"},
         broadcast=["u"],
         where={"t": f"year = 2026 and {condition}"},
         partitions=1,
-        workers=1,
+    )
+    assert rows_of(result.read_all()) == [(value,)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("columns", "condition", "value"),
+    [
+        ("max(t.amount)", "true", 10),
+        ("count(*)", "t.amount > 9", 4),
+        ("count(*)", "v.amount like '9'", 1),
+    ],
+)
+def test_the_keys_of_a_query_change_together(context, folder, columns, condition, value):
+    result = context.map_partitions(
+        Query(f"select {columns} from t join v on t.amount = v.amount, u where {condition}"),
+        {"t": folder, "v": folder, "u": pa.table({"amount": ["a"]})},
+        by={"t": "amount", "v": "amount"},
+        broadcast=["u"],
+        where=dict.fromkeys("tv", "year = 2026"),
+        partitions=1,
     )
     assert rows_of(result.read_all()) == [(value,)]
 
@@ -200,6 +243,7 @@ def test_the_query_of_a_map_gets_text_where_it_uses_text(folder, query, conditio
         ("(code, amount) in (('1.10', 9), ('1.10', 10))", [3], ["code"]),
         ("if(id > 0, code, '') = '1.10'", [3], ["code"]),
         ("case when id > 0 then code end = '1.10'", [3], ["code"]),
+        ("code = padded", [], ["code"]),
         ("code in ['1.10'] and amount in [9, 10]", [3], ["code"]),
         ("code = '1.10' and amount > 5 and amount <> '7'", [3], ["code"]),
     ],

@@ -78,13 +78,14 @@ def _expands(item: Node, scope: Scope) -> bool:
 def generated_columns(table: Node, scope: Scope) -> tuple[Column, ...]:
     """The columns of VALUES or of a table function."""
     if table["type"] == "EXPRESSION_LIST":
-        return tuple(Column(f"col{index}") for index, _ in enumerate(operands(table["values"][0])))
+        by_column = zip(*map(operands, table["values"]), strict=False)
+        return tuple(Column(f"col{index}", terms=terms) for index, terms in enumerate(by_column))
     name = table["function"]["function_name"].lower()
     single = name in ("range", "generate_series") or (
         name == "unnest" and not _expands({**table["function"], "alias": name}, scope)
     )
     plain = single and table["with_ordinality"] == "WITHOUT_ORDINALITY"
-    return (Column(name if plain else None),)
+    return (Column(name, terms=(table["function"],)) if plain else Column(None),)
 
 
 def with_names(rows: Relation, names: Sequence[str]) -> Relation:

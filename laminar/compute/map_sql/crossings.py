@@ -39,6 +39,7 @@ from laminar.compute.map_sql.syntax import (
     Parser,
     arguments,
     expressions,
+    operands,
     reads_by_name,
     table_name,
 )
@@ -59,6 +60,10 @@ class Inspection:
     ) -> None:
         self.findings: list[str] = []
         """Each names a clause, and says why it crosses partitions."""
+        self.referents: dict[int, Sequence[Column]] = {}
+        """What each column reference and subquery stands for, by the ``id`` of its node."""
+        self.matched: list[tuple[Column, Column]] = []
+        """The columns that USING and set operations convert to a common type."""
         self._parser = parser
         self._schemas = schemas
         self._keys = keys
@@ -122,7 +127,17 @@ class Inspection:
         scope = replace(scope, outputs=output_columns(node, scope))
         for clause in ("having", "qualify"):
             self._condition(node[clause], rows, scope, ctes)
+        self._prefer_aliases([node["having"]], scope)
         return replace(rows, columns=tuple(scope.outputs)), scope
+
+    def _prefer_aliases(self, having: object, scope: Scope) -> None:
+        """Outside the aggregates of HAVING, an alias hides a column of the same name."""
+        for node in operands(having):
+            path = node.get("column_names", ())
+            if len(path) == 1 and (aliased := scope.aliases.get(path[0].lower())):
+                self.referents[id(node)] = [Column(terms=(aliased,))]
+            elif not self._parser.is_aggregate(node):
+                self._prefer_aliases(node, scope)
 
     def _grouped(self, node: Node, rows: Relation, scope: Scope) -> Relation:
         clauses = [node[name] for name in ("select_list", "having", "qualify", "modifiers")]
@@ -202,6 +217,7 @@ class Inspection:
         is_filter = kind != "UNION" and not right.sources
         if bool(left.sources) != bool(right.sources) and not is_filter:
             self._report(f"{clause} repeats rows that are not partitioned in each partition")
+        self.matched += pairs
         columns = []
         for left_column, other in pairs:
             parts = {part for source, part in other.keys if source in right.sources}
@@ -213,9 +229,8 @@ class Inspection:
             )
             nullable = left_column.padded or (other.padded and not is_filter)
             pads = frozenset([(object(), False)] if nullable else [])
-            columns.append(
-                Column(left_column.name, "", keys, pads, common_origin(left_column, other))
-            )
+            origin, terms = common_origin(left_column, other), (*left_column.terms, *other.terms)
+            columns.append(Column(left_column.name, "", keys, pads, origin, terms=terms))
         result = Relation(tuple(columns), left.sources or right.sources)
         if clause != "UNION ALL" and not result.groups_by_key(columns):
             self._report(f"{clause} does not compare the whole key")
@@ -274,6 +289,7 @@ class Inspection:
                     (source, i) for i, key_name in enumerate(key) if key_name == field.name
                 ),
                 origin=Origin(name, index, field.type),
+                terms=(Origin(name, index, field.type),),
             )
             for index, field in enumerate(self._schemas[name])
         )
@@ -325,9 +341,9 @@ class Inspection:
         scope, using = Scope(both.columns, outer), using_pairs(node, left, right)
         self._condition(node["condition"], both, scope, ctes)
         equalities = scope.equalities(node["condition"])
-        equalities += [
-            (both.columns[left_index], both.columns[other], False) for left_index, other in using
-        ]
+        matched = [(both.columns[left_index], both.columns[other]) for left_index, other in using]
+        self.matched += matched
+        equalities += [(one, other, False) for one, other in matched]
         kind, style = node["join_type"], node["ref_type"]
         if style == "ASOF" and node["using_columns"]:
             del equalities[-1:]  # the last column is compared by order
@@ -393,7 +409,7 @@ class Inspection:
                 self._condition(child, rows, scope, ctes)
         elif node is not None and node.get("comparison_type") == "COMPARE_EQUAL":
             self._expressions([node["child"]], rows, scope, ctes)
-            inner = self._query(node["subquery"]["node"], scope, ctes)
+            inner = self._subquery(node, scope, ctes)
             child = node["child"]
             values = arguments(child) if child.get("function_name") == "row" else [child]
             pairs = zip(map(scope.value, values), positional(inner.columns), strict=False)
@@ -402,15 +418,22 @@ class Inspection:
         else:
             self._expressions([node], rows, scope, ctes)
 
+    def _subquery(self, node: Node, scope: Scope, ctes: Ctes) -> Relation:
+        inner = self._query(node["subquery"]["node"], scope, ctes)
+        self.referents[id(node)] = positional(inner.columns)
+        return inner
+
     def _expressions(self, tree: object, rows: Relation, scope: Scope, ctes: Ctes) -> None:
-        """Inspect the windows and subqueries below ``tree``."""
+        """Inspect the column references, windows and subqueries below ``tree``."""
         for node in expressions(tree):
-            if node["class"] == "WINDOW":
+            if node["class"] == "COLUMN_REF":
+                self.referents[id(node)] = [replace(scope, outputs=()).value(node)]
+            elif node["class"] == "WINDOW":
                 if not rows.groups_by_key(map(scope.value, node["partitions"])):
                     name = node["function_name"].removesuffix("_star")
                     self._report(f"the window {name}() OVER is not partitioned by the whole key")
             elif node["class"] == "SUBQUERY":
-                if not self._query(node["subquery"]["node"], scope, ctes).sources:
+                if not self._subquery(node, scope, ctes).sources:
                     continue
                 if node["subquery_type"] == "ANY":
                     self._report("a NOT IN, IN, ANY or ALL subquery misses other partitions' rows")

@@ -57,6 +57,8 @@ class Column:
     origin: Origin | None = None
     hidden: bool = False
     """Whether USING has merged it with another column, so that only a qualified name finds it."""
+    terms: tuple[Origin | Node, ...] = ()
+    """The input columns and the expressions that provide its values, as far as they are known."""
 
 
 Equality: TypeAlias = tuple[Column, Column, bool]
@@ -137,6 +139,9 @@ class Scope:
         """What is known about the value of an expression."""
         if node["class"] == "COLUMN_REF":
             return self._find([name.lower() for name in node["column_names"]])
+        return replace(self._computed(node), terms=(node,))
+
+    def _computed(self, node: Node) -> Column:
         if node["type"] == "OPERATOR_COALESCE":
             return reduce(coalesced, map(self.value, node["children"]))
         if node.get("function_name", "").lower() in _SELECTORS and not node["schema"]:
@@ -212,7 +217,8 @@ def coalesced(one: Column, other: Column) -> Column:
     opposite = opposite and len(one.padded) == len(other.padded)
     exact = opposite or not (one.padded and other.padded)
     pads = one.padded & other.padded if exact else one.padded | other.padded
-    return Column(one.name, "", one.keys & other.keys, pads, common_origin(one, other))
+    keys, terms = one.keys & other.keys, (*one.terms, *other.terms)
+    return Column(one.name, "", keys, pads, common_origin(one, other), terms=terms)
 
 
 def common_origin(one: Column, other: Column) -> Origin | None:

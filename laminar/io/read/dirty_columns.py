@@ -7,7 +7,7 @@ A column that the job itself uses as text stays text, because as numbers ``1.10`
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations, islice
 from typing import Final, NamedTuple, TypeVar
@@ -32,24 +32,37 @@ class TextUses:
     """The operands of string operators and functions."""
     compared: frozenset[str] = frozenset()
     """The columns that are tested for equality with a string, which may also spell a date."""
+    pairs: frozenset[tuple[str, str]] = frozenset()
+    """Two columns, of which the first is used as text if the second is text."""
 
     @property
     def names(self) -> frozenset[str]:
         """All of these columns."""
-        return self.operands | self.compared
+        return self.operands.union(self.compared, (first for first, _ in self.pairs))
 
     def __or__(self, other: TextUses) -> TextUses:
-        return TextUses(self.operands | other.operands, self.compared | other.compared)
+        return TextUses(
+            self.operands | other.operands, self.compared | other.compared, self.pairs | other.pairs
+        )
 
     def __and__(self, names: frozenset[str]) -> TextUses:
-        return TextUses(self.operands & names, self.compared & names)
+        pairs = frozenset((first, second) for first, second in self.pairs if first in names)
+        return TextUses(self.operands & names, self.compared & names, pairs)
 
-    def includes(self, name: str, own_type: pa.DataType) -> bool:
-        """Whether a column whose values fit ``own_type`` is meant to be text."""
-        if name.lower() in self.operands:
-            return True
-        is_time = pa.types.is_temporal(own_type) or own_type in DATE_ORDERS.values()
-        return name.lower() in self.compared and not is_time
+    def texts(self, kinds: Mapping[str, pa.DataType], dirty: Collection[str]) -> frozenset[str]:
+        """The ``dirty`` columns that are meant to be text; ``kinds`` has the type of any column."""
+        texts = {name for name, kind in kinds.items() if is_text(kind)}
+        texts.update(self.operands.intersection(dirty))
+        compared = self.compared.intersection(dirty)
+        texts.update(name for name in compared if not _is_time(kinds[name]))
+        pairs = [(first, second) for first, second in self.pairs if first in dirty]
+        while added := {first for first, second in pairs if second in texts} - texts:
+            texts |= added
+        return frozenset(texts.intersection(dirty))
+
+
+def _is_time(kind: pa.DataType) -> bool:
+    return pa.types.is_temporal(kind) or kind in DATE_ORDERS.values()
 
 
 def smaller_sets(columns: frozenset[_Column]) -> list[frozenset[_Column]]:
@@ -86,9 +99,12 @@ def without_dirty_columns(
     if not dirty:
         return Cleaned(facts)
     names = _names_by_key(facts)
+    kinds = {key.lower(): own[key] if key in dirty else together[key] for key in own}
+    kinds.update((key.lower(), own[key]) for key in dirty)  # where names differ only in case
+    used = uses.texts(kinds, set(map(str.lower, dirty)))
     notes = []
     for key in sorted(dirty):
-        if uses.includes(key, own[key]):
+        if key.lower() in used:
             dirty.remove(key)
             cause = "a skipped file has text in it and the job uses it as text"
             notes.append(_text_note(names[key], cause))

@@ -1,71 +1,146 @@
-"""Finds the columns that a condition or query for DuckDB uses as text, from its syntax alone."""
+"""Finds the columns that a condition or query for DuckDB uses as text, from its syntax tree."""
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
+from itertools import chain, permutations
+from typing import Final, TypeAlias
 
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.sql import Engine, Node, SqlError, descendants
 
+Term: TypeAlias = Node | str
+"""An expression, or the name of an input column."""
+
 _EQUALITIES: Final = re.compile(r"COMPARE_(EQUAL|NOTEQUAL|(NOT_)?(IN|DISTINCT_FROM))")
 _TEXT_FUNCTIONS: Final = re.compile(
-    r"\|\||!?~~\*?|concat(_ws)?|[lr]?trim|upper|lower|len(gth)?|(starts|ends)_with|contains|regexp_\w+"
+    r"\|\||!?~~\*?|concat(_ws)?|[lr]?trim|upper|lower|len(gth)?|(starts|ends)_with|contains"
+    r"|regexp_\w+|string_agg|listagg|group_concat"
 )
 """DuckDB's names for ``||``, the forms of ``LIKE``, and functions that take only text."""
 
+_LIST_SEARCHES: Final = re.compile(r"contains|(list|array)_(contains|has|position|indexof)")
+"""The parser turns ``x IN [1, 2]`` into ``contains``."""
+
+_PASS_FIRST: Final = re.compile(r"(any|first|last|nth)_value|first|last|arbitrary|lag|lead")
+"""The functions that return values of their first argument, without comparing them."""
 
 _TEXT_TYPES: Final = frozenset(("text", "varchar", "string", "char", "bpchar", "nvarchar"))
 
 
+@lru_cache(maxsize=8)
 def text_uses_in(where: str | None) -> TextUses:
-    """The columns that are operands of string functions, or are compared with a string."""
+    """The uses in a filter, by the names of its columns in lower case."""
     if where is None:
         return TextUses()
     try:
-        return text_uses_below(Engine().parse(where))
+        tree = Engine().parse(where)
     except SqlError:  # the condition is in the dialect of polars, which converts no type
         return TextUses()
+    return TextSearch(_own_name).uses_below(tree)
 
 
-def text_uses_below(tree: Node) -> TextUses:
-    """As :func:`text_uses_in`, for the syntax tree of a condition or of a query."""
-    operands: set[str] = set()
-    compared: set[str] = set()
-    for node in descendants(tree):
-        if _is_text_function(node):
-            operands |= _names(_operands(node))
-        elif _is_cast_to_text(node):
-            operands |= _names([node["child"]])
-        for peers in _peers(node):
-            if any(map(_is_word, peers)):
-                operands |= _names(peers)
-            elif any(map(_is_text, peers)):
-                compared |= _names(peers)
-    return TextUses(frozenset(operands), frozenset(compared))
+def _own_name(node: Node) -> list[list[Term]]:
+    return [[name.lower()] for name in node.get("column_names", ())[-1:]]
 
 
-def _peers(node: Node) -> list[list[Node]]:
-    """The groups of expressions that ``node`` converts to a common type."""
-    if _is_in_list(node):
-        items, value = _operands(node)
-        return [[value, *_operands(items)]]
-    if not _EQUALITIES.fullmatch(node["type"]):
-        return [_choices(node)]
-    sides = _operands(node)
-    if all(_function(side) == "row" for side in sides):
-        return list(map(list, zip(*map(_operands, sides), strict=False)))
-    return [sides]
+class TextSearch:
+    """Follows values from the input columns to the places where they meet text.
+
+    ``resolve`` takes a column reference or a subquery. It returns, for each of the columns that
+    this stands for, the terms that provide its values.
+    """
+
+    def __init__(self, resolve: Callable[[Node], Sequence[Sequence[Term]]]) -> None:
+        self._resolve = resolve
+
+    def uses_below(self, tree: Node) -> TextUses:
+        """The uses in all expressions of ``tree``."""
+        uses = TextUses()
+        for node in descendants(tree):
+            if _is_text_function(node):
+                uses |= TextUses(operands=self._names(_operands(node)))
+            elif _cast_target(node) in _TEXT_TYPES:
+                uses |= TextUses(operands=self._names([node["child"]]))
+            elif _cast_target(node) == "date":  # DuckDB casts '20260105', but not that number
+                uses |= TextUses(compared=self._names([node["child"]]))
+            for peers in self._peer_groups(node):
+                uses |= self.uses_among(peers)
+        return uses
+
+    def uses_among(self, peers: Sequence[Sequence[Term]]) -> TextUses:
+        """The uses among values that are converted to a common type."""
+        names = self._names(chain(*peers))
+        if not names:
+            return TextUses()
+        uses = TextUses(pairs=frozenset(permutations(names, 2)))
+        for peer in peers:
+            values = self._values(peer)
+            computed = [value for value in values if not isinstance(value, str)]
+            # A string takes the type of another value, as in coalesce(n, '0').
+            are_constants = len(computed) == len(values) and all(map(_is_string_or_null, computed))
+            strings = list(filter(_is_string, computed)) if are_constants else []
+            if any(map(_is_word, strings)):
+                uses |= TextUses(operands=names)
+            elif strings or any(map(_computes_text, computed)):
+                uses |= TextUses(compared=names)
+        return uses
+
+    def _peer_groups(self, node: Node) -> list[Sequence[Sequence[Term]]]:
+        """The groups of values that ``node`` converts to a common type."""
+        if node.get("subquery_type") == "ANY":
+            if not _EQUALITIES.fullmatch(node["comparison_type"]):
+                return []
+            columns = zip(_fields(node["child"]), self._resolve(node), strict=False)
+            return [[[value], terms] for value, terms in columns]
+        if _is_list_search(node):
+            items, value = _operands(node)
+            return [[[peer] for peer in (value, *_operands(items))]]
+        if _EQUALITIES.fullmatch(node["type"]):
+            by_field = zip(*map(_fields, _operands(node)), strict=False)
+            return [[[peer] for peer in peers] for peers in by_field]
+        return [[[choice] for choice in _choices(node)]]
+
+    def _names(self, terms: Iterable[Term]) -> frozenset[str]:
+        return frozenset(value for value in self._values(terms) if isinstance(value, str))
+
+    def _values(self, terms: Iterable[Term]) -> list[Term]:
+        """The input columns and computed values that ``terms`` may return unchanged."""
+        values: list[Term] = []
+        pending, seen = list(terms), set()
+        while pending:
+            term = pending.pop()
+            if isinstance(term, str):
+                values.append(term)
+            elif id(term) not in seen:  # an invalid alias may refer to itself
+                seen.add(id(term))
+                sources = self._sources(term)
+                pending += sources
+                if not sources:
+                    values.append(term)
+        return values
+
+    def _sources(self, node: Node) -> Sequence[Term]:
+        if node["class"] == "COLUMN_REF" or node.get("subquery_type") == "SCALAR":
+            return list(chain(*self._resolve(node)))
+        return _choices(node)
 
 
 def _choices(node: Node) -> list[Node]:
     """The operands of which ``node`` returns one."""
+    function = _function(node)
     if node["type"] == "CASE_EXPR":
         return [*(check["then_expr"] for check in node["case_checks"]), node["else_expr"]]
-    if _function(node) == "if":
-        return _operands(node)[1:]
-    if node["type"] == "OPERATOR_COALESCE" or _function(node) in ("nullif", "ifnull"):
+    if node["type"] == "OPERATOR_COALESCE" or function in ("nullif", "ifnull"):
         return _operands(node)
+    if function == "if":
+        return _operands(node)[1:]
+    if _PASS_FIRST.fullmatch(function):
+        return _operands(node)[:1]
+    if function == "unnest" and _starts_with_list(node):
+        return _operands(_operands(node)[0])
     return []
 
 
@@ -80,38 +155,43 @@ def _operands(node: Node) -> list[Node]:
     return operands
 
 
-def _is_in_list(node: Node) -> bool:
-    """Whether ``node`` is ``x IN [1, 2]``, which the parser turns into ``contains``."""
-    operands = _operands(node) if _function(node) == "contains" else []
-    return len(operands) == 2 and _function(operands[0]) == "list_value"
+def _fields(node: Node) -> list[Node]:
+    """The values of a row such as ``(a, b)``, or else ``node`` itself."""
+    return _operands(node) if _function(node) == "row" else [node]
+
+
+def _starts_with_list(call: Node) -> bool:
+    return any(_function(first) == "list_value" for first in _operands(call)[:1])
+
+
+def _is_list_search(node: Node) -> bool:
+    if not _LIST_SEARCHES.fullmatch(_function(node)):
+        return False
+    return len(_operands(node)) == 2 and _starts_with_list(node)
 
 
 def _is_text_function(node: Node) -> bool:
-    return _TEXT_FUNCTIONS.fullmatch(_function(node)) is not None and not _is_in_list(node)
+    return _TEXT_FUNCTIONS.fullmatch(_function(node)) is not None and not _is_list_search(node)
 
 
-def _is_cast_to_text(node: Node) -> bool:
-    return node.get("type_expr", {}).get("type_name", "").lower() in _TEXT_TYPES
+def _cast_target(node: Node) -> str:
+    return str(node.get("type_expr", {}).get("type_name", "")).lower()
+
+
+def _computes_text(node: Node) -> bool:
+    if _is_text_function(node):
+        return not re.fullmatch(r"len(gth)?", _function(node))
+    return _cast_target(node) in _TEXT_TYPES
 
 
 def _is_string(node: Node) -> bool:
     return bool(node.get("literal", {}).get("kind") == "STRING")
 
 
-def _is_word(node: Node) -> bool:
-    """Whether ``node`` is a string that cannot spell a date or a time."""
-    return _is_string(node) and not any(map(str.isdigit, node["literal"].get("text", "")))
+def _is_string_or_null(node: Node) -> bool:
+    return _is_string(node) or node.get("literal", {}).get("kind") == "NULL_LITERAL"
 
 
-def _is_text(node: Node) -> bool:
-    is_length = _function(node).startswith("len")
-    return _is_string(node) or _is_cast_to_text(node) or (_is_text_function(node) and not is_length)
-
-
-def _names(nodes: list[Node]) -> set[str]:
-    """The columns, in lower case, whose values these expressions may have."""
-    names = set()
-    for node in nodes:
-        names |= _names(_choices(node))
-        names.update(name.lower() for name in node.get("column_names", ())[-1:])
-    return names
+def _is_word(string: Node) -> bool:
+    """Whether ``string`` cannot spell a date or a time."""
+    return not any(map(str.isdigit, string["literal"].get("text", "")))

@@ -1,0 +1,109 @@
+"""Chooses which dirty columns of a map's inputs are text. Pure.
+
+For *dirty* columns, see :mod:`laminar.io.read.dirty_columns`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import chain, combinations, islice, permutations
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.compute.key_types import decoded
+from laminar.io.nested import is_text
+from laminar.io.read.dirty_columns import TextUses
+
+CHOICES_MAX: Final = 256
+"""The most choices to try for an invalid job. Each costs one binding of its query."""
+
+
+def column_id(input_name: str, position: int) -> str:
+    """A name that no column of another input has."""
+    return f"{position} of {input_name}"
+
+
+class TextColumns:
+    """The choices for inputs with these ``schemas``, ``dirty`` columns in lower case, and ``keys``.
+
+    A choice is the set of the dirty columns that are text, by :func:`column_id`.
+    """
+
+    def __init__(
+        self,
+        schemas: Mapping[str, pa.Schema],
+        dirty: Mapping[str, Collection[str]],
+        keys: Mapping[str, Sequence[str]],
+    ) -> None:
+        self._schemas, self._keys = schemas, keys
+        self._kinds: dict[str, pa.DataType] = {}
+        self._dirty: dict[str, tuple[str, str]] = {}
+        """The input and the name of each dirty column."""
+        for name, schema in schemas.items():
+            for position, field in enumerate(schema):
+                self._kinds[column_id(name, position)] = decoded(field.type)
+                if field.name.lower() in dirty[name] and not is_text(field.type):
+                    self._dirty[column_id(name, position)] = (name, field.name.lower())
+
+    def for_query(self, uses: TextUses) -> frozenset[str]:
+        """The columns in ``uses``, and the keys that must match them or other text."""
+        keys = TextUses(pairs=self._key_pairs(with_broadcast=False))
+        return (uses | keys).texts(self._kinds, self._dirty)
+
+    def for_function(self) -> frozenset[str]:
+        """The keys beside text. A function may join a broadcast column of a key's name with it."""
+        keys = TextUses(pairs=self._key_pairs(with_broadcast=True))
+        return keys.texts(self._kinds, self._dirty)
+
+    def nearest(self, preferred: frozenset[str], sql: str) -> Iterator[frozenset[str]]:
+        """The choices in which the keys agree, those that differ least from ``preferred`` first."""
+        pairs = self._key_pairs(with_broadcast=False)
+        keys, lowered = set(chain(*pairs)), sql.lower()
+        others = [
+            column
+            for column, (_, name) in self._dirty.items()
+            if column not in preferred and (column in keys or name in lowered)
+        ]
+        open_columns = [*others, *sorted(preferred)]
+        sizes = range(len(open_columns) + 1)
+        changes = chain.from_iterable(combinations(open_columns, size) for size in sizes)
+        choices = [preferred.symmetric_difference(some) for some in islice(changes, CHOICES_MAX)]
+        for choice in dict.fromkeys([*choices, frozenset(self._dirty), frozenset()]):
+            texts = choice.union(key for key in keys if is_text(self._kinds[key]))
+            if all((one in texts) == (other in texts) for one, other in pairs):
+                yield choice
+
+    def names(self, choice: frozenset[str]) -> dict[str, frozenset[str]]:
+        """By input, the names of the columns in ``choice``."""
+        chosen = [self._dirty[column] for column in choice]
+        return {
+            input_name: frozenset(name for owner, name in chosen if owner == input_name)
+            for input_name in self._schemas
+        }
+
+    def schemas(self, choice: frozenset[str]) -> dict[str, pa.Schema]:
+        """The schemas that the inputs have with ``choice``."""
+        return {
+            name: pa.schema(
+                field.with_type(pa.string()) if column_id(name, position) in choice else field
+                for position, field in enumerate(schema)
+            )
+            for name, schema in self._schemas.items()
+        }
+
+    def _key_pairs(self, *, with_broadcast: bool) -> frozenset[tuple[str, str]]:
+        """The keys of different inputs that must have a common type."""
+        broadcast = self._schemas.keys() - self._keys.keys() if with_broadcast else ()
+        pairs: set[tuple[str, str]] = set()
+        for key_names in zip(*self._keys.values(), strict=True):
+            named = set(zip(self._keys, key_names, strict=True))
+            named.update((name, key_name) for name in broadcast for key_name in key_names)
+            columns = [
+                column_id(name, position)
+                for name, key_name in named
+                for position in self._schemas[name].get_all_field_indices(key_name)
+            ]
+            typed = [column for column in columns if not pa.types.is_null(self._kinds[column])]
+            pairs.update(permutations(typed, 2))
+        return frozenset(pairs)
