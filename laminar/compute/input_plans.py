@@ -54,7 +54,7 @@ class InputPlans:
         }
 
     def fit_function(self) -> None:
-        """Let skipped files make a key text if that of another input is text."""
+        """Let skipped files make a column text if its counterpart in another input is text."""
         if any(self._dirty.values()):
             columns = TextColumns(self.schemas(), self._dirty, self.keys)
             preferred = columns.for_function()

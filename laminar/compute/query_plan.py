@@ -27,6 +27,7 @@ from laminar.io.nested import map_fields, with_tag
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.row_filter import time_zone
 from laminar.io.read.where.sql import SqlError
+from laminar.io.read.where.text_uses import spell_out_methods
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
 
@@ -36,6 +37,7 @@ def find_text_uses(query: Query, schemas: Mapping[str, pa.Schema]) -> TextUses:
     with Database(QueryPlan()) as database, suppress(RecursionError):
         parser = Parser(database.connection)
         if (tree := parser.parse(query.sql)) is not None:
+            spell_out_methods(tree)
             return text_uses(tree, Inspection(tree, parser, schemas, keys={}))
     return TextUses()
 

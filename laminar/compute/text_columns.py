@@ -48,17 +48,20 @@ class TextColumns:
 
     def for_query(self, uses: TextUses) -> frozenset[str]:
         """The columns in ``uses``, and the keys that must match them or other text."""
-        keys = TextUses(pairs=self._key_pairs(with_broadcast=False))
-        return (uses | keys).texts(self._kinds, self._dirty)
+        return (uses | TextUses(pairs=self._key_pairs())).texts(self._kinds, self._dirty)
 
     def for_function(self) -> frozenset[str]:
-        """The keys beside text. A function may join a broadcast column of a key's name with it."""
-        keys = TextUses(pairs=self._key_pairs(with_broadcast=True))
-        return keys.texts(self._kinds, self._dirty)
+        """The columns that a function may join with text: by their name, or as keys."""
+        by_name: dict[str, list[str]] = {}
+        for name, schema in self._schemas.items():
+            for position, field in enumerate(schema):
+                by_name.setdefault(field.name, []).append(column_id(name, position))
+        namesakes = chain.from_iterable(permutations(columns, 2) for columns in by_name.values())
+        return self.for_query(TextUses(pairs=frozenset(namesakes)))
 
     def nearest(self, preferred: frozenset[str], sql: str) -> Iterator[frozenset[str]]:
         """The choices in which the keys agree, those that differ least from ``preferred`` first."""
-        pairs = self._key_pairs(with_broadcast=False)
+        pairs = self._key_pairs()
         keys, lowered = set(chain(*pairs)), sql.lower()
         others = [
             column
@@ -92,17 +95,13 @@ class TextColumns:
             for name, schema in self._schemas.items()
         }
 
-    def _key_pairs(self, *, with_broadcast: bool) -> frozenset[tuple[str, str]]:
+    def _key_pairs(self) -> frozenset[tuple[str, str]]:
         """The keys of different inputs that must have a common type."""
-        broadcast = self._schemas.keys() - self._keys.keys() if with_broadcast else ()
         pairs: set[tuple[str, str]] = set()
         for key_names in zip(*self._keys.values(), strict=True):
-            named = set(zip(self._keys, key_names, strict=True))
-            named.update((name, key_name) for name in broadcast for key_name in key_names)
             columns = [
-                column_id(name, position)
-                for name, key_name in named
-                for position in self._schemas[name].get_all_field_indices(key_name)
+                column_id(name, self._schemas[name].get_field_index(key_name))
+                for name, key_name in zip(self._keys, key_names, strict=True)
             ]
             typed = [column for column in columns if not pa.types.is_null(self._kinds[column])]
             pairs.update(permutations(typed, 2))

@@ -130,8 +130,8 @@ def test_a_number_that_is_cast_to_a_date_is_text(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("placing", [{"by": "code"}, {"by": {"t": "code"}, "broadcast": ["u"]}])
-def test_a_key_is_text_if_that_of_another_input_is(folder, placing):
+@pytest.mark.parametrize("placing", [{"by": "code"}, {"by": {"t": "id"}, "broadcast": ["u"]}])
+def test_a_function_gets_text_where_another_input_has_text(folder, placing):
     def join(t, u):
         return t.read_all().join(u.read_all(), "code", join_type="inner").select(["id"])
 
@@ -182,6 +182,19 @@ def context():
         ("select id from t where code = (select '1.10')", "true", 3),
         ("select id from t where code = any(['1.10'])", "true", 3),
         ("select id from t where list_contains(['1.10'], code)", "true", 3),
+        ("select id from t where code = substr('v1.10', 2) or code = '1.1x'[1:4]", "true", 3),
+        ("select count(*) from t where amount = (select max(amount) from u)", "true", 0),
+        ("select count(*) from t where code.concat('x') = '1.10x'", "true", 1),
+        ("select format('v{}', code) || printf('%03d', amount) from t", "id = 3", "v1.10009"),
+        ("select c || '' from (select arg_min(code, id) c from t)", "true", "1.10"),
+        ("select count(*) from t unpivot (v for m in (id, year)) where code = '1.10'", "true", 2),
+        ("select id from (select columns('id|code') from t) where code = '1.10'", "true", 3),
+        ("select id from t where main.t.code = '1.10'", "true", 3),
+        (
+            "select \"1.10\" from (pivot t on code in ('1.10') using max(id) group by year)",
+            "true",
+            3,
+        ),
         ("select count(*) from t where code = padded", "true", 0),
         ("select code from t intersect select '1.10'", "true", "1.10"),
         ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),
@@ -244,6 +257,9 @@ def test_the_keys_of_a_query_change_together(context, folder, columns, condition
         ("if(id > 0, code, '') = '1.10'", [3], ["code"]),
         ("case when id > 0 then code end = '1.10'", [3], ["code"]),
         ("code = padded", [], ["code"]),
+        ("code = replace('v1.10', 'v', '')", [3], ["code"]),
+        ("format('{}', code) = '1.10'", [3], ["code"]),
+        ("day = '25/01/2026'", [3], ["day"]),
         ("code in ['1.10'] and amount in [9, 10]", [3], ["code"]),
         ("code = '1.10' and amount > 5 and amount <> '7'", [3], ["code"]),
     ],

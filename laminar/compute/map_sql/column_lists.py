@@ -7,7 +7,14 @@ from dataclasses import replace
 
 import pyarrow as pa
 
-from laminar.compute.map_sql.relations import Column, Relation, Scope, coalesced, positional
+from laminar.compute.map_sql.relations import (
+    Column,
+    Relation,
+    Scope,
+    coalesced,
+    positional,
+    unknown_columns,
+)
 from laminar.compute.map_sql.syntax import arguments, expressions, operands, ordinal
 from laminar.io.read.where.sql import Node
 
@@ -25,7 +32,7 @@ def output_columns(select: Node, scope: Scope) -> list[Column]:
         if item["class"] == "STAR" and not item["columns"]:
             columns += _star(item, scope)
         elif _expands(item, scope):
-            columns.append(Column(None))
+            columns.append(unknown_columns(scope.columns))
         else:
             name = item["alias"] or item.get("column_names", [""])[-1]
             columns.append(replace(scope.value(item), name=name.lower(), hidden=False))
@@ -45,7 +52,7 @@ def _star(star: Node, scope: Scope) -> Iterator[Column]:
         entry["table"] for entry in qualified
     )
     if merged or not columns:  # without columns, it expands a struct
-        yield Column(None)
+        yield unknown_columns(columns)
         return
     excluded = {("", name.lower()) for name in star["exclude_list"]}
     excluded |= set(map(_qualified, star["qualified_exclude_list"]))

@@ -34,6 +34,7 @@ from laminar.compute.map_sql.relations import (
     comparable,
     padded,
     positional,
+    unknown_columns,
 )
 from laminar.compute.map_sql.syntax import (
     Parser,
@@ -63,7 +64,7 @@ class Inspection:
         self.referents: dict[int, Sequence[Column]] = {}
         """What each column reference and subquery stands for, by the ``id`` of its node."""
         self.matched: list[tuple[Column, Column]] = []
-        """The columns that USING and set operations convert to a common type."""
+        """The columns that USING, PIVOT and set operations convert to a common type."""
         self._parser = parser
         self._schemas = schemas
         self._keys = keys
@@ -190,7 +191,8 @@ class Inspection:
         step = self._query(node["right"], outer, {**ctes, node["cte_name"].lower(): Relation})
         if first.sources or step.sources:
             self._report("WITH RECURSIVE sees only the rows of one partition")
-        return Relation(tuple(Column(column.name) for column in first.columns), first.sources)
+        columns = tuple(Column(column.name, terms=column.terms) for column in first.columns)
+        return Relation(columns, first.sources)
 
     def _set_operation(self, node: Node, left: Relation, right: Relation) -> Relation:
         kind = node["setop_type"].removesuffix("_BY_NAME")
@@ -297,10 +299,13 @@ class Inspection:
 
     def _pivot(self, node: Node, outer: Scope, ctes: Ctes) -> Relation:
         rows = self._connected(self._table(node["source"], outer, ctes))
-        own = [node["aggregates"], node["pivots"]]
-        self._expressions(own, rows, Scope(rows.columns, outer), ctes)
+        own, scope = [node["aggregates"], node["pivots"]], Scope(rows.columns, outer)
+        self._expressions(own, rows, scope, ctes)
         if node["unpivot_names"]:
-            return Relation(sources=rows.sources)
+            return Relation((unknown_columns(rows.columns),), rows.sources)
+        for pivot in node["pivots"]:
+            values = Column(terms=tuple(operands(pivot["entries"])))
+            self.matched += [(scope.value(key), values) for key in pivot["pivot_expressions"][:1]]
         used = {
             name.lower()
             for expression in expressions(own)

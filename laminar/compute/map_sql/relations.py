@@ -59,6 +59,8 @@ class Column:
     """Whether USING has merged it with another column, so that only a qualified name finds it."""
     terms: tuple[Origin | Node, ...] = ()
     """The input columns and the expressions that provide its values, as far as they are known."""
+    among: tuple[Column, ...] = ()
+    """For columns of unknown names, the known columns that they may include."""
 
 
 Equality: TypeAlias = tuple[Column, Column, bool]
@@ -176,7 +178,7 @@ class Scope:
         )
 
     def _find(self, path: Sequence[str]) -> Column:
-        *qualifier, name = path
+        *qualifier, name = path[1:] if len(path) == 3 and path[0] == "main" else path
         visible = [
             column
             for column in self.columns
@@ -190,13 +192,21 @@ class Scope:
             )
             return found if agree else Column()
         is_field = qualifier and any(column.name == path[0] for column in self.columns)
-        if is_field or any(column.name is None for column in visible):
+        if is_field:
             return Column()
+        if any(column.name is None for column in visible):
+            included = (each for column in visible for each in column.among if each.name == name)
+            return Column(terms=next((each.terms for each in included), ()))
         if not qualifier and name in self.aliases:
             node = self.aliases[name]
             others = {alias: aliased for alias, aliased in self.aliases.items() if alias != name}
             return Column() if node is None else replace(self, aliases=others).value(node)
         return Column() if self.parent is None else self.parent._find(path)
+
+
+def unknown_columns(among: Iterable[Column]) -> Column:
+    """Any number of columns, which may include those ``among`` under their own names."""
+    return Column(None, among=tuple(each for column in among for each in column.among or [column]))
 
 
 def positional(columns: Iterable[Column]) -> list[Column]:

@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 import pyarrow as pa
 
+from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.errors import InputError
 from laminar.io.nested import Field, FieldPath, child_arrays, children, tag, walk
 
 Categories: TypeAlias = Mapping[FieldPath, Any]
 """The distinct dictionary values of a file's leaves, each an Arrow array in dictionary order."""
-
-POLARS_ENUM: Final = b"_PL_ENUM_VALUES2"
 
 
 def is_open(field: Field) -> bool:

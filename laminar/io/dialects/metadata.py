@@ -13,8 +13,9 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.errors import InputError
-from laminar.io.dialects import categories, geo, int96, logical_types, pandas, spark
+from laminar.io.dialects import geo, int96, logical_types, pandas, spark
 from laminar.io.nested import Field, FieldPath, map_fields, tag, walk, with_tag
 
 FIELD_ID: Final = b"PARQUET:field_id"
@@ -51,7 +52,7 @@ _MEANINGS: Final = {
     logical_types.KEY: "Parquet logical types",
     b"ARROW:extension:name": "extension types",
     b"ARROW:extension:metadata": "extension type parameters",
-    categories.POLARS_ENUM: "Enum categories",
+    POLARS_ENUM: "Enum categories",
 }
 
 
@@ -151,7 +152,7 @@ def _merge_fields(schema: pa.Schema, files: Mapping[str, pa.Schema], notes: list
             values = {tag(file_field, key): name for name, file_field in fields.items()}
             if len(values) == 1:
                 (kept[key],) = values
-            elif key in _MEANINGS and (key != categories.POLARS_ENUM or _is_dictionary(field)):
+            elif key in _MEANINGS and (key != POLARS_ENUM or _is_dictionary(field)):
                 first, second, *_ = values.values()
                 raise InputError(
                     f"column {'.'.join(path)!r} has different {_MEANINGS[key]} in {first} and "

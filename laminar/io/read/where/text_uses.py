@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
-from itertools import chain, permutations
+from itertools import chain, product
 from typing import Final, TypeAlias
 
 from laminar.io.read.dirty_columns import TextUses
@@ -15,17 +15,32 @@ Term: TypeAlias = Node | str
 """An expression, or the name of an input column."""
 
 _EQUALITIES: Final = re.compile(r"COMPARE_(EQUAL|NOTEQUAL|(NOT_)?(IN|DISTINCT_FROM))")
-_TEXT_FUNCTIONS: Final = re.compile(
-    r"\|\||!?~~\*?|concat(_ws)?|[lr]?trim|upper|lower|len(gth)?|(starts|ends)_with|contains"
-    r"|regexp_\w+|string_agg|listagg|group_concat"
+_TEXT_TO_TEXT: Final = r"\|\||concat(_ws)?|[lr]?trim|upper|lower|string_agg|listagg|group_concat"
+_TAKES_TEXT: Final = re.compile(
+    rf"{_TEXT_TO_TEXT}|!?~~\*?|len(gth)?|(starts|ends)_with|contains|regexp_\w+"
 )
 """DuckDB's names for ``||``, the forms of ``LIKE``, and functions that take only text."""
+
+_RETURNS_TEXT: Final = re.compile(
+    rf"{_TEXT_TO_TEXT}|(substr(ing)?|left|right)(_grapheme)?|[lr]pad|[lu]case|replace|translate"
+    r"|overlay|repeat|reverse|split_part|array_to_string|regexp_(extract|replace)"
+    r"|format|printf|strftime|chr|strip_accents|nfc_normalize|url_(en|de)code|(day|month)name"
+    r"|md5|sha(1|256)|(to_)?(hex|base64)|parse_(dir|file)name|->>|json_extract_string"
+)
 
 _LIST_SEARCHES: Final = re.compile(r"contains|(list|array)_(contains|has|position|indexof)")
 """The parser turns ``x IN [1, 2]`` into ``contains``."""
 
-_PASS_FIRST: Final = re.compile(r"(any|first|last|nth)_value|first|last|arbitrary|lag|lead")
-"""The functions that return values of their first argument, without comparing them."""
+_PASS_FIRST: Final = re.compile(
+    r"(any|first|last|nth)_value|first|last|arbitrary|lag|lead|mode|arg_?(min|max)(_null)?"
+    r"|(min|max)_by"
+)
+"""The functions that return values of their first argument, without ordering them."""
+
+_PLAIN_PLACEHOLDERS: Final = re.compile(r"([^{%]|\{\d*\}|%-?\d*s|%%)*")
+"""A template of ``format`` or ``printf`` that formats no number."""
+
+_ISO_TIME: Final = re.compile(r"\s*(\d{4}\D\d\d?\D\d|\d\d?:\d)")
 
 _TEXT_TYPES: Final = frozenset(("text", "varchar", "string", "char", "bpchar", "nvarchar"))
 
@@ -39,6 +54,7 @@ def text_uses_in(where: str | None) -> TextUses:
         tree = Engine().parse(where)
     except SqlError:  # the condition is in the dialect of polars, which converts no type
         return TextUses()
+    spell_out_methods(tree)
     return TextSearch(_own_name).uses_below(tree)
 
 
@@ -60,7 +76,7 @@ class TextSearch:
         """The uses in all expressions of ``tree``."""
         uses = TextUses()
         for node in descendants(tree):
-            if _is_text_function(node):
+            if _takes_text(node):
                 uses |= TextUses(operands=self._names(_operands(node)))
             elif _cast_target(node) in _TEXT_TYPES:
                 uses |= TextUses(operands=self._names([node["child"]]))
@@ -75,9 +91,11 @@ class TextSearch:
         names = self._names(chain(*peers))
         if not names:
             return TextUses()
-        uses = TextUses(pairs=frozenset(permutations(names, 2)))
+        typed_like = self._names(chain(*peers), is_for_type=True)
+        pairs = (pair for pair in product(names, typed_like) if pair[0] != pair[1])
+        uses = TextUses(pairs=frozenset(pairs))
         for peer in peers:
-            values = self._values(peer)
+            values = self._values(peer, is_for_type=True)
             computed = [value for value in values if not isinstance(value, str)]
             # A string takes the type of another value, as in coalesce(n, '0').
             are_constants = len(computed) == len(values) and all(map(_is_string_or_null, computed))
@@ -103,11 +121,15 @@ class TextSearch:
             return [[[peer] for peer in peers] for peers in by_field]
         return [[[choice] for choice in _choices(node)]]
 
-    def _names(self, terms: Iterable[Term]) -> frozenset[str]:
-        return frozenset(value for value in self._values(terms) if isinstance(value, str))
+    def _names(self, terms: Iterable[Term], *, is_for_type: bool = False) -> frozenset[str]:
+        values = self._values(terms, is_for_type=is_for_type)
+        return frozenset(value for value in values if isinstance(value, str))
 
-    def _values(self, terms: Iterable[Term]) -> list[Term]:
-        """The input columns and computed values that ``terms`` may return unchanged."""
+    def _values(self, terms: Iterable[Term], *, is_for_type: bool) -> list[Term]:
+        """The input columns and computed values that ``terms`` may return unchanged.
+
+        ``min`` and ``max`` pass on only their type: as text, they would choose other values.
+        """
         values: list[Term] = []
         pending, seen = list(terms), set()
         while pending:
@@ -117,6 +139,8 @@ class TextSearch:
             elif id(term) not in seen:  # an invalid alias may refer to itself
                 seen.add(id(term))
                 sources = self._sources(term)
+                if is_for_type and _function(term) in ("min", "max"):
+                    sources = _operands(term)[:1]
                 pending += sources
                 if not sources:
                     values.append(term)
@@ -135,6 +159,10 @@ def _choices(node: Node) -> list[Node]:
         return [*(check["then_expr"] for check in node["case_checks"]), node["else_expr"]]
     if node["type"] == "OPERATOR_COALESCE" or function in ("nullif", "ifnull"):
         return _operands(node)
+    if node["type"] == "OPERATOR_TRY":
+        return _operands(node)
+    if node["type"] == "COLLATE":
+        return [node["child"]]
     if function == "if":
         return _operands(node)[1:]
     if _PASS_FIRST.fullmatch(function):
@@ -146,6 +174,16 @@ def _choices(node: Node) -> list[Node]:
 
 def _function(node: Node) -> str:
     return str(node.get("function_name", "")).lower()
+
+
+def spell_out_methods(tree: Node) -> None:
+    """Change each call such as ``code.trim()`` in ``tree`` into ``trim(code)``."""
+    for call in descendants(tree):
+        path = [part for part in (call.get("catalog"), call.get("schema")) if part]
+        if "arguments" in call and path and path[-1].lower() not in ("main", "pg_catalog"):
+            column = {"class": "COLUMN_REF", "type": "COLUMN_REF", "column_names": path}
+            call["arguments"].insert(0, {"name": "", "expression": column})
+            call.update(catalog="", schema="")
 
 
 def _operands(node: Node) -> list[Node]:
@@ -170,8 +208,11 @@ def _is_list_search(node: Node) -> bool:
     return len(_operands(node)) == 2 and _starts_with_list(node)
 
 
-def _is_text_function(node: Node) -> bool:
-    return _TEXT_FUNCTIONS.fullmatch(_function(node)) is not None and not _is_list_search(node)
+def _takes_text(node: Node) -> bool:
+    if _function(node) in ("format", "printf"):
+        templates = [first["literal"]["text"] for first in _operands(node)[:1] if _is_string(first)]
+        return any(map(_PLAIN_PLACEHOLDERS.fullmatch, templates))
+    return _TAKES_TEXT.fullmatch(_function(node)) is not None and not _is_list_search(node)
 
 
 def _cast_target(node: Node) -> str:
@@ -179,8 +220,8 @@ def _cast_target(node: Node) -> str:
 
 
 def _computes_text(node: Node) -> bool:
-    if _is_text_function(node):
-        return not re.fullmatch(r"len(gth)?", _function(node))
+    if node["type"] == "ARRAY_SLICE" or _RETURNS_TEXT.fullmatch(_function(node)):
+        return True
     return _cast_target(node) in _TEXT_TYPES
 
 
@@ -194,4 +235,4 @@ def _is_string_or_null(node: Node) -> bool:
 
 def _is_word(string: Node) -> bool:
     """Whether ``string`` cannot spell a date or a time."""
-    return not any(map(str.isdigit, string["literal"].get("text", "")))
+    return not _ISO_TIME.match(string["literal"].get("text", ""))
