@@ -40,6 +40,13 @@ def has_codes_of(dictionary: Any, other: Any) -> bool:
     return bool(left.tobytes() == right.tobytes())  # a NaN equals no other
 
 
+def with_distinct_codes(known: list[Any], new: Any) -> list[Any]:
+    """The ``known`` dictionaries and ``new``, without those that another one equals or extends."""
+    if any(has_codes_of(old, new) for old in known):
+        return known
+    return [*(old for old in known if not has_codes_of(new, old)), new]
+
+
 def index_schema(schema: pa.Schema) -> pa.Schema:
     """Return ``schema`` with each dictionary type replaced by the type of its indices."""
     index_type = attrgetter("index_type")

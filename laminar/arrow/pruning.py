@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.codec import size_of
-from laminar.arrow.dictionaries import dictionaries_in, has_codes_of
+from laminar.arrow.dictionaries import dictionaries_in, with_distinct_codes
 from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.arrow.nested_types import any_type, child_arrays
 from laminar.partition.gather import bitmap_of, buffer_of, gather, valid_rows
@@ -64,8 +64,8 @@ class DistinctDictionaries:
 
 
 def _add_distinct(known: list[Any], new: Any) -> None:
-    if not _exceed_limits(known) and not any(has_codes_of(old, new) for old in known):
-        known[:] = [*(old for old in known if not has_codes_of(new, old)), new]
+    if not _exceed_limits(known):
+        known[:] = with_distinct_codes(known, new)
 
 
 def _exceed_limits(dictionaries: list[Any]) -> bool:

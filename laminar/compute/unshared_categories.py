@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.dictionaries import has_codes_of
+from laminar.arrow.dictionaries import with_distinct_codes
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.spec import JobSpec
 from laminar.io.dialects.categories import declared
@@ -53,7 +53,9 @@ def sample_categories(spec: JobSpec, plan: Plan, schema: pa.Schema) -> Categorie
     differing, unshared = [], []
     for name in candidates:
         columns: list[Any] = [batch.column(name) for batch in batches]
-        distinct = _with_distinct_codes([column.dictionary for column in columns])
+        distinct: list[Any] = []
+        for column in columns:
+            distinct = with_distinct_codes(distinct, column.dictionary)
         if len(distinct) == 1:
             continue
         differing.append(name)
@@ -68,15 +70,6 @@ def sample_categories(spec: JobSpec, plan: Plan, schema: pa.Schema) -> Categorie
         if has_short_values and is_large:
             unshared.append(name)
     return Categories(tuple(differing), tuple(unshared))
-
-
-def _with_distinct_codes(dictionaries: list[Any]) -> list[Any]:
-    """Omit each dictionary that another one extends or equals, because their codes agree."""
-    distinct: list[Any] = []
-    for dictionary in sorted(dictionaries, key=len, reverse=True):
-        if not any(has_codes_of(longer, dictionary) for longer in distinct):
-            distinct.append(dictionary)
-    return distinct
 
 
 def _has_free_codes(field: Any) -> bool:
