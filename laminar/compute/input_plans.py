@@ -40,7 +40,7 @@ class InputPlans:
         """The key columns of each input that is not broadcast."""
         self._dirty: dict[str, frozenset[str]] = {}
         """By input, the columns that skipped files would make text."""
-        self._texts: Mapping[str, frozenset[str]] = {}
+        self._texts: Mapping[str, frozenset[str]] = dict.fromkeys(self.specs, frozenset())
         """By input, the columns that skipped files may make text."""
         self._plan(self.specs)
 
@@ -64,37 +64,51 @@ class InputPlans:
         """Let skipped files make text what ``query`` uses so, and read only its columns."""
         from laminar.compute import query_plan  # DuckDB is slow to import
 
-        if any(self._dirty.values()):
-            columns = TextColumns(self.schemas(), self._dirty, self.keys)
-            preferred = columns.for_query(query_plan.find_text_uses(query, self.schemas()))
-            with query_plan.checking(query, self._spec) as is_valid:
-                choices = columns.nearest(preferred, query.sql)
-                valid = (choice for choice in choices if is_valid(columns.schemas(choice)))
-                self._choose_texts(columns, valid, preferred)
+        self._fit_texts(query)
+        dirty_before = self._dirty.copy()
         self.needed = query_plan.needed_columns(query, self._spec, self.schemas())
         for name, needed in self.needed.items():
             self.specs[name] = with_select(self.specs[name], needed)
         self._plan(self.needed)
+        # A skipped file that contradicted the others in an unused column was ignored until now.
+        if any(self._dirty[name] - dirty_before[name] for name in self.needed):
+            self._fit_texts(query)
+
+    def _fit_texts(self, query: Query) -> None:
+        from laminar.compute import query_plan
+
+        if not any(self._dirty.values()):
+            return
+        columns = TextColumns(self.schemas(), self._dirty, self.keys)
+        preferred = columns.for_query(query_plan.find_text_uses(query, self.schemas()))
+        with query_plan.checking(query, self._spec) as is_valid:
+            choices = columns.nearest(preferred, query.sql)
+            valid = (choice for choice in choices if is_valid(columns.schemas(choice)))
+            self._choose_texts(columns, valid, preferred)
 
     def _choose_texts(
         self, columns: TextColumns, choices: Iterable[frozenset[str]], preferred: frozenset[str]
     ) -> None:
         """Plan with the first choice that the filters allow, or else fail with ``preferred``."""
         affected = [name for name, dirty in self._dirty.items() if dirty]
+        earlier = self._texts
+
+        def plan_with(choice: frozenset[str]) -> None:
+            added = columns.names(choice)
+            self._texts = {name: texts | added[name] for name, texts in earlier.items()}
+            self._plan(affected)
+
         for choice in choices:
-            self._texts = columns.names(choice)
             with suppress(ConfigError):  # a filter computes with one of the columns
-                self._plan(affected)
-                return
-        self._texts = columns.names(preferred)
-        self._plan(affected)
+                return plan_with(choice)
+        return plan_with(preferred)
 
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:
             spec, texts = self.specs[name], self._output_texts
             request = PlanRequest(spec, self._cautious)
             planner = InputPlanner(request, self._listings[name], ExistingOutput(texts=texts))
-            planner.text_uses = TextUses(self._texts.get(name, frozenset()))
+            planner.text_uses = TextUses(self._texts[name])
             key = (f"{name}, selected" if name in self.needed else name, texts, planner.text_uses)
             with naming_input(name):
                 self.plans[name], self._dirty[name] = self._cache.get(

@@ -195,6 +195,11 @@ def context():
             "true",
             3,
         ),
+        ("select count(distinct concat(*columns('code|year'))) + max(amount) from t", "true", 13),
+        ("select lag(code, 1, 'none') over () from t", "id = 3", "none"),
+        ("select id from t where code = string_split('v1.10', 'v')[2]", "true", 3),
+        ("select sum(amount)::int from t", "split_part(code, '.', 2) = '10'", 9),
+        ("select max(amount) from t", "substr(code, 1, 2) = '1.' and amount > 5", 10),
         ("select count(*) from t where code = padded", "true", 0),
         ("select code from t intersect select '1.10'", "true", "1.10"),
         ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),
@@ -257,6 +262,7 @@ def test_the_keys_of_a_query_change_together(context, folder, columns, condition
         ("if(id > 0, code, '') = '1.10'", [3], ["code"]),
         ("case when id > 0 then code end = '1.10'", [3], ["code"]),
         ("code = padded", [], ["code"]),
+        ("levenshtein(code, '1.10') = 0 and amount > 5", [3], ["code"]),
         ("code = replace('v1.10', 'v', '')", [3], ["code"]),
         ("format('{}', code) = '1.10'", [3], ["code"]),
         ("day = '25/01/2026'", [3], ["day"]),
@@ -268,3 +274,19 @@ def test_a_filter_gets_text_where_it_uses_text(folder, condition, ids, texts):
     _, rows, notes = read_as_job(folder, where=f"year = 2026 and {condition}")
     assert [row["id"] for row in rows] == ids
     assert text_columns(notes) == texts
+
+
+def test_a_filter_compares_a_column_with_a_text_folder_as_text(tmp_path):
+    for folder, lines in {"year=2025/v=beta": "1,x", "year=2026/v=1.10": "2,1.10\n3,1.1"}.items():
+        (tmp_path / folder).mkdir(parents=True)
+        (tmp_path / folder / "a.csv").write_text(f"id,code\n{lines}\n")
+    _, rows, _ = read_as_job(tmp_path, where="year = 2026 and code <> v")
+    assert [row["code"] for row in rows] == ["1.1"]
+
+
+@pytest.mark.slow
+def test_a_query_gets_text_if_a_skipped_file_lacks_an_unused_column(context, folder):
+    (folder / "year=2025/a.csv").write_text("id,code\n1,A1\n")
+    query = Query("select id from t where code = '1.10'")
+    result = context.map_partitions(query, {"t": folder}, by="id", where={"t": "year = 2026"})
+    assert rows_of(result.read_all()) == [(3,)]

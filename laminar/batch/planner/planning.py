@@ -40,7 +40,7 @@ from laminar.io.nested import is_text
 from laminar.io.read.dirty_columns import (
     TextUses,
     fallback_notes,
-    smaller_sets,
+    other_uses,
     without_dirty_columns,
 )
 from laminar.io.read.discovery import find_sources
@@ -204,8 +204,8 @@ class InputPlanner:
         """The columns of the last plan that would be text with the skipped files."""
         self.is_fallback = False
         """Whether files are read only because the job does not fit the types of the others."""
-        self._where_texts: frozenset[str] | None = None
-        """The only columns that ``--where`` may keep as text, if it is invalid with all."""
+        self._where_uses: TextUses | None = None
+        """Replaces the uses that the syntax of ``--where`` shows, if it is invalid with those."""
 
     def plan(
         self,
@@ -242,12 +242,13 @@ class InputPlanner:
         except ColumnTypeError:
             raise
         except (ConfigError, InputError):
-            if self._where_texts is None and (texts := text_uses_in(where).names):
-                for subset in smaller_sets(texts):  # as in "n = '1' or n > 5"
-                    self._where_texts = subset
+            if self._where_uses is None:
+                dirty = self.dirty_columns.intersection(map(str.lower, columns_in(where)))
+                for uses in other_uses(text_uses_in(where), dirty):
+                    self._where_uses = uses
                     with suppress(ConfigError, InputError):
                         return plan_files(chosen, pruned=pruned)
-                self._where_texts = None
+                self._where_uses = None
             for stand_in in () if chosen else self.selection.stand_ins():
                 self.selection.stand_in = stand_in
                 with suppress(ConfigError, InputError):
@@ -324,8 +325,9 @@ class InputPlanner:
         texts = self._earlier_texts()
         uses = self.text_uses
         if any(file.format == "csv" for file in self.selection.sources):
-            in_where = text_uses_in(request.spec.reading.where)
-            uses |= in_where if self._where_texts is None else in_where & self._where_texts
+            uses |= self._where_uses or text_uses_in(request.spec.reading.where)
+        if uses.pairs:
+            uses = uses.beside(self._text_folders())
 
         def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
             facts, notes, self.dirty_columns = without_dirty_columns(facts, read, texts, uses)
@@ -348,6 +350,11 @@ class InputPlanner:
                 return resolve(request, facts).with_notes(note)
             facts = own_facts
         return resolve(request, facts).with_notes(note)
+
+    def _text_folders(self) -> set[str]:
+        """The columns, in lower case, that partition folders give as text."""
+        fields = guessed_schema(self.selection.sources)
+        return {field.name.lower() for field in fields if is_text(field.type)}
 
     def _earlier_texts(self) -> list[str]:
         """The columns that are text in the output that the job adds to, or in the resumed run."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 import pyarrow as pa
@@ -66,6 +68,17 @@ def _star(star: Node, scope: Scope) -> Iterator[Column]:
                 (renamed[spelling] for spelling in names if spelling in renamed), column.name
             )
             yield replace(value, name=name, hidden=False)
+
+
+def matching_columns(star: Node, scope: Scope) -> list[Column]:
+    """The columns that ``COLUMNS(*)`` or ``COLUMNS('pattern')`` is known to stand for."""
+    columns = list(_star(star, scope))
+    if star["expr"] is None:
+        return columns
+    with suppress(KeyError, re.error):  # not a pattern that Python can match
+        pattern = re.compile(star["expr"]["literal"]["text"], re.IGNORECASE)
+        return [column for column in columns if pattern.search(column.name or "")]
+    return []
 
 
 def _qualified(name: Node) -> tuple[str, str]:

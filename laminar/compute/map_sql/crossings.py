@@ -17,6 +17,7 @@ import pyarrow as pa
 from laminar.compute.map_sql.column_lists import (
     generated_columns,
     grouping_term,
+    matching_columns,
     output_columns,
     paired_columns,
     using_pairs,
@@ -62,7 +63,7 @@ class Inspection:
         self.findings: list[str] = []
         """Each names a clause, and says why it crosses partitions."""
         self.referents: dict[int, Sequence[Column]] = {}
-        """What each column reference and subquery stands for, by the ``id`` of its node."""
+        """What each column reference, star and subquery stands for, by the ``id`` of its node."""
         self.matched: list[tuple[Column, Column]] = []
         """The columns that USING, PIVOT and set operations convert to a common type."""
         self._parser = parser
@@ -433,6 +434,8 @@ class Inspection:
         for node in expressions(tree):
             if node["class"] == "COLUMN_REF":
                 self.referents[id(node)] = [replace(scope, outputs=()).value(node)]
+            elif node["class"] == "STAR" and node["columns"]:
+                self.referents[id(node)] = matching_columns(node, scope)
             elif node["class"] == "WINDOW":
                 if not rows.groups_by_key(map(scope.value, node["partitions"])):
                     name = node["function_name"].removesuffix("_star")

@@ -49,6 +49,10 @@ class TextUses:
         pairs = frozenset((first, second) for first, second in self.pairs if first in names)
         return TextUses(self.operands & names, self.compared & names, pairs)
 
+    def beside(self, texts: Collection[str]) -> TextUses:
+        """These uses, given that the columns ``texts`` are text."""
+        return self | TextUses(frozenset(first for first, second in self.pairs if second in texts))
+
     def texts(self, kinds: Mapping[str, pa.DataType], dirty: Collection[str]) -> frozenset[str]:
         """The ``dirty`` columns that are meant to be text; ``kinds`` has the type of any column."""
         texts = {name for name, kind in kinds.items() if is_text(kind)}
@@ -70,6 +74,18 @@ def smaller_sets(columns: frozenset[_Column]) -> list[frozenset[_Column]]:
     ordered, sizes = sorted(columns), range(len(columns) - 1, 0, -1)
     subsets = (frozenset(some) for size in sizes for some in combinations(ordered, size))
     return [*islice(subsets, ATTEMPTS_MAX - 1), frozenset()]
+
+
+def other_uses(uses: TextUses, dirty: frozenset[str]) -> list[TextUses]:
+    """What to try if a filter is invalid with ``uses``, which leave its columns ``dirty``.
+
+    It may call a string function that we do not know, or need a number as in ``n = '1' or n > 5``.
+    """
+    additions = [frozenset([name]) for name in sorted(dirty)[:ATTEMPTS_MAX]]
+    if len(dirty) > 1:
+        additions.append(dirty)
+    fewer = [uses & names for names in smaller_sets(uses.names)] if uses.names else []
+    return [*(uses | TextUses(names) for names in additions), *fewer]
 
 
 class Cleaned(NamedTuple):

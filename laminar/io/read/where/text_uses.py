@@ -21,18 +21,25 @@ _TAKES_TEXT: Final = re.compile(
 )
 """DuckDB's names for ``||``, the forms of ``LIKE``, and functions that take only text."""
 
+_EDITS_TEXT: Final = (
+    r"(substr(ing)?|left|right)(_grapheme)?|[lr]pad|[lu]case|replace|translate|overlay|repeat"
+    r"|reverse|split_part|strip_accents|nfc_normalize|url_(en|de)code|md5|sha(1|256)"
+)
+_FIRST_IS_TEXT: Final = re.compile(
+    rf"{_EDITS_TEXT}|(str|string)_(split|to_array)|split|strpos|instr|(try_)?strptime"
+)
+"""The functions whose later arguments may be counts or positions."""
+
 _RETURNS_TEXT: Final = re.compile(
-    rf"{_TEXT_TO_TEXT}|(substr(ing)?|left|right)(_grapheme)?|[lr]pad|[lu]case|replace|translate"
-    r"|overlay|repeat|reverse|split_part|array_to_string|regexp_(extract|replace)"
-    r"|format|printf|strftime|chr|strip_accents|nfc_normalize|url_(en|de)code|(day|month)name"
-    r"|md5|sha(1|256)|(to_)?(hex|base64)|parse_(dir|file)name|->>|json_extract_string"
+    rf"{_TEXT_TO_TEXT}|{_EDITS_TEXT}|array_to_string|regexp_(extract|replace)|format|printf|chr"
+    r"|strftime|(day|month)name|(to_)?(hex|base64)|parse_(dir|file)name|->>|json_extract_string"
 )
 
 _LIST_SEARCHES: Final = re.compile(r"contains|(list|array)_(contains|has|position|indexof)")
 """The parser turns ``x IN [1, 2]`` into ``contains``."""
 
 _PASS_FIRST: Final = re.compile(
-    r"(any|first|last|nth)_value|first|last|arbitrary|lag|lead|mode|arg_?(min|max)(_null)?"
+    r"(any|first|last|nth)_value|first|last|arbitrary|mode|arg_?(min|max)(_null)?"
     r"|(min|max)_by"
 )
 """The functions that return values of their first argument, without ordering them."""
@@ -65,8 +72,8 @@ def _own_name(node: Node) -> list[list[Term]]:
 class TextSearch:
     """Follows values from the input columns to the places where they meet text.
 
-    ``resolve`` takes a column reference or a subquery. It returns, for each of the columns that
-    this stands for, the terms that provide its values.
+    ``resolve`` takes a column reference, a star or a subquery. It returns, for each of the
+    columns that this stands for, the terms that provide its values.
     """
 
     def __init__(self, resolve: Callable[[Node], Sequence[Sequence[Term]]]) -> None:
@@ -76,10 +83,8 @@ class TextSearch:
         """The uses in all expressions of ``tree``."""
         uses = TextUses()
         for node in descendants(tree):
-            if _takes_text(node):
-                uses |= TextUses(operands=self._names(_operands(node)))
-            elif _cast_target(node) in _TEXT_TYPES:
-                uses |= TextUses(operands=self._names([node["child"]]))
+            if operands := _text_operands(node):
+                uses |= TextUses(operands=self._names(operands))
             elif _cast_target(node) == "date":  # DuckDB casts '20260105', but not that number
                 uses |= TextUses(compared=self._names([node["child"]]))
             for peers in self._peer_groups(node):
@@ -147,7 +152,7 @@ class TextSearch:
         return values
 
     def _sources(self, node: Node) -> Sequence[Term]:
-        if node["class"] == "COLUMN_REF" or node.get("subquery_type") == "SCALAR":
+        if node["class"] in ("COLUMN_REF", "STAR") or node.get("subquery_type") == "SCALAR":
             return list(chain(*self._resolve(node)))
         return _choices(node)
 
@@ -159,12 +164,14 @@ def _choices(node: Node) -> list[Node]:
         return [*(check["then_expr"] for check in node["case_checks"]), node["else_expr"]]
     if node["type"] == "OPERATOR_COALESCE" or function in ("nullif", "ifnull"):
         return _operands(node)
-    if node["type"] == "OPERATOR_TRY":
+    if node["type"] in ("OPERATOR_TRY", "OPERATOR_UNPACK"):
         return _operands(node)
     if node["type"] == "COLLATE":
         return [node["child"]]
     if function == "if":
         return _operands(node)[1:]
+    if function in ("lag", "lead"):  # the third operand is the default
+        return _operands(node)[::2]
     if _PASS_FIRST.fullmatch(function):
         return _operands(node)[:1]
     if function == "unnest" and _starts_with_list(node):
@@ -208,11 +215,17 @@ def _is_list_search(node: Node) -> bool:
     return len(_operands(node)) == 2 and _starts_with_list(node)
 
 
-def _takes_text(node: Node) -> bool:
-    if _function(node) in ("format", "printf"):
+def _text_operands(node: Node) -> list[Node]:
+    """The operands that ``node`` takes as text."""
+    function = _function(node)
+    if function in ("format", "printf"):
         templates = [first["literal"]["text"] for first in _operands(node)[:1] if _is_string(first)]
-        return any(map(_PLAIN_PLACEHOLDERS.fullmatch, templates))
-    return _TAKES_TEXT.fullmatch(_function(node)) is not None and not _is_list_search(node)
+        return _operands(node) if any(map(_PLAIN_PLACEHOLDERS.fullmatch, templates)) else []
+    if _TAKES_TEXT.fullmatch(function) and not _is_list_search(node):
+        return _operands(node)
+    if _FIRST_IS_TEXT.fullmatch(function) or node["type"] == "ARRAY_SLICE":
+        return _operands(node)[:1]
+    return [node["child"]] if _cast_target(node) in _TEXT_TYPES else []
 
 
 def _cast_target(node: Node) -> str:
@@ -220,6 +233,8 @@ def _cast_target(node: Node) -> str:
 
 
 def _computes_text(node: Node) -> bool:
+    if _function(node) == "unnest" or node["type"] == "ARRAY_EXTRACT":
+        return any("split" in _function(parts) for parts in _operands(node)[:1])
     if node["type"] == "ARRAY_SLICE" or _RETURNS_TEXT.fullmatch(_function(node)):
         return True
     return _cast_target(node) in _TEXT_TYPES
