@@ -323,14 +323,11 @@ class InputPlanner:
         stand_in = self.selection.stand_in
         read = {file.name for file in chosen or ([stand_in] if stand_in else [])}
         texts = self._earlier_texts()
-        uses = self.text_uses
-        if any(file.format == "csv" for file in self.selection.sources):
-            uses |= self._where_uses or text_uses_in(request.spec.reading.where)
-        if uses.pairs:
-            uses = uses.beside(self._text_folders())
 
         def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
-            facts, notes, self.dirty_columns = without_dirty_columns(facts, read, texts, uses)
+            facts, notes, self.dirty_columns = without_dirty_columns(
+                facts, read, texts, self._all_text_uses
+            )
             return resolve_schema(request, facts, self._existing_output, skipped).with_notes(*notes)
 
         try:
@@ -351,10 +348,10 @@ class InputPlanner:
             facts = own_facts
         return resolve(request, facts).with_notes(note)
 
-    def _text_folders(self) -> set[str]:
-        """The columns, in lower case, that partition folders give as text."""
-        fields = guessed_schema(self.selection.sources)
-        return {field.name.lower() for field in fields if is_text(field.type)}
+    def _all_text_uses(self) -> TextUses:
+        uses = self.text_uses | (self._where_uses or text_uses_in(self._request.spec.reading.where))
+        folders = guessed_schema(self.selection.sources)
+        return uses.beside({field.name.lower() for field in folders if is_text(field.type)})
 
     def _earlier_texts(self) -> list[str]:
         """The columns that are text in the output that the job adds to, or in the resumed run."""

@@ -34,7 +34,7 @@ def output_columns(select: Node, scope: Scope) -> list[Column]:
         if item["class"] == "STAR" and not item["columns"]:
             columns += _star(item, scope)
         elif _expands(item, scope):
-            columns.append(unknown_columns(scope.columns))
+            columns.append(replace(unknown_columns(scope.columns), terms=(item,)))
         else:
             name = item["alias"] or item.get("column_names", [""])[-1]
             columns.append(replace(scope.value(item), name=name.lower(), hidden=False))
@@ -71,10 +71,15 @@ def _star(star: Node, scope: Scope) -> Iterator[Column]:
 
 
 def matching_columns(star: Node, scope: Scope) -> list[Column]:
-    """The columns that ``COLUMNS(*)`` or ``COLUMNS('pattern')`` is known to stand for."""
+    """The columns that ``COLUMNS`` with ``*``, a list or a pattern is known to stand for."""
     columns = list(_star(star, scope))
     if star["expr"] is None:
         return columns
+    if star["expr"].get("function_name") == "list_value":
+        names = {
+            name.get("literal", {}).get("text", "").lower() for name in arguments(star["expr"])
+        }
+        return [column for column in columns if column.name in names]
     with suppress(KeyError, re.error):  # not a pattern that Python can match
         pattern = re.compile(star["expr"]["literal"]["text"], re.IGNORECASE)
         return [column for column in columns if pattern.search(column.name or "")]
@@ -116,7 +121,9 @@ def with_names(rows: Relation, names: Sequence[str]) -> Relation:
     ]
     if len(names) <= len(known):
         return replace(rows, columns=(*columns, *rows.columns[len(names) :]))
-    columns += [Column(name.lower()) for name in names[len(known) :]]
+    first, *others = map(str.lower, names[len(known) :])
+    terms = rows.columns[len(known)].terms if len(rows.columns) > len(known) else ()
+    columns += [Column(first, terms=terms), *map(Column, others)]
     return replace(rows, columns=(*columns, Column(None)))
 
 

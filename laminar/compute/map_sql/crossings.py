@@ -189,7 +189,10 @@ class Inspection:
             self._report(f"{node['type']} cannot be checked")
             return Relation()
         first = self._query(node["left"], outer, ctes)
-        step = self._query(node["right"], outer, {**ctes, node["cte_name"].lower(): Relation})
+        earlier = Relation((unknown_columns(with_names(first, node["aliases"]).columns),))
+        own_name = {node["cte_name"].lower(): lambda: earlier}
+        step = self._query(node["right"], outer, {**ctes, **own_name})
+        self.matched += paired_columns(first, step, by_name=False)
         if first.sources or step.sources:
             self._report("WITH RECURSIVE sees only the rows of one partition")
         columns = tuple(Column(column.name, terms=column.terms) for column in first.columns)

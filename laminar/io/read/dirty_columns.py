@@ -7,7 +7,7 @@ A column that the job itself uses as text stays text, because as numbers ``1.10`
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations, islice
 from typing import Final, NamedTuple, TypeVar
@@ -98,12 +98,16 @@ class Cleaned(NamedTuple):
 
 
 def without_dirty_columns(
-    facts: Sequence[FileFacts], read: Collection[str], texts: Collection[str], uses: TextUses
+    facts: Sequence[FileFacts],
+    read: Collection[str],
+    texts: Collection[str],
+    find_uses: Callable[[], TextUses],
 ) -> Cleaned:
     """Ignore the values of skipped files in each column that they would turn into text.
 
     ``read`` names the other files. ``texts`` are the columns that are text in the earlier work that
-    the job continues; they stay text, as do the columns in ``uses``.
+    the job continues; they stay text, as do the columns that the job uses as text. Finding those
+    takes DuckDB, so ``find_uses`` is called only if a column is dirty.
     """
     if all(fact.source.format != "csv" for fact in facts):
         return Cleaned(facts)
@@ -117,7 +121,7 @@ def without_dirty_columns(
     names = _names_by_key(facts)
     kinds = {key.lower(): own[key] if key in dirty else together[key] for key in own}
     kinds.update((key.lower(), own[key]) for key in dirty)  # where names differ only in case
-    used = uses.texts(kinds, set(map(str.lower, dirty)))
+    used = find_uses().texts(kinds, set(map(str.lower, dirty)))
     notes = []
     for key in sorted(dirty):
         if key.lower() in used:

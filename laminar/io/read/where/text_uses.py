@@ -10,31 +10,12 @@ from typing import Final, TypeAlias
 
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.sql import Engine, Node, SqlError, descendants
+from laminar.io.read.where.string_functions import formatted_as_text, returns_text, takes_text
 
 Term: TypeAlias = Node | str
 """An expression, or the name of an input column."""
 
 _EQUALITIES: Final = re.compile(r"COMPARE_(EQUAL|NOTEQUAL|(NOT_)?(IN|DISTINCT_FROM))")
-_TEXT_TO_TEXT: Final = r"\|\||concat(_ws)?|[lr]?trim|upper|lower|string_agg|listagg|group_concat"
-_TAKES_TEXT: Final = re.compile(
-    rf"{_TEXT_TO_TEXT}|!?~~\*?|len(gth)?|(starts|ends)_with|contains|regexp_\w+"
-)
-"""DuckDB's names for ``||``, the forms of ``LIKE``, and functions that take only text."""
-
-_EDITS_TEXT: Final = (
-    r"(substr(ing)?|left|right)(_grapheme)?|[lr]pad|[lu]case|replace|translate|overlay|repeat"
-    r"|reverse|split_part|strip_accents|nfc_normalize|url_(en|de)code|md5|sha(1|256)"
-)
-_FIRST_IS_TEXT: Final = re.compile(
-    rf"{_EDITS_TEXT}|(str|string)_(split|to_array)|split|strpos|instr|(try_)?strptime"
-)
-"""The functions whose later arguments may be counts or positions."""
-
-_RETURNS_TEXT: Final = re.compile(
-    rf"{_TEXT_TO_TEXT}|{_EDITS_TEXT}|array_to_string|regexp_(extract|replace)|format|printf|chr"
-    r"|strftime|(day|month)name|(to_)?(hex|base64)|parse_(dir|file)name|->>|json_extract_string"
-)
-
 _LIST_SEARCHES: Final = re.compile(r"contains|(list|array)_(contains|has|position|indexof)")
 """The parser turns ``x IN [1, 2]`` into ``contains``."""
 
@@ -43,9 +24,6 @@ _PASS_FIRST: Final = re.compile(
     r"|(min|max)_by"
 )
 """The functions that return values of their first argument, without ordering them."""
-
-_PLAIN_PLACEHOLDERS: Final = re.compile(r"([^{%]|\{\d*\}|%-?\d*s|%%)*")
-"""A template of ``format`` or ``printf`` that formats no number."""
 
 _ISO_TIME: Final = re.compile(r"\s*(\d{4}\D\d\d?\D\d|\d\d?:\d)")
 
@@ -217,15 +195,17 @@ def _is_list_search(node: Node) -> bool:
 
 def _text_operands(node: Node) -> list[Node]:
     """The operands that ``node`` takes as text."""
-    function = _function(node)
-    if function in ("format", "printf"):
-        templates = [first["literal"]["text"] for first in _operands(node)[:1] if _is_string(first)]
-        return _operands(node) if any(map(_PLAIN_PLACEHOLDERS.fullmatch, templates)) else []
-    if _TAKES_TEXT.fullmatch(function) and not _is_list_search(node):
-        return _operands(node)
-    if _FIRST_IS_TEXT.fullmatch(function) or node["type"] == "ARRAY_SLICE":
+    if node["type"] == "ARRAY_SLICE":
         return _operands(node)[:1]
-    return [node["child"]] if _cast_target(node) in _TEXT_TYPES else []
+    if _cast_target(node) in _TEXT_TYPES:
+        return [node["child"]]
+    if node["type"] != "FUNCTION" or _is_list_search(node):
+        return []
+    function, operands = _function(node), _operands(node)
+    if function in ("format", "printf") and any(map(_is_string, operands[:1])):
+        positions = formatted_as_text(function, operands[0]["literal"].get("text", ""))
+        return [operand for position, operand in enumerate(operands) if position in positions]
+    return [operand for position, operand in enumerate(operands) if takes_text(function, position)]
 
 
 def _cast_target(node: Node) -> str:
@@ -235,7 +215,9 @@ def _cast_target(node: Node) -> str:
 def _computes_text(node: Node) -> bool:
     if _function(node) == "unnest" or node["type"] == "ARRAY_EXTRACT":
         return any("split" in _function(parts) for parts in _operands(node)[:1])
-    if node["type"] == "ARRAY_SLICE" or _RETURNS_TEXT.fullmatch(_function(node)):
+    if node["type"] == "ARRAY_SLICE" or (
+        node["class"] == "FUNCTION" and returns_text(_function(node))
+    ):
         return True
     return _cast_target(node) in _TEXT_TYPES
 
