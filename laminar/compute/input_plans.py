@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -57,8 +57,7 @@ class InputPlans:
         """Let skipped files make a column text if its counterpart in another input is text."""
         if any(self._dirty.values()):
             columns = TextColumns(self.schemas(), self._dirty, self.keys)
-            preferred = columns.for_function()
-            self._choose_texts(columns, columns.nearest(preferred, sql=""), preferred)
+            self._choose_texts(columns, columns.for_function(), "", lambda _: True)
 
     def fit_query(self, query: Query) -> None:
         """Let skipped files make text what ``query`` uses so, and read only its columns."""
@@ -82,14 +81,16 @@ class InputPlans:
         columns = TextColumns(self.schemas(), self._dirty, self.keys)
         preferred = columns.for_query(query_plan.find_text_uses(query, self.schemas()))
         with query_plan.checking(query, self._spec) as is_valid:
-            choices = columns.nearest(preferred, query.sql)
-            valid = (choice for choice in choices if is_valid(columns.schemas(choice)))
-            self._choose_texts(columns, valid, preferred)
+            self._choose_texts(columns, preferred, query.sql, is_valid)
 
     def _choose_texts(
-        self, columns: TextColumns, choices: Iterable[frozenset[str]], preferred: frozenset[str]
+        self,
+        columns: TextColumns,
+        preferred: frozenset[str],
+        sql: str,
+        is_valid: Callable[[Mapping[str, pa.Schema]], bool],
     ) -> None:
-        """Plan with the first choice that the filters allow, or else fail with ``preferred``."""
+        """Plan with the ``preferred`` text columns, as far as the query and the filters allow."""
         affected = [name for name, dirty in self._dirty.items() if dirty]
         earlier = self._texts
 
@@ -98,10 +99,15 @@ class InputPlans:
             self._texts = {name: texts | added[name] for name, texts in earlier.items()}
             self._plan(affected)
 
-        for choice in choices:
+        def can_plan(choice: frozenset[str]) -> bool:
+            if not is_valid(columns.schemas(choice)):
+                return False
             with suppress(ConfigError):  # a filter computes with one of the columns
-                return plan_with(choice)
-        return plan_with(preferred)
+                plan_with(choice)
+                return True
+            return False
+
+        plan_with(columns.choose(preferred, sql, can_plan))
 
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:

@@ -5,18 +5,14 @@ For *dirty* columns, see :mod:`laminar.io.read.dirty_columns`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from itertools import chain, combinations, islice, permutations
-from typing import Final
+from collections.abc import Callable, Collection, Mapping, Sequence
+from itertools import chain, permutations
 
 import pyarrow as pa
 
 from laminar.compute.key_types import decoded
 from laminar.io.nested import is_text
-from laminar.io.read.dirty_columns import TextUses
-
-CHOICES_MAX: Final = 256
-"""The most choices to try for an invalid job. Each costs one binding of its query."""
+from laminar.io.read.dirty_columns import TextUses, nearest_valid
 
 
 def column_id(input_name: str, position: int) -> str:
@@ -59,23 +55,23 @@ class TextColumns:
         namesakes = chain.from_iterable(permutations(columns, 2) for columns in by_name.values())
         return self.for_query(TextUses(pairs=frozenset(namesakes)))
 
-    def nearest(self, preferred: frozenset[str], sql: str) -> Iterator[frozenset[str]]:
-        """The choices in which the keys agree, those that differ least from ``preferred`` first."""
-        pairs = self._key_pairs()
-        keys, lowered = set(chain(*pairs)), sql.lower()
-        others = [
-            column
-            for column, (_, name) in self._dirty.items()
-            if column not in preferred and (column in keys or name in lowered)
-        ]
-        open_columns = [*others, *sorted(preferred)]
-        sizes = range(len(open_columns) + 1)
-        changes = chain.from_iterable(combinations(open_columns, size) for size in sizes)
-        choices = [preferred.symmetric_difference(some) for some in islice(changes, CHOICES_MAX)]
-        for choice in dict.fromkeys([*choices, frozenset(self._dirty), frozenset()]):
-            texts = choice.union(key for key in keys if is_text(self._kinds[key]))
-            if all((one in texts) == (other in texts) for one, other in pairs):
-                yield choice
+    def choose(
+        self, preferred: frozenset[str], sql: str, is_valid: Callable[[frozenset[str]], bool]
+    ) -> frozenset[str]:
+        """The valid choice nearest to ``preferred``; that one itself if none is valid."""
+
+        def with_keys(choice: frozenset[str]) -> frozenset[str]:
+            return self.for_query(TextUses(choice))
+
+        def is_usable(choice: frozenset[str]) -> bool:
+            return self._keys_agree(with_keys(choice)) and is_valid(with_keys(choice))
+
+        if is_usable(preferred):
+            return preferred
+        lowered = sql.lower()
+        named = frozenset(column for column, (_, name) in self._dirty.items() if name in lowered)
+        nearest = nearest_valid(preferred, named - preferred, is_usable)
+        return preferred if nearest is None else with_keys(nearest)
 
     def names(self, choice: frozenset[str]) -> dict[str, frozenset[str]]:
         """By input, the names of the columns in ``choice``."""
@@ -94,6 +90,10 @@ class TextColumns:
             )
             for name, schema in self._schemas.items()
         }
+
+    def _keys_agree(self, choice: frozenset[str]) -> bool:
+        texts = choice.union(column for column, kind in self._kinds.items() if is_text(kind))
+        return all((one in texts) == (other in texts) for one, other in self._key_pairs())
 
     def _key_pairs(self) -> frozenset[tuple[str, str]]:
         """The keys of different inputs that must have a common type."""

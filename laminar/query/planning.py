@@ -28,7 +28,7 @@ from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, QueryError
-from laminar.io.read.dirty_columns import smaller_sets
+from laminar.io.read.dirty_columns import nearest_valid
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
@@ -136,7 +136,7 @@ def _plan_with_text_uses(
     """Plan so that a dirty CSV column stays text if the query uses it as text.
 
     A query may also compute with such a column, as in ``sum(n) … WHERE n = '1'``. If it is invalid,
-    it is therefore planned again with fewer of these columns, and last with none.
+    it is therefore planned again with fewer of these columns.
     """
 
     def plan(
@@ -158,11 +158,14 @@ def _plan_with_text_uses(
             if not texts:
                 raise
             break
-    *subsets, none = smaller_sets(texts)
-    for subset in subsets:
+
+    def is_valid(subset: frozenset[InputColumn]) -> bool:
         with suppress(QueryError):  # the last attempt reports the error
-            return plan(subset, is_final=True)
-    return plan(none, is_final=True)
+            plan(subset, is_final=True)
+            return True
+        return False
+
+    return plan(nearest_valid(texts, frozenset(), is_valid) or frozenset(), is_final=True)
 
 
 def _plan_with_fallback(

@@ -302,3 +302,27 @@ def test_a_query_gets_text_if_a_skipped_file_lacks_an_unused_column(context, fol
     query = Query("select id from t where code = '1.10'")
     result = context.map_partitions(query, {"t": folder}, by="id", where={"t": "year = 2026"})
     assert rows_of(result.read_all()) == [(3,)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_map", [False, True])
+def test_a_column_stays_text_in_a_query_with_too_many_choices_to_try(context, tmp_path, is_map):
+    names = [f"v{number}" for number in range(12)]
+    lines = {2025: "1,x" + ",x" * 12, 2026: "1,1.10" + ",9" * 12 + "\n1,1.1" + ",10" * 12}
+    inputs = write_years(tmp_path, ",".join(["k", "code", *names]), lines)
+    columns = f"v0 + v1 + v2 as total, concat_ws('', {', '.join(names)}) as joined"
+    text = f"select {columns} from t where year = 2026 and code = '1.10'"
+    if is_map:
+        result = context.map_partitions(Query(text), inputs, by="k", where="year = 2026")
+    else:
+        result = context.sql(text, inputs=inputs)
+    assert rows_of(result.read_all()) == [(27, "9" * 12)]
+
+
+@pytest.mark.slow
+def test_an_input_whose_files_are_all_skipped_has_the_types_of_its_clean_files(context, folder):
+    query = Query("select max(amount) from (from t union all from u)")
+    where = {"t": "year = 2026", "u": "year = 2027"}
+    inputs = {"t": folder, "u": folder}
+    result = context.map_partitions(query, inputs, by="id", where=where, partitions=1)
+    assert rows_of(result.read_all()) == [(10,)]

@@ -51,6 +51,15 @@ def write(root, month, kind, row):
         pq.write_table(pa.Table.from_pylist([row]), folder / "a.parquet")
 
 
+def in_months_without_text(read, reader, root, column):
+    months = [
+        month
+        for month in (1, 2, 3)
+        if not is_text(read(reader, root / f"month={month}")[column].type)
+    ]
+    return read(reader, root, " or ".join(f"month = {month}" for month in months or (1, 2, 3)))
+
+
 @pytest.mark.slow
 @seeds(2, 40)
 @pytest.mark.parametrize("kind", VALUES)
@@ -66,11 +75,15 @@ def test_a_condition_on_folders_gives_a_part_of_the_whole(read, tmp_path, kind, 
         for month in (random.randint(2, 3), *[4] * (reader != "map")):
             part = read(reader, tmp_path, f"month = {month}")
             expected = whole.filter(pc.field("month") == month)
-            alone = read(reader, tmp_path / f"month={month}") if month < 4 else whole
             for number, field in enumerate(whole.schema):
-                own = alone.schema.field(field.name) if field.name != "month" else field
-                if is_text(field.type) and not is_text(own.type):
-                    expected = expected.set_column(number, own, alone[field.name])
+                if not is_text(field.type):
+                    continue
+                if month < 4:
+                    own = read(reader, tmp_path / f"month={month}")
+                else:
+                    own = in_months_without_text(read, reader, tmp_path, field.name)[:0]
+                if not is_text(own[field.name].type):
+                    expected = expected.set_column(number, own.field(field.name), own[field.name])
             assert part.schema == expected.schema, reader
             assert part.to_pylist() == expected.to_pylist(), reader
 

@@ -11,7 +11,7 @@ each of its inputs.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -40,7 +40,7 @@ from laminar.io.nested import is_text
 from laminar.io.read.dirty_columns import (
     TextUses,
     fallback_notes,
-    other_uses,
+    nearest_valid,
     without_dirty_columns,
 )
 from laminar.io.read.discovery import find_sources
@@ -242,13 +242,8 @@ class InputPlanner:
         except ColumnTypeError:
             raise
         except (ConfigError, InputError):
-            if self._where_uses is None:
-                dirty = self.dirty_columns.intersection(map(str.lower, columns_in(where)))
-                for uses in other_uses(text_uses_in(where), dirty):
-                    self._where_uses = uses
-                    with suppress(ConfigError, InputError):
-                        return plan_files(chosen, pruned=pruned)
-                self._where_uses = None
+            if self._fit_where_uses(where, partial(plan_files, chosen, pruned=pruned)):
+                return plan_files(chosen, pruned=pruned)
             for stand_in in () if chosen else self.selection.stand_ins():
                 self.selection.stand_in = stand_in
                 with suppress(ConfigError, InputError):
@@ -258,6 +253,24 @@ class InputPlanner:
                 with suppress(ConfigError, InputError):
                     return plan_files(candidates, pruned=())
             raise
+
+    def _fit_where_uses(self, where: str, plan: Callable[[], object]) -> bool:
+        """Look for text columns with which the filter is valid. Returns whether there are any."""
+        if self._where_uses is not None:
+            return False
+        uses = text_uses_in(where)
+        others = self.dirty_columns.intersection(map(str.lower, columns_in(where))) - uses.names
+
+        def is_valid(texts: frozenset[str]) -> bool:
+            self._where_uses = (uses & texts) | TextUses(texts & others)
+            with suppress(ConfigError, InputError):
+                plan()
+                return True
+            self._where_uses = None
+            return False
+
+        texts = nearest_valid(uses.names, others, is_valid)
+        return texts is not None and is_valid(texts)
 
     def _plan_files(
         self,

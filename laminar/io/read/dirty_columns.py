@@ -19,7 +19,7 @@ from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.text.csv_types import DATE_ORDERS, Types, counterparts, settle
 
 ATTEMPTS_MAX: Final = 32
-"""The most attempts to plan an invalid job with fewer text columns."""
+"""The most sets of text columns that are tried in the order of their size."""
 
 _Column = TypeVar("_Column", bound=str | tuple[str, str])
 
@@ -69,23 +69,42 @@ def _is_time(kind: pa.DataType) -> bool:
     return pa.types.is_temporal(kind) or kind in DATE_ORDERS.values()
 
 
-def smaller_sets(columns: frozenset[_Column]) -> list[frozenset[_Column]]:
-    """The columns to try as text if the job is invalid with all: the most first, and last none."""
-    ordered, sizes = sorted(columns), range(len(columns) - 1, 0, -1)
-    subsets = (frozenset(some) for size in sizes for some in combinations(ordered, size))
-    return [*islice(subsets, ATTEMPTS_MAX - 1), frozenset()]
+def nearest_valid(
+    used: frozenset[_Column],
+    others: frozenset[_Column],
+    is_valid: Callable[[frozenset[_Column]], bool],
+) -> frozenset[_Column] | None:
+    """The text columns for a job that is invalid with those that are ``used`` as text, if any.
 
-
-def other_uses(uses: TextUses, dirty: frozenset[str]) -> list[TextUses]:
-    """What to try if a filter is invalid with ``uses``, which leave its columns ``dirty``.
-
-    It may call a string function that we do not know, or need a number as in ``n = '1' or n > 5``.
+    The job may need some of the ``others`` as text too. Or it may need some of the ``used`` ones as
+    numbers, as in ``n = '1' or n > 5``.
     """
-    additions = [frozenset([name]) for name in sorted(dirty)[:ATTEMPTS_MAX]]
-    if len(dirty) > 1:
-        additions.append(dirty)
-    fewer = [uses & names for names in smaller_sets(uses.names)] if uses.names else []
-    return [*(uses | TextUses(names) for names in additions), *fewer]
+    numbers = _largest_valid_part(others, lambda numbers: is_valid(used | (others - numbers)))
+    if numbers is not None:
+        return used | (others - numbers)
+    return _largest_valid_part(used, is_valid)
+
+
+def _largest_valid_part(
+    columns: frozenset[_Column], is_valid: Callable[[frozenset[_Column]], bool]
+) -> frozenset[_Column] | None:
+    """A valid proper subset of ``columns`` to which no other of them can be added."""
+    ordered, sizes = sorted(columns), range(len(columns) - 1, -1, -1)
+    subsets = (frozenset(some) for size in sizes for some in combinations(ordered, size))
+    for subset in islice(subsets, ATTEMPTS_MAX):
+        if is_valid(subset):
+            return subset
+    if next(subsets, None) is None:
+        return None
+    # There are too many subsets to try each, so a small valid one is extended.
+    small = [frozenset[_Column](), *(frozenset([column]) for column in ordered)]
+    found = next(filter(is_valid, small), None)
+    if found is None:
+        return None
+    for column in ordered:
+        if column not in found and is_valid(found | {column}):
+            found |= {column}
+    return found
 
 
 class Cleaned(NamedTuple):
@@ -105,13 +124,17 @@ def without_dirty_columns(
 ) -> Cleaned:
     """Ignore the values of skipped files in each column that they would turn into text.
 
-    ``read`` names the other files. ``texts`` are the columns that are text in the earlier work that
+    ``read`` names the other files. If there are none, the files without text in a column decide.
+
+    ``texts`` are the columns that are text in the earlier work that
     the job continues; they stay text, as do the columns that the job uses as text. Finding those
     takes DuckDB, so ``find_uses`` is called only if a column is dirty.
     """
     if all(fact.source.format != "csv" for fact in facts):
         return Cleaned(facts)
     own = _csv_kinds(fact for fact in facts if fact.source.name in read)
+    if not read:
+        own = _csv_kinds(_emptied(fact, _text_keys(fact)) for fact in facts)
     together = _csv_kinds(facts)
     kept = {*texts, *map(str.lower, texts)}
     dirty = {key for key, kind in own.items() if not is_text(kind) and is_text(together[key])}
@@ -133,7 +156,10 @@ def without_dirty_columns(
                 f"column {names[key]!r} has the type of the files that are read; with the skipped "
                 "files it would be text: --csv-types fixes its type"
             )
-    cleaned = [fact if fact.source.name in read else _emptied(fact, dirty) for fact in facts]
+    if read:
+        cleaned = [fact if fact.source.name in read else _emptied(fact, dirty) for fact in facts]
+    else:
+        cleaned = [_emptied(fact, dirty & _text_keys(fact)) for fact in facts]
     return Cleaned(cleaned, tuple(notes), frozenset(map(str.lower, dirty)))
 
 
@@ -184,6 +210,10 @@ def _csv_kinds(facts: Iterable[FileFacts]) -> dict[str, pa.DataType]:
         types = fact.fitting or map(counterparts, fact.schema.types)
         columns += zip(_keys(fact), types, strict=True)
     return settle(columns)
+
+
+def _text_keys(fact: FileFacts) -> set[str]:
+    return {key for key, kind in _csv_kinds([fact]).items() if is_text(kind)}
 
 
 def _emptied(fact: FileFacts, keys: Collection[str]) -> FileFacts:

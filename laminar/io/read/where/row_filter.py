@@ -66,7 +66,9 @@ class RowFilter:
         except SqlError as error:
             if not self._polars_supports():
                 raise ConfigError(f"{_option(where)}: {error}") from error
-            self.notes = (f"--where is evaluated by polars, without skipping row groups: {error}",)
+            self.notes = (
+                f"--where is evaluated by polars, without skipping files or row groups: {error}",
+            )
         self._legacy = legacy and self._polars_supports()
 
     def __call__(self, batch: pa.RecordBatch, name: str = "the input") -> pa.RecordBatch:
