@@ -51,7 +51,7 @@ class TextColumns:
         by_name: dict[str, list[str]] = {}
         for name, schema in self._schemas.items():
             for position, field in enumerate(schema):
-                by_name.setdefault(field.name, []).append(column_id(name, position))
+                by_name.setdefault(field.name.lower(), []).append(column_id(name, position))
         namesakes = chain.from_iterable(permutations(columns, 2) for columns in by_name.values())
         return self.for_query(TextUses(pairs=frozenset(namesakes)))
 

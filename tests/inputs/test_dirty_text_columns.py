@@ -273,6 +273,8 @@ def test_the_keys_of_a_query_change_together(context, folder, columns, condition
         ("if(id > 0, code, '') = '1.10'", [3], ["code"]),
         ("case when id > 0 then code end = '1.10'", [3], ["code"]),
         ("code = padded", [], ["code"]),
+        ("day <> '0000-00-00'", [3, 4, 5], ["day"]),
+        ("day <> trim(padded)", [3, 4, 5], ["day"]),
         ("char_length(code) = 4 and ascii(day) > 0 and amount > '5'", [3], ["code", "day"]),
         ("levenshtein(code, '1.10') = 0 and amount > 5", [3], ["code"]),
         ("code = replace('v1.10', 'v', '')", [3], ["code"]),

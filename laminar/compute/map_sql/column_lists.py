@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import compress
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from laminar.compute.map_sql.relations import (
     Column,
@@ -76,13 +77,15 @@ def matching_columns(star: Node, scope: Scope) -> list[Column]:
     if star["expr"] is None:
         return columns
     if star["expr"].get("function_name") == "list_value":
-        names = {
+        listed = {
             name.get("literal", {}).get("text", "").lower() for name in arguments(star["expr"])
         }
-        return [column for column in columns if column.name in names]
-    with suppress(KeyError, re.error):  # not a pattern that Python can match
-        pattern = re.compile(star["expr"]["literal"]["text"], re.IGNORECASE)
-        return [column for column in columns if pattern.search(column.name or "")]
+        return [column for column in columns if column.name in listed]
+    with suppress(KeyError, pa.ArrowException):  # it is a lambda, or invalid
+        pattern = "(?i)" + star["expr"]["literal"]["text"]
+        names = pa.array([column.name or "" for column in columns], pa.string())
+        matches = pc.match_substring_regex(names, pattern)  # RE2, as in DuckDB
+        return list(compress(columns, matches.to_pylist()))
     return []
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from datetime import date
 from functools import lru_cache
 from itertools import chain, product
 from typing import Final, TypeAlias
@@ -25,7 +26,8 @@ _PASS_FIRST: Final = re.compile(
 )
 """The functions that return values of their first argument, without ordering them."""
 
-_ISO_TIME: Final = re.compile(r"\s*(\d{4}\D\d\d?\D\d|\d\d?:\d)")
+_DATE: Final = re.compile(r"\s*(\d{4})\D(\d\d?)\D(\d\d?)")
+_TIME_OF_DAY: Final = re.compile(r"\s*([01]?\d|2[0-4]):[0-5]?\d(?!\d)")
 
 _TEXT_TYPES: Final = frozenset(("text", "varchar", "string", "char", "bpchar", "nvarchar"))
 
@@ -83,9 +85,9 @@ class TextSearch:
             # A string takes the type of another value, as in coalesce(n, '0').
             are_constants = len(computed) == len(values) and all(map(_is_string_or_null, computed))
             strings = list(filter(_is_string, computed)) if are_constants else []
-            if any(map(_is_word, strings)):
+            if any(map(_is_word, strings)) or any(map(_computes_text, computed)):
                 uses |= TextUses(operands=names)
-            elif strings or any(map(_computes_text, computed)):
+            elif strings:
                 uses |= TextUses(compared=names)
         return uses
 
@@ -232,4 +234,11 @@ def _is_string_or_null(node: Node) -> bool:
 
 def _is_word(string: Node) -> bool:
     """Whether ``string`` cannot spell a date or a time."""
-    return not _ISO_TIME.match(string["literal"].get("text", ""))
+    text = string["literal"].get("text", "")
+    if (match := _DATE.match(text)) is None:
+        return _TIME_OF_DAY.match(text) is None
+    try:
+        date(*map(int, match.groups()))
+    except ValueError:  # such as MySQL's 0000-00-00
+        return True
+    return False
