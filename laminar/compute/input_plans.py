@@ -21,6 +21,7 @@ from laminar.errors import ConfigError
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.plan import Plan
+from laminar.io.read.where.text_uses import text_uses_in
 from laminar.io.schema import physical_schema, selected, unpack_schema
 
 
@@ -42,6 +43,8 @@ class InputPlans:
         """By input, the columns that skipped files would make text."""
         self._texts: Mapping[str, frozenset[str]] = dict.fromkeys(self.specs, frozenset())
         """By input, the columns that skipped files may make text."""
+        self._overrules_filters = False
+        """Whether ``_texts`` also stands for the columns that the filters use as text."""
         self._plan(self.specs)
 
     def schemas(self) -> dict[str, pa.Schema]:
@@ -76,12 +79,23 @@ class InputPlans:
     def _fit_texts(self, query: Query) -> None:
         from laminar.compute import query_plan
 
-        if not any(self._dirty.values()):
+        if not any(self._dirty.values()) and not any(map(self._filter_uses_text, self.specs)):
             return
-        columns = TextColumns(self.schemas(), self._dirty, self.keys)
-        preferred = columns.for_query(query_plan.find_text_uses(query, self.schemas()))
+        uses = query_plan.find_text_uses(query, self.schemas())
         with query_plan.checking(query, self._spec) as is_valid:
-            self._choose_texts(columns, preferred, query.sql, is_valid)
+            columns = TextColumns(self.schemas(), self._dirty, self.keys)
+            if self._choose_texts(columns, columns.for_query(uses), query.sql, is_valid):
+                return
+            # The query may compute with a column that a filter uses as text.
+            invalid_schemas, self._overrules_filters = self.schemas(), True
+            self._texts = dict.fromkeys(self.specs, frozenset())
+            self._plan(self.specs)
+            columns = TextColumns(self.schemas(), self._dirty, self.keys)
+            self._choose_texts(columns, columns.text_in(invalid_schemas), query.sql, is_valid)
+
+    def _filter_uses_text(self, name: str) -> bool:
+        is_csv = any(split.format == "csv" for split in self.plans[name].splits)
+        return is_csv and bool(text_uses_in(self.specs[name].reading.where).names)
 
     def _choose_texts(
         self,
@@ -89,8 +103,11 @@ class InputPlans:
         preferred: frozenset[str],
         sql: str,
         is_valid: Callable[[Mapping[str, pa.Schema]], bool],
-    ) -> None:
-        """Plan with the ``preferred`` text columns, as far as the query and the filters allow."""
+    ) -> bool:
+        """Plan with the ``preferred`` text columns, as far as the query and the filters allow.
+
+        Returns whether the job is valid.
+        """
         affected = [name for name, dirty in self._dirty.items() if dirty]
         earlier = self._texts
 
@@ -107,15 +124,19 @@ class InputPlans:
                 return True
             return False
 
-        plan_with(columns.choose(preferred, sql, can_plan))
+        choice = columns.choose(preferred, sql, can_plan)
+        plan_with(preferred if choice is None else choice)
+        return choice is not None
 
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:
             spec, texts = self.specs[name], self._output_texts
             request = PlanRequest(spec, self._cautious)
             planner = InputPlanner(request, self._listings[name], ExistingOutput(texts=texts))
-            planner.text_uses = TextUses(self._texts[name])
-            key = (f"{name}, selected" if name in self.needed else name, texts, planner.text_uses)
+            planner.text_uses = TextUses(required=self._texts[name])
+            planner.where_uses = TextUses() if self._overrules_filters else None
+            typing = (texts, planner.text_uses, planner.where_uses)
+            key = (f"{name}, selected" if name in self.needed else name, typing)
             with naming_input(name):
                 self.plans[name], self._dirty[name] = self._cache.get(
                     key, spec, self.files[name], self._cautious, partial(_planned, planner)

@@ -44,7 +44,8 @@ class TextColumns:
 
     def for_query(self, uses: TextUses) -> frozenset[str]:
         """The columns in ``uses``, and the keys that must match them or other text."""
-        return (uses | TextUses(pairs=self._key_pairs())).texts(self._kinds, self._dirty)
+        used = uses.texts(self._kinds, self._dirty)
+        return (uses | TextUses(required=self._with_keys(used))).texts(self._kinds, self._dirty)
 
     def for_function(self) -> frozenset[str]:
         """The columns that a function may join with text: by their name, or as keys."""
@@ -57,21 +58,18 @@ class TextColumns:
 
     def choose(
         self, preferred: frozenset[str], sql: str, is_valid: Callable[[frozenset[str]], bool]
-    ) -> frozenset[str]:
-        """The valid choice nearest to ``preferred``; that one itself if none is valid."""
-
-        def with_keys(choice: frozenset[str]) -> frozenset[str]:
-            return self.for_query(TextUses(choice))
+    ) -> frozenset[str] | None:
+        """The valid choice nearest to ``preferred``, if there is one."""
 
         def is_usable(choice: frozenset[str]) -> bool:
-            return self._keys_agree(with_keys(choice)) and is_valid(with_keys(choice))
+            return self._keys_agree(self._with_keys(choice)) and is_valid(self._with_keys(choice))
 
         if is_usable(preferred):
-            return preferred
+            return self._with_keys(preferred)
         lowered = sql.lower()
         named = frozenset(column for column, (_, name) in self._dirty.items() if name in lowered)
         nearest = nearest_valid(preferred, named - preferred, is_usable)
-        return preferred if nearest is None else with_keys(nearest)
+        return None if nearest is None else self._with_keys(nearest)
 
     def names(self, choice: frozenset[str]) -> dict[str, frozenset[str]]:
         """By input, the names of the columns in ``choice``."""
@@ -91,8 +89,27 @@ class TextColumns:
             for name, schema in self._schemas.items()
         }
 
+    def text_in(self, schemas: Mapping[str, pa.Schema]) -> frozenset[str]:
+        """The choice that gives the inputs these ``schemas``."""
+        return frozenset(
+            column_id(name, position)
+            for name, schema in schemas.items()
+            for position, field in enumerate(schema)
+            if is_text(field.type) and column_id(name, position) in self._dirty
+        )
+
+    def _with_keys(self, choice: frozenset[str]) -> frozenset[str]:
+        """``choice``, and the dirty keys whose counterpart in another input is then text."""
+        texts = self._all_texts(choice)
+        return choice.union(
+            one for one, other in self._key_pairs() if other in texts and one in self._dirty
+        )
+
+    def _all_texts(self, choice: frozenset[str]) -> frozenset[str]:
+        return choice.union(column for column, kind in self._kinds.items() if is_text(kind))
+
     def _keys_agree(self, choice: frozenset[str]) -> bool:
-        texts = choice.union(column for column, kind in self._kinds.items() if is_text(kind))
+        texts = self._all_texts(choice)
         return all((one in texts) == (other in texts) for one, other in self._key_pairs())
 
     def _key_pairs(self) -> frozenset[tuple[str, str]]:

@@ -211,6 +211,9 @@ def context():
             "true",
             2,
         ),
+        ("select count(code || 'x') from t where code <> 1", "true", 3),
+        ("select sum(amount)::int from t", "amount <> '0' and code = '1.10'", 9),
+        ("select sum(amount)::int from t", "amount <> '0' and code like '1.1%'", 19),
         ("select count(*) from t where code = padded", "true", 0),
         ("select code from t intersect select '1.10'", "true", "1.10"),
         ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),
@@ -328,3 +331,9 @@ def test_an_input_whose_files_are_all_skipped_has_the_types_of_its_clean_files(c
     inputs = {"t": folder, "u": folder}
     result = context.map_partitions(query, inputs, by="id", where=where, partitions=1)
     assert rows_of(result.read_all()) == [(10,)]
+
+
+def test_a_column_without_values_has_the_type_of_the_skipped_files_without_text(tmp_path):
+    inputs = write_years(tmp_path, "k,amount", {2024: "1,9", 2025: "1,unknown", 2026: "1,"})
+    text = "select count(amount), sum(amount) from t where year = 2026"
+    assert rows_of(run(text, inputs, workers=1).table) == [(0, None)]

@@ -204,8 +204,8 @@ class InputPlanner:
         """The columns of the last plan that would be text with the skipped files."""
         self.is_fallback = False
         """Whether files are read only because the job does not fit the types of the others."""
-        self._where_uses: TextUses | None = None
-        """Replaces the uses that the syntax of ``--where`` shows, if it is invalid with those."""
+        self.where_uses: TextUses | None = None
+        """Replaces the uses that the syntax of ``--where`` shows, if those make a job invalid."""
 
     def plan(
         self,
@@ -256,17 +256,16 @@ class InputPlanner:
 
     def _fit_where_uses(self, where: str, plan: Callable[[], object]) -> bool:
         """Look for text columns with which the filter is valid. Returns whether there are any."""
-        if self._where_uses is not None:
-            return False
-        uses = text_uses_in(where)
+        before = self.where_uses
+        uses = before or text_uses_in(where)
         others = self.dirty_columns.intersection(map(str.lower, columns_in(where))) - uses.names
 
         def is_valid(texts: frozenset[str]) -> bool:
-            self._where_uses = (uses & texts) | TextUses(texts & others)
+            self.where_uses = (uses & texts) | TextUses(required=texts & others)
             with suppress(ConfigError, InputError):
                 plan()
                 return True
-            self._where_uses = None
+            self.where_uses = before
             return False
 
         texts = nearest_valid(uses.names, others, is_valid)
@@ -362,7 +361,7 @@ class InputPlanner:
         return resolve(request, facts).with_notes(note)
 
     def _all_text_uses(self) -> TextUses:
-        uses = self.text_uses | (self._where_uses or text_uses_in(self._request.spec.reading.where))
+        uses = self.text_uses | (self.where_uses or text_uses_in(self._request.spec.reading.where))
         folders = guessed_schema(self.selection.sources)
         return uses.beside({field.name.lower() for field in folders if is_text(field.type)})
 

@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from laminar.io.nested import is_text
 from laminar.io.read.file_facts import FileFacts
-from laminar.io.read.text.csv_types import DATE_ORDERS, Types, counterparts, settle
+from laminar.io.read.text.csv_types import DATE_ORDERS, Types, best, candidates, counterparts
 
 ATTEMPTS_MAX: Final = 32
 """The most sets of text columns that are tried in the order of their size."""
@@ -34,20 +34,34 @@ class TextUses:
     """The columns that are tested for equality with a string, which may also spell a date."""
     pairs: frozenset[tuple[str, str]] = frozenset()
     """Two columns, of which the first is used as text if the second is text."""
+    required: frozenset[str] = frozenset()
+    """The columns that must be text, such as those that are compared with a word."""
+    beside_integers: frozenset[str] = frozenset()
+    """The columns that are tested for equality with an integer, for which DuckDB rounds text."""
 
     @property
     def names(self) -> frozenset[str]:
         """All of these columns."""
-        return self.operands.union(self.compared, (first for first, _ in self.pairs))
+        return self.operands.union(self.compared, self.required, (first for first, _ in self.pairs))
 
     def __or__(self, other: TextUses) -> TextUses:
         return TextUses(
-            self.operands | other.operands, self.compared | other.compared, self.pairs | other.pairs
+            self.operands | other.operands,
+            self.compared | other.compared,
+            self.pairs | other.pairs,
+            self.required | other.required,
+            self.beside_integers | other.beside_integers,
         )
 
     def __and__(self, names: frozenset[str]) -> TextUses:
         pairs = frozenset((first, second) for first, second in self.pairs if first in names)
-        return TextUses(self.operands & names, self.compared & names, pairs)
+        return TextUses(
+            self.operands & names,
+            self.compared & names,
+            pairs,
+            self.required & names,
+            self.beside_integers,
+        )
 
     def beside(self, texts: Collection[str]) -> TextUses:
         """These uses, given that the columns ``texts`` are text."""
@@ -55,14 +69,20 @@ class TextUses:
 
     def texts(self, kinds: Mapping[str, pa.DataType], dirty: Collection[str]) -> frozenset[str]:
         """The ``dirty`` columns that are meant to be text; ``kinds`` has the type of any column."""
+        integers = {name for name, kind in kinds.items() if pa.types.is_integer(kind)} - set(dirty)
+        rounded = self.beside_integers.union(one for one, other in self.pairs if other in integers)
+        optional = {name for name in dirty if not (name in rounded and _is_fraction(kinds[name]))}
         texts = {name for name, kind in kinds.items() if is_text(kind)}
-        texts.update(self.operands.intersection(dirty))
-        compared = self.compared.intersection(dirty)
-        texts.update(name for name in compared if not _is_time(kinds[name]))
-        pairs = [(first, second) for first, second in self.pairs if first in dirty]
+        texts.update(self.required.intersection(dirty), self.operands & optional)
+        texts.update(name for name in self.compared & optional if not _is_time(kinds[name]))
+        pairs = [(first, second) for first, second in self.pairs if first in optional]
         while added := {first for first, second in pairs if second in texts} - texts:
             texts |= added
         return frozenset(texts.intersection(dirty))
+
+
+def _is_fraction(kind: pa.DataType) -> bool:
+    return pa.types.is_floating(kind) or pa.types.is_decimal(kind)
 
 
 def _is_time(kind: pa.DataType) -> bool:
@@ -124,7 +144,8 @@ def without_dirty_columns(
 ) -> Cleaned:
     """Ignore the values of skipped files in each column that they would turn into text.
 
-    ``read`` names the other files. If there are none, the files without text in a column decide.
+    ``read`` names the other files. If they have no value in a column, the skipped files without
+    text in it decide.
 
     ``texts`` are the columns that are text in the earlier work that
     the job continues; they stay text, as do the columns that the job uses as text. Finding those
@@ -132,9 +153,13 @@ def without_dirty_columns(
     """
     if all(fact.source.format != "csv" for fact in facts):
         return Cleaned(facts)
-    own = _csv_kinds(fact for fact in facts if fact.source.name in read)
-    if not read:
-        own = _csv_kinds(_emptied(fact, _text_keys(fact)) for fact in facts)
+    fitting = _fitting_types(fact for fact in facts if fact.source.name in read)
+    decided = {key for key, types in fitting.items() if types is not None}
+    without_texts = _csv_kinds(_emptied(fact, _text_keys(fact)) for fact in facts)
+    own = {
+        key: best(fitting[key]) if key in decided else without_texts[key]
+        for key in (fitting if read else without_texts)
+    }
     together = _csv_kinds(facts)
     kept = {*texts, *map(str.lower, texts)}
     dirty = {key for key, kind in own.items() if not is_text(kind) and is_text(together[key])}
@@ -156,10 +181,10 @@ def without_dirty_columns(
                 f"column {names[key]!r} has the type of the files that are read; with the skipped "
                 "files it would be text: --csv-types fixes its type"
             )
-    if read:
-        cleaned = [fact if fact.source.name in read else _emptied(fact, dirty) for fact in facts]
-    else:
-        cleaned = [_emptied(fact, dirty & _text_keys(fact)) for fact in facts]
+    cleaned = [
+        fact if fact.source.name in read else _emptied(fact, dirty & (decided | _text_keys(fact)))
+        for fact in facts
+    ]
     return Cleaned(cleaned, tuple(notes), frozenset(map(str.lower, dirty)))
 
 
@@ -205,11 +230,16 @@ def _keys(fact: FileFacts) -> list[str]:
 
 def _csv_kinds(facts: Iterable[FileFacts]) -> dict[str, pa.DataType]:
     """The type that each column would have in a CSV file beside these files."""
+    return {key: best(types) for key, types in _fitting_types(facts).items()}
+
+
+def _fitting_types(facts: Iterable[FileFacts]) -> dict[str, Types | None]:
+    """The types that fit all values of each column; None if it has no value."""
     columns: list[tuple[str, Types | None]] = []
     for fact in facts:
         types = fact.fitting or map(counterparts, fact.schema.types)
         columns += zip(_keys(fact), types, strict=True)
-    return settle(columns)
+    return candidates(columns)
 
 
 def _text_keys(fact: FileFacts) -> set[str]:

@@ -118,7 +118,7 @@ class QueryInput:
 
         Unless the choice ``is_final``, the table names its other dirty columns.
         """
-        self._planner.text_uses = TextUses(columns)
+        self._planner.text_uses = TextUses(required=columns)
         self._has_final_types = is_final
 
     def fall_back_to_all(self) -> None:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from datetime import date
 from functools import lru_cache
-from itertools import chain, product
+from itertools import chain, permutations, product
 from typing import Final, TypeAlias
 
 from laminar.io.read.dirty_columns import TextUses
@@ -76,16 +76,22 @@ class TextSearch:
         names = self._names(chain(*peers))
         if not names:
             return TextUses()
-        typed_like = self._names(chain(*peers), is_for_type=True)
-        pairs = (pair for pair in product(names, typed_like) if pair[0] != pair[1])
-        uses = TextUses(pairs=frozenset(pairs))
+        own = [self._names(peer) for peer in peers]
+        typed_like = [self._names(peer, is_for_type=True) for peer in peers]
+        places = [place for place, columns in enumerate(typed_like) if columns]
+        pairs = (product(own[one], typed_like[other]) for one, other in permutations(places, 2))
+        uses = TextUses(pairs=frozenset(chain(*pairs)))
         for peer in peers:
             values = self._values(peer, is_for_type=True)
             computed = [value for value in values if not isinstance(value, str)]
             # A string takes the type of another value, as in coalesce(n, '0').
             are_constants = len(computed) == len(values) and all(map(_is_string_or_null, computed))
             strings = list(filter(_is_string, computed)) if are_constants else []
-            if any(map(_is_word, strings)) or any(map(_computes_text, computed)):
+            if any(map(_is_integer, computed)):
+                uses |= TextUses(beside_integers=names)
+            if any(map(_has_no_digit, strings)):
+                uses |= TextUses(required=names)
+            elif not all(map(_spells_time, strings)) or any(map(_computes_text, computed)):
                 uses |= TextUses(operands=names)
             elif strings:
                 uses |= TextUses(compared=names)
@@ -232,13 +238,21 @@ def _is_string_or_null(node: Node) -> bool:
     return _is_string(node) or node.get("literal", {}).get("kind") == "NULL_LITERAL"
 
 
-def _is_word(string: Node) -> bool:
-    """Whether ``string`` cannot spell a date or a time."""
+def _is_integer(node: Node) -> bool:
+    return bool(node.get("literal", {}).get("kind") == "INTEGER")
+
+
+def _has_no_digit(string: Node) -> bool:
+    return not any(map(str.isdigit, string["literal"].get("text", "")))
+
+
+def _spells_time(string: Node) -> bool:
+    """Whether ``string`` starts with a date or a time of day."""
     text = string["literal"].get("text", "")
     if (match := _DATE.match(text)) is None:
-        return _TIME_OF_DAY.match(text) is None
+        return _TIME_OF_DAY.match(text) is not None
     try:
         date(*map(int, match.groups()))
     except ValueError:  # such as MySQL's 0000-00-00
-        return True
-    return False
+        return False
+    return True
