@@ -135,43 +135,49 @@ def _plan_with_text_uses(
 ) -> tuple[QueryPlan, Engine, list[QueryInput]]:
     """Plan so that a dirty CSV column stays text if the query uses it as text.
 
-    A query may also compute with such a column, as in ``sum(n) … WHERE n = '1'``. If it is invalid,
-    it is therefore planned again with fewer of these columns.
+    If the query is then invalid, other sets of text columns are tried: it may also compute with
+    such a column, as in ``sum(n) … WHERE n = '1'``. The last resort is to choose all files.
     """
 
-    def plan(
-        texts: frozenset[InputColumn], *, is_final: bool
-    ) -> tuple[QueryPlan, Engine, list[QueryInput]]:
+    def inputs_with(texts: frozenset[InputColumn], *, is_final: bool) -> list[QueryInput]:
         inputs = new_inputs()
         for query_input in inputs:
             own = frozenset(column for name, column in texts if name == query_input.name)
             query_input.keep_as_text(own, is_final=is_final)
-        return *_plan_with_fallback(job, inputs, folders), inputs
+        return inputs
 
-    texts: frozenset[InputColumn] = frozenset()
-    while True:
-        try:
-            return plan(texts, is_final=False)
-        except UsedAsTextError as found:
-            texts |= found.columns
-        except QueryError:
-            if not texts:
-                raise
-            break
-
-    def is_valid(subset: frozenset[InputColumn]) -> bool:
-        with suppress(QueryError):  # the last attempt reports the error
-            plan(subset, is_final=True)
+    def is_valid(texts: frozenset[InputColumn]) -> bool:
+        with suppress(ConfigError, InputError, QueryError):  # the first error is reported
+            _plan_with_stand_ins(job, inputs_with(texts, is_final=True), folders)
             return True
         return False
 
-    return plan(nearest_valid(texts, frozenset(), is_valid) or frozenset(), is_final=True)
+    used: frozenset[InputColumn] = frozenset()
+    while True:
+        inputs = inputs_with(used, is_final=False)
+        try:
+            return *_plan_with_stand_ins(job, inputs, folders), inputs
+        except UsedAsTextError as found:
+            used |= found.columns
+        except ColumnTypeError:
+            raise
+        except (ConfigError, InputError, QueryError) as caught:
+            error = caught
+            break
+
+    others = frozenset(
+        (each.name, column) for each in inputs for column in each.named_dirty_columns
+    )
+    if (texts := nearest_valid(used, others, is_valid)) is not None:
+        inputs = inputs_with(texts, is_final=True)
+        return *_plan_with_stand_ins(job, inputs, folders), inputs
+    return *_plan_with_all_files(job, inputs, folders, error), inputs
 
 
-def _plan_with_fallback(
+def _plan_with_stand_ins(
     job: SqlJob, inputs: Sequence[QueryInput], folders: Iterator[Path]
 ) -> tuple[QueryPlan, Engine]:
-    """Plan with as few files as possible, and if that fails, with all files."""
+    """Plan with as few files as possible, and if that fails, with other samples."""
     try:
         return _plan_with_chosen_files(job, inputs, folders)
     except (ConfigError, InputError, QueryError) as first_error:
@@ -187,9 +193,15 @@ def _plan_with_fallback(
         except (ConfigError, InputError, QueryError) as later_error:
             if chosen_before != [query_input.has_chosen for query_input in inputs]:
                 error = later_error  # it is about the files that are needed, and not a sample
-    if isinstance(error, ColumnTypeError):
-        raise error
+    raise error
 
+
+def _plan_with_all_files(
+    job: SqlJob, inputs: Sequence[QueryInput], folders: Iterator[Path], error: LaminarError
+) -> tuple[QueryPlan, Engine]:
+    """Raises ``error``, that of a plan with fewer files, if all files do not help."""
+    if _all_files_are_chosen(inputs):
+        raise error
     for query_input in inputs:
         query_input.fall_back_to_all()  # the other files may have the missing column or type
     try:

@@ -62,6 +62,11 @@ QUERIES = [
     ("case when id < 4 then code else 'n/a' end", "id = 3", [("1.10",)], ["code"]),
     ("nth_value(code, 1) over (order by id) || ''", "id = 3", [("1.10",)], ["code"]),
     ("array_to_string(array_agg(amount order by amount), ' ')", "id < 5", [("9 10",)], []),
+    ("lag(code, 1, '1.0') over (order by id), amount + 1", "id = 3", [("1.0", 10)], ["code"]),
+    ("lag(amount) over (order by padded) + 0", "id = 3", [(None,)], []),
+    ("lag(amount, 1) over (order by padded)", "id = 3", [(None,)], []),
+    ("max(amount), max(find_in_set(code, '1.10,2'))", "true", [(10, 1)], ["code"]),
+    ("sum(amount), count(sha512(code))", "true", [(29, 3)], ["code"]),
     ("format_string('%03d', amount)", "id = 3", [("009",)], []),
     ("string_agg(code, ' ' order by amount, id)", "true", [("1.10 1.1 12",)], ["code"]),
     ("first_value(code order by amount) || ''", "true", [("1.10",)], ["code"]),
@@ -337,3 +342,8 @@ def test_a_column_without_values_has_the_type_of_the_skipped_files_without_text(
     inputs = write_years(tmp_path, "k,amount", {2024: "1,9", 2025: "1,unknown", 2026: "1,"})
     text = "select count(amount), sum(amount) from t where year = 2026"
     assert rows_of(run(text, inputs, workers=1).table) == [(0, None)]
+
+
+def test_a_note_names_a_column_that_a_union_by_name_makes_text(folder):
+    _, _, notes = read_as_job(folder, where="year = 2026", union_by_name=True)
+    assert text_columns(notes) == ["amount", "code", "day"]

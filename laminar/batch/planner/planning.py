@@ -314,7 +314,7 @@ class InputPlanner:
         if len(chosen) == len(all_files):
             file_count = min(file_count, plan.files)  # without empty text files
         notes = (*self._listing_notes, *plan.notes)
-        if self.is_fallback:
+        if self.is_fallback or (spec.reading.union_by_name and can_prune(all_files)):
             notes += tuple(fallback_notes(facts))
         return replace(plan, files=file_count, notes=notes), resolved.facts
 

@@ -27,10 +27,10 @@ InputColumn: TypeAlias = tuple[str, str]
 
 _FIRST_IS_TEXT: Final = frozenset(
     """LIKE ILIKE SIMILARTO RLIKE TRIM SUBSTRING OVERLAY
-    ascii bit_length btrim char_length character_length contains ends_with initcap instr left len
-    length levenshtein lower lpad ltrim md5 octet_length regexp_count regexp_extract regexp_like
-    regexp_match regexp_replace repeat replace reverse right rpad rtrim sha256 split split_part
-    starts_with string_to_array strpos substr substr_index substring_index
+    ascii bit_length btrim char_length character_length contains ends_with find_in_set initcap
+    instr left len length levenshtein lower lpad ltrim md5 octet_length regexp_count regexp_extract
+    regexp_like regexp_match regexp_replace repeat replace reverse right rpad rtrim sha256 split
+    split_part starts_with string_to_array strpos substr substr_index substring_index
     translate upper""".split()  # noqa: SIM905
 )
 """The operators whose first argument is text. Later ones may be counts or positions."""
@@ -69,6 +69,9 @@ def check_text_uses(root: rel.Relation, catalog: Catalog) -> None:
         for value in _expressions_of(relation):
             for node in value.walk():
                 used.update(finder.used_as_text(node))
+        for _, call in relation.calls if isinstance(relation, rel.Window) else ():
+            if call.name in ("lag", "lead"):  # the default follows the value and the offset
+                used.update(finder.beside_text(call.args[::2]))
     if used:
         raise UsedAsTextError(frozenset(catalog.dirty_columns[column] for column in used))
 
@@ -105,13 +108,13 @@ class _Finder:
             yield from (column for column in sources if self._casts_text(node, column))
         elif isinstance(node, Subquery):
             for pair in zip(node.args, node.relation.columns, strict=False):
-                yield from self._beside_text(pair)
+                yield from self.beside_text(pair)
         elif node.op == "CASE":
-            yield from self._beside_text(case_results(node))
+            yield from self.beside_text(case_results(node))
         elif node.op in _EQUALITIES or node.op in _CHOICES:
-            yield from self._beside_text(node.args)
+            yield from self.beside_text(node.args)
         elif node.op in _ORDERINGS:  # amount > '5' compares numbers
-            yield from self._beside_text([arg for arg in node.args if not arg.is_constant])
+            yield from self.beside_text([arg for arg in node.args if not arg.is_constant])
 
     def _find_sources(self, value: Expr) -> frozenset[Column]:
         """The dirty columns whose values ``value`` may have, unchanged."""
@@ -135,7 +138,7 @@ class _Finder:
         target, source = self._type_of(cast), self._type_of(column)
         return is_text(target) or (pat.is_date(target) and pat.is_integer(source))
 
-    def _beside_text(self, peers: Sequence[Expr]) -> Iterator[Column]:
+    def beside_text(self, peers: Sequence[Expr]) -> Iterator[Column]:
         """The dirty columns among ``peers``, if another peer is text."""
         columns = frozenset().union(*map(self._sources, peers))
         texts = [peer for peer in peers if self._has_text(peer)] if columns else []

@@ -67,6 +67,7 @@ class QueryInput:
         request = PlanRequest(self._spec, cautious)
         self._planner = InputPlanner(request, listing, stored, keep_footers=True)
         self._has_final_types = True
+        self._dirty_columns: set[str] = set()
         self._chosen_names: set[str] = set()
         self._table: Table | None = None
         """The table of the chosen files, until more are chosen."""
@@ -83,6 +84,11 @@ class QueryInput:
         """Whether any file is chosen."""
         return bool(self._chosen_names)
 
+    @property
+    def named_dirty_columns(self) -> list[str]:
+        """The columns in the query's text that skipped files would have made text."""
+        return [column for column in self._dirty_columns if column in self._query_text]
+
     def table(self) -> Table:
         """Return the table of the chosen files. Raises the errors of a batch job's planner."""
         if self._table is not None:
@@ -96,6 +102,7 @@ class QueryInput:
             table = self._cache.get(key, self._spec, self.files, self._cautious, self._inspect)
         if "input_file_name" in self._query_text:  # DataFusion would give the path of a link
             table = replace(table, is_plain=False, has_file_column=True)
+        self._dirty_columns |= table.dirty_columns
         if self._has_final_types:
             table = replace(table, dirty_columns=frozenset())
         self._table = replace(table, time_zone=self._job.session.time_zone)
