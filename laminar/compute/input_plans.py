@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 import pyarrow as pa
 
@@ -25,6 +26,13 @@ from laminar.io.read.where.text_uses import text_uses_in
 from laminar.io.schema import physical_schema, selected, unpack_schema
 
 
+class _Typing(NamedTuple):
+    """See the attributes of :class:`InputPlanner`."""
+
+    dirty_columns: frozenset[str]
+    is_fallback: bool
+
+
 class InputPlans:
     """The files and the plan of each input, by name. Raises what a batch job's planner raises."""
 
@@ -39,13 +47,16 @@ class InputPlans:
         self.files = {name: listing.files for name, listing in self._listings.items()}
         self.keys = {name: each.by for name, each in self.specs.items() if each.by}
         """The key columns of each input that is not broadcast."""
-        self._dirty: dict[str, frozenset[str]] = {}
-        """By input, the columns that skipped files would make text."""
+        self._typing: dict[str, _Typing] = {}
         self._texts: Mapping[str, frozenset[str]] = dict.fromkeys(self.specs, frozenset())
         """By input, the columns that skipped files may make text."""
         self._overrules_filters = False
         """Whether ``_texts`` also stands for the columns that the filters use as text."""
         self._plan(self.specs)
+
+    @property
+    def _dirty(self) -> dict[str, frozenset[str]]:
+        return {name: typing.dirty_columns for name, typing in self._typing.items()}
 
     def schemas(self) -> dict[str, pa.Schema]:
         """The columns that are read, as they are stored."""
@@ -67,7 +78,7 @@ class InputPlans:
         from laminar.compute import query_plan  # DuckDB is slow to import
 
         self._fit_texts(query)
-        dirty_before = self._dirty.copy()
+        dirty_before = self._dirty
         self.needed = query_plan.needed_columns(query, self._spec, self.schemas())
         for name, needed in self.needed.items():
             self.specs[name] = with_select(self.specs[name], needed)
@@ -121,7 +132,7 @@ class InputPlans:
                 return False
             with suppress(ConfigError):  # a filter computes with one of the columns
                 plan_with(choice)
-                return True
+                return not any(self._typing[name].is_fallback for name in affected)
             return False
 
         choice = columns.choose(preferred, sql, can_plan)
@@ -135,14 +146,14 @@ class InputPlans:
             planner = InputPlanner(request, self._listings[name], ExistingOutput(texts=texts))
             planner.text_uses = TextUses(required=self._texts[name])
             planner.where_uses = TextUses() if self._overrules_filters else None
-            typing = (texts, planner.text_uses, planner.where_uses)
-            key = (f"{name}, selected" if name in self.needed else name, typing)
+            uses = (texts, planner.text_uses, planner.where_uses)
+            key = (f"{name}, selected" if name in self.needed else name, uses)
             with naming_input(name):
-                self.plans[name], self._dirty[name] = self._cache.get(
+                self.plans[name], self._typing[name] = self._cache.get(
                     key, spec, self.files[name], self._cautious, partial(_planned, planner)
                 )
 
 
-def _planned(planner: InputPlanner) -> tuple[tuple[Plan, frozenset[str]], list[FileFacts]]:
+def _planned(planner: InputPlanner) -> tuple[tuple[Plan, _Typing], list[FileFacts]]:
     plan, facts = planner.plan()
-    return (plan, planner.dirty_columns), facts
+    return (plan, _Typing(planner.dirty_columns, planner.is_fallback)), facts

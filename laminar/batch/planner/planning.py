@@ -337,10 +337,11 @@ class InputPlanner:
         texts = self._earlier_texts()
 
         def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
-            facts, notes, self.dirty_columns = without_dirty_columns(
-                facts, read, texts, self._all_text_uses
-            )
-            return resolve_schema(request, facts, self._existing_output, skipped).with_notes(*notes)
+            cleaned = without_dirty_columns(facts, read, texts, self._all_text_uses)
+            self.dirty_columns = cleaned.columns
+            resolved = resolve_schema(request, cleaned.facts, self._existing_output, skipped)
+            _check_numbers_are_ordered(resolved, cleaned.texts)
+            return resolved.with_notes(*cleaned.notes)
 
         try:
             facts_with_skipped, notes = self.selection.with_skipped(facts, chosen)
@@ -372,6 +373,15 @@ class InputPlanner:
             fields += unpack_schema(self._request.schema)
         texts = [field.name for field in fields if is_text(field.type)]
         return [*texts, *self._existing_output.texts]
+
+
+def _check_numbers_are_ordered(resolved: ResolvedInput, texts: Collection[str]) -> None:
+    """Refuse ``amount > 9.5`` if ``amount`` is among the dirty ``texts``: it must be a number."""
+    row_filter = resolved.row_filter
+    if row_filter is not None and row_filter.orders_numbers_as_text:
+        for column in row_filter.columns:
+            if column.lower() in texts:
+                raise ConfigError(f"--where compares the text column {column!r} with a number")
 
 
 def _files_that_may_match(resolved: ResolvedInput, files: Sequence[SourceFile]) -> list[SourceFile]:

@@ -134,6 +134,8 @@ class Cleaned(NamedTuple):
     notes: tuple[str, ...] = ()
     columns: frozenset[str] = frozenset()
     """The columns whose skipped values are ignored, in lower case."""
+    texts: frozenset[str] = frozenset()
+    """The columns that skipped files make text, because the job uses them so."""
 
 
 def without_dirty_columns(
@@ -185,7 +187,7 @@ def without_dirty_columns(
         fact if fact.source.name in read else _emptied(fact, dirty & (decided | _text_keys(fact)))
         for fact in facts
     ]
-    return Cleaned(cleaned, tuple(notes), frozenset(map(str.lower, dirty)))
+    return Cleaned(cleaned, tuple(notes), frozenset(map(str.lower, dirty)), used)
 
 
 def _mixed_columns(facts: Sequence[FileFacts]) -> list[str]:

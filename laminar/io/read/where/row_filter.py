@@ -37,6 +37,9 @@ from laminar.io.schema import as_decimal128, check_columns, physical_type
 from laminar.partition.gather import filter_rows
 
 _IMPURE_SYNTAX: Final = {"SUBQUERY": "select", "WINDOW": "over", "STAR": "columns"}
+_TEXT_BESIDE_FRACTION: Final = re.compile(
+    r"Cannot (compare|mix) values(?=.*VARCHAR)(?=.*(DECIMAL|DOUBLE|FLOAT))"
+)
 _CLOCK: Final = re.compile(
     r"current_(date|time|timestamp|local\w+)|localtime(stamp)?", re.IGNORECASE
 )
@@ -61,11 +64,14 @@ class RowFilter:
             if pa.types.is_interval(field.type) or any_type(field.type, pa.types.is_decimal256):
                 raise ConfigError(f"--where cannot compare column {field.name!r}: {field.type}")
         self._bound: tuple[Engine, Node] | None = None
+        self.orders_numbers_as_text = False
+        """Whether polars compares text with a fraction, which it converts to text."""
         try:
             self._bound = self._bind()
         except SqlError as error:
             if not self._polars_supports():
                 raise ConfigError(f"{_option(where)}: {error}") from error
+            self.orders_numbers_as_text = bool(_TEXT_BESIDE_FRACTION.search(str(error)))
             self.notes = (
                 f"--where is evaluated by polars, without skipping files or row groups: {error}",
             )

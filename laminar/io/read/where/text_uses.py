@@ -207,7 +207,7 @@ def _text_operands(node: Node) -> list[Node]:
         return _operands(node)[:1]
     if _cast_target(node) in _TEXT_TYPES:
         return [node["child"]]
-    if node["type"] != "FUNCTION" or _is_list_search(node):
+    if "arguments" not in node or _is_list_search(node):
         return []
     function, operands = _function(node), _operands(node)
     if function in ("format", "printf") and any(map(_is_string, operands[:1])):
@@ -223,9 +223,7 @@ def _cast_target(node: Node) -> str:
 def _computes_text(node: Node) -> bool:
     if _function(node) == "unnest" or node["type"] == "ARRAY_EXTRACT":
         return any("split" in _function(parts) for parts in _operands(node)[:1])
-    if node["type"] == "ARRAY_SLICE" or (
-        node["class"] == "FUNCTION" and returns_text(_function(node))
-    ):
+    if node["type"] == "ARRAY_SLICE" or ("arguments" in node and returns_text(_function(node))):
         return True
     return _cast_target(node) in _TEXT_TYPES
 
