@@ -30,7 +30,13 @@ class _Typing(NamedTuple):
     """See the attributes of :class:`InputPlanner`."""
 
     dirty_columns: frozenset[str]
+    text_columns: frozenset[str]
     is_fallback: bool
+
+    @property
+    def mixed_columns(self) -> frozenset[str]:
+        """The columns that have text only in skipped files."""
+        return self.dirty_columns | self.text_columns
 
 
 class InputPlans:
@@ -78,35 +84,31 @@ class InputPlans:
         from laminar.compute import query_plan  # DuckDB is slow to import
 
         self._fit_texts(query)
-        dirty_before = self._dirty
+        mixed_before = {name: typing.mixed_columns for name, typing in self._typing.items()}
         self.needed = query_plan.needed_columns(query, self._spec, self.schemas())
         for name, needed in self.needed.items():
             self.specs[name] = with_select(self.specs[name], needed)
         self._plan(self.needed)
         # A skipped file that contradicted the others in an unused column was ignored until now.
-        if any(self._dirty[name] - dirty_before[name] for name in self.needed):
+        if any(self._typing[name].mixed_columns - mixed_before[name] for name in self.needed):
             self._fit_texts(query)
 
     def _fit_texts(self, query: Query) -> None:
         from laminar.compute import query_plan
 
-        if not any(self._dirty.values()) and not any(map(self._filter_uses_text, self.specs)):
-            return
-        uses = query_plan.find_text_uses(query, self.schemas())
-        with query_plan.checking(query, self._spec) as is_valid:
-            columns = TextColumns(self.schemas(), self._dirty, self.keys)
-            if self._choose_texts(columns, columns.for_query(uses), query.sql, is_valid):
-                return
-            # The query may compute with a column that a filter uses as text.
-            invalid_schemas, self._overrules_filters = self.schemas(), True
-            self._texts = dict.fromkeys(self.specs, frozenset())
+        has_texts = any(typing.text_columns for typing in self._typing.values())
+        if has_texts and not self._overrules_filters:
+            self._overrules_filters = True  # the query may need these columns as numbers
             self._plan(self.specs)
-            columns = TextColumns(self.schemas(), self._dirty, self.keys)
-            self._choose_texts(columns, columns.text_in(invalid_schemas), query.sql, is_valid)
-
-    def _filter_uses_text(self, name: str) -> bool:
-        is_csv = any(split.format == "csv" for split in self.plans[name].splits)
-        return is_csv and bool(text_uses_in(self.specs[name].reading.where).names)
+        if not any(self._dirty.values()):
+            return
+        columns = TextColumns(self.schemas(), self._dirty, self.keys)
+        uses = query_plan.find_text_uses(query, self.schemas())
+        for name, dirty in self._dirty.items():
+            if dirty:
+                uses |= text_uses_in(self.specs[name].reading.where).renamed(columns.ids(name))
+        with query_plan.checking(query, self._spec) as is_valid:
+            self._choose_texts(columns, columns.for_query(uses), query.sql, is_valid)
 
     def _choose_texts(
         self,
@@ -114,11 +116,8 @@ class InputPlans:
         preferred: frozenset[str],
         sql: str,
         is_valid: Callable[[Mapping[str, pa.Schema]], bool],
-    ) -> bool:
-        """Plan with the ``preferred`` text columns, as far as the query and the filters allow.
-
-        Returns whether the job is valid.
-        """
+    ) -> None:
+        """Plan with the ``preferred`` text columns, as far as the query and the filters allow."""
         affected = [name for name, dirty in self._dirty.items() if dirty]
         earlier = self._texts
 
@@ -135,9 +134,7 @@ class InputPlans:
                 return not any(self._typing[name].is_fallback for name in affected)
             return False
 
-        choice = columns.choose(preferred, sql, can_plan)
-        plan_with(preferred if choice is None else choice)
-        return choice is not None
+        plan_with(columns.choose(preferred, sql, can_plan))
 
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:
@@ -156,4 +153,5 @@ class InputPlans:
 
 def _planned(planner: InputPlanner) -> tuple[tuple[Plan, _Typing], list[FileFacts]]:
     plan, facts = planner.plan()
-    return (plan, _Typing(planner.dirty_columns, planner.is_fallback)), facts
+    typing = _Typing(planner.dirty_columns, planner.text_columns, planner.is_fallback)
+    return (plan, typing), facts

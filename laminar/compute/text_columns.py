@@ -58,8 +58,8 @@ class TextColumns:
 
     def choose(
         self, preferred: frozenset[str], sql: str, is_valid: Callable[[frozenset[str]], bool]
-    ) -> frozenset[str] | None:
-        """The valid choice nearest to ``preferred``, if there is one."""
+    ) -> frozenset[str]:
+        """The valid choice nearest to ``preferred``; that one itself if none is valid."""
 
         def is_usable(choice: frozenset[str]) -> bool:
             return self._keys_agree(self._with_keys(choice)) and is_valid(self._with_keys(choice))
@@ -69,7 +69,7 @@ class TextColumns:
         lowered = sql.lower()
         named = frozenset(column for column, (_, name) in self._dirty.items() if name in lowered)
         nearest = nearest_valid(preferred, named - preferred, is_usable)
-        return None if nearest is None else self._with_keys(nearest)
+        return self._with_keys(preferred if nearest is None else nearest)
 
     def names(self, choice: frozenset[str]) -> dict[str, frozenset[str]]:
         """By input, the names of the columns in ``choice``."""
@@ -89,14 +89,10 @@ class TextColumns:
             for name, schema in self._schemas.items()
         }
 
-    def text_in(self, schemas: Mapping[str, pa.Schema]) -> frozenset[str]:
-        """The choice that gives the inputs these ``schemas``."""
-        return frozenset(
-            column_id(name, position)
-            for name, schema in schemas.items()
-            for position, field in enumerate(schema)
-            if is_text(field.type) and column_id(name, position) in self._dirty
-        )
+    def ids(self, input_name: str) -> dict[str, str]:
+        """The :func:`column_id` of each column of an input, by its name in lower case."""
+        names = enumerate(self._schemas[input_name].names)
+        return {name.lower(): column_id(input_name, position) for position, name in names}
 
     def _with_keys(self, choice: frozenset[str]) -> frozenset[str]:
         """``choice``, and the dirty keys whose counterpart in another input is then text."""

@@ -7,6 +7,7 @@ import pytest
 
 import laminar
 from laminar.compute.function import Query
+from laminar.errors import ConfigError
 from tests.io.read.generated import read_as_job
 
 pytest.importorskip("datafusion", reason="NOT TESTED: pip install datafusion")
@@ -67,6 +68,8 @@ QUERIES = [
     ("lag(amount, 1) over (order by padded)", "id = 3", [(None,)], []),
     ("max(amount), max(find_in_set(code, '1.10,2'))", "true", [(10, 1)], ["code"]),
     ("sum(amount), count(sha512(code))", "true", [(29, 3)], ["code"]),
+    ("count(code || 'x')", "code <> 1", [(3,)], []),
+    ("count(*)", "amount <> 'unknown' and amount > 9.5", [(2,)], ["amount"]),
     ("format_string('%03d', amount)", "id = 3", [("009",)], []),
     ("string_agg(code, ' ' order by amount, id)", "true", [("1.10 1.1 12",)], ["code"]),
     ("first_value(code order by amount) || ''", "true", [("1.10",)], ["code"]),
@@ -222,6 +225,9 @@ def context():
         ("select count(amount || ' EUR') from t", "amount > 9.5", 2),
         ("select count(amount::text) from t", "amount between 9.5 and 200.0", 2),
         ("select string_agg(code, ',') over () from t", "id = 3", "1.10"),
+        ("select count(code || 'x') from t", "code <> 1", 3),
+        ("select count(*) from t where code <> 1", "code <> '5'", 3),
+        ("select count(code || 'x') from t where code <> 1.0", "true", 3),
         ("select count(*) from t where code = padded", "true", 0),
         ("select code from t intersect select '1.10'", "true", "1.10"),
         ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),
@@ -351,3 +357,8 @@ def test_a_column_without_values_has_the_type_of_the_skipped_files_without_text(
 def test_a_note_names_a_column_that_a_union_by_name_makes_text(folder):
     _, _, notes = read_as_job(folder, where="year = 2026", union_by_name=True)
     assert text_columns(notes) == ["amount", "code", "day"]
+
+
+def test_a_filter_that_needs_a_column_as_text_and_as_a_number_is_refused(folder):
+    with pytest.raises(ConfigError, match="as in amount::DOUBLE"):
+        read_as_job(folder, where="year = 2026 and amount <> 'unknown' and amount > 9.5")

@@ -38,6 +38,7 @@ from laminar.io import memory_budget
 from laminar.io.commit.tables import open_table
 from laminar.io.nested import is_text
 from laminar.io.read.dirty_columns import (
+    Cleaned,
     TextUses,
     fallback_notes,
     nearest_valid,
@@ -135,6 +136,10 @@ def _plan_shuffle(request: PlanRequest, dry_run: bool) -> Plan:
     return plan
 
 
+class _TextOrderError(ConfigError):
+    """A filter would compare the numbers in a text column as strings."""
+
+
 class FileListing(NamedTuple):
     """The listing of an input: its files, and notes on the files that were left out."""
 
@@ -202,6 +207,8 @@ class InputPlanner:
         """The columns that a query uses as text. Those of ``--where`` are added to them."""
         self.dirty_columns: frozenset[str] = frozenset()
         """The columns of the last plan that would be text with the skipped files."""
+        self.text_columns: frozenset[str] = frozenset()
+        """The columns of the last plan that the skipped files have made text."""
         self.is_fallback = False
         """Whether files are read only because the job does not fit the types of the others."""
         self.where_uses: TextUses | None = None
@@ -241,9 +248,11 @@ class InputPlanner:
             return plan_files(chosen, pruned=pruned)
         except ColumnTypeError:
             raise
-        except (ConfigError, InputError):
+        except (ConfigError, InputError) as error:
             if self._fit_where_uses(where, partial(plan_files, chosen, pruned=pruned)):
                 return plan_files(chosen, pruned=pruned)
+            if isinstance(error, _TextOrderError):  # other files would hide it
+                raise
             for stand_in in () if chosen else self.selection.stand_ins():
                 self.selection.stand_in = stand_in
                 with suppress(ConfigError, InputError):
@@ -327,7 +336,7 @@ class InputPlanner:
         their types cannot be used, or are text, those of the ``chosen`` files apply, with a note.
         """
         request = self._request
-        self.dirty_columns = frozenset()
+        self.dirty_columns = self.text_columns = frozenset()
         skipped = without_files(self.selection.sources, chosen)
         if all(file.schema is not None for file in skipped):  # their table declares the types
             return resolve_schema(request, facts, self._existing_output, skipped)
@@ -338,9 +347,9 @@ class InputPlanner:
 
         def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
             cleaned = without_dirty_columns(facts, read, texts, self._all_text_uses)
-            self.dirty_columns = cleaned.columns
+            self.dirty_columns, self.text_columns = cleaned.columns, cleaned.texts
             resolved = resolve_schema(request, cleaned.facts, self._existing_output, skipped)
-            _check_numbers_are_ordered(resolved, cleaned.texts)
+            _check_types_suit_filter(resolved, cleaned)
             return resolved.with_notes(*cleaned.notes)
 
         try:
@@ -375,13 +384,22 @@ class InputPlanner:
         return [*texts, *self._existing_output.texts]
 
 
-def _check_numbers_are_ordered(resolved: ResolvedInput, texts: Collection[str]) -> None:
-    """Refuse ``amount > 9.5`` if ``amount`` is among the dirty ``texts``: it must be a number."""
+def _check_types_suit_filter(resolved: ResolvedInput, cleaned: Cleaned) -> None:
+    """Raise ``ConfigError`` if DuckDB refuses the filter, perhaps for a dirty column's type.
+
+    polars would take over, and read the skipped files too.
+    """
     row_filter = resolved.row_filter
-    if row_filter is not None and row_filter.orders_numbers_as_text:
-        for column in row_filter.columns:
-            if column.lower() in texts:
-                raise ConfigError(f"--where compares the text column {column!r} with a number")
+    if row_filter is None or not row_filter.notes:
+        return
+    for column in row_filter.columns:
+        if row_filter.orders_numbers_as_text and column.lower() in cleaned.texts:
+            raise _TextOrderError(
+                f"--where compares column {column!r} with a number, but the job also needs it as "
+                f"text: cast it, as in {column}::DOUBLE"
+            )
+    if not cleaned.columns.isdisjoint(map(str.lower, row_filter.columns)):
+        raise ConfigError(row_filter.notes[0])
 
 
 def _files_that_may_match(resolved: ResolvedInput, files: Sequence[SourceFile]) -> list[SourceFile]:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import pyarrow as pa
 
+from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.text.csv_types import DATE_ORDERS, Types, best, candidates, counterparts
@@ -36,8 +37,8 @@ class TextUses:
     """Two columns, of which the first is used as text if the second is text."""
     required: frozenset[str] = frozenset()
     """The columns that must be text, such as those that are compared with a word."""
-    beside_integers: frozenset[str] = frozenset()
-    """The columns that are tested for equality with an integer, for which DuckDB rounds text."""
+    beside_numbers: frozenset[str] = frozenset()
+    """The columns that are compared with a number. An engine would round text to its type."""
 
     @property
     def names(self) -> frozenset[str]:
@@ -50,7 +51,7 @@ class TextUses:
             self.compared | other.compared,
             self.pairs | other.pairs,
             self.required | other.required,
-            self.beside_integers | other.beside_integers,
+            self.beside_numbers | other.beside_numbers,
         )
 
     def __and__(self, names: frozenset[str]) -> TextUses:
@@ -60,7 +61,21 @@ class TextUses:
             self.compared & names,
             pairs,
             self.required & names,
-            self.beside_integers,
+            self.beside_numbers,
+        )
+
+    def renamed(self, names: Mapping[str, str]) -> TextUses:
+        """These uses, with other ``names`` for their columns."""
+
+        def rename(columns: frozenset[str]) -> frozenset[str]:
+            return frozenset(names.get(column, column) for column in columns)
+
+        return TextUses(
+            rename(self.operands),
+            rename(self.compared),
+            frozenset((names.get(one, one), names.get(other, other)) for one, other in self.pairs),
+            rename(self.required),
+            rename(self.beside_numbers),
         )
 
     def beside(self, texts: Collection[str]) -> TextUses:
@@ -69,9 +84,9 @@ class TextUses:
 
     def texts(self, kinds: Mapping[str, pa.DataType], dirty: Collection[str]) -> frozenset[str]:
         """The ``dirty`` columns that are meant to be text; ``kinds`` has the type of any column."""
-        integers = {name for name, kind in kinds.items() if pa.types.is_integer(kind)} - set(dirty)
-        rounded = self.beside_integers.union(one for one, other in self.pairs if other in integers)
-        optional = {name for name in dirty if not (name in rounded and _is_fraction(kinds[name]))}
+        numbers = {name for name, kind in kinds.items() if is_number(kind)}.difference(dirty)
+        optional = set(dirty) - self.beside_numbers
+        optional -= {first for first, second in self.pairs if second in numbers}
         texts = {name for name, kind in kinds.items() if is_text(kind)}
         texts.update(self.required.intersection(dirty), self.operands & optional)
         texts.update(name for name in self.compared & optional if not _is_time(kinds[name]))
@@ -79,10 +94,6 @@ class TextUses:
         while added := {first for first, second in pairs if second in texts} - texts:
             texts |= added
         return frozenset(texts.intersection(dirty))
-
-
-def _is_fraction(kind: pa.DataType) -> bool:
-    return pa.types.is_floating(kind) or pa.types.is_decimal(kind)
 
 
 def _is_time(kind: pa.DataType) -> bool:

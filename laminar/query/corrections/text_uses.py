@@ -7,7 +7,7 @@ values meet other text or a string function, the query is planned again with tha
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from typing import Final, TypeAlias
 
@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.nested_types import any_type
+from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text, storage
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -65,15 +66,24 @@ def check_text_uses(root: rel.Relation, catalog: Catalog) -> None:
         return
     finder = _Finder(catalog)
     used: set[Column] = set()
+    numbers: set[Column] = set()
+    required: set[Column] = set()
     for relation in rel.walk(root):
         for value in _expressions_of(relation):
             for node in value.walk():
                 used.update(finder.used_as_text(node))
+                numbers.update(finder.beside(node, finder.is_number))
+                required.update(finder.beside(node, finder.is_word))
         for _, call in relation.calls if isinstance(relation, rel.Window) else ():
             if call.name in ("lag", "lead"):  # the default follows the value and the offset
                 used.update(finder.beside_text(call.args[::2]))
-    if used:
-        raise UsedAsTextError(frozenset(catalog.dirty_columns[column] for column in used))
+    used_names, number_names, required_names = (
+        frozenset(catalog.dirty_columns[column] for column in columns)
+        for columns in (used, numbers, required)
+    )
+    # DataFusion casts text to the type of a number beside it, which fails for '0.5' > 0.
+    if texts := used_names - (number_names - required_names):
+        raise UsedAsTextError(texts)
 
 
 def _expressions_of(relation: rel.Relation) -> list[Expr]:
@@ -115,6 +125,22 @@ class _Finder:
             yield from self.beside_text(node.args)
         elif node.op in _ORDERINGS:  # amount > '5' compares numbers
             yield from self.beside_text([arg for arg in node.args if not arg.is_constant])
+
+    def beside(self, node: Expr, is_wanted: Callable[[Expr], bool]) -> frozenset[Column]:
+        """The dirty columns that ``node`` compares or mixes with a value that ``is_wanted``."""
+        if node.op not in _EQUALITIES | _ORDERINGS | _CHOICES:
+            return frozenset()
+        columns = frozenset[Column]().union(*map(self._sources, node.args))
+        peers = (peer for peer in node.args if not self._sources(peer))
+        return columns if columns and any(map(is_wanted, peers)) else frozenset()
+
+    def is_number(self, value: Expr) -> bool:
+        """Whether ``value`` is a number, whichever files are read."""
+        return (value.is_constant or not self._has_samples) and is_number(self._type_of(value))
+
+    def is_word(self, value: Expr) -> bool:
+        """Whether ``value`` is a string that cannot spell a number."""
+        return value.is_constant and self._has_text(value) and not self._may_spell_time(value)
 
     def _find_sources(self, value: Expr) -> frozenset[Column]:
         """The dirty columns whose values ``value`` may have, unchanged."""

@@ -87,8 +87,8 @@ class TextSearch:
             # A string takes the type of another value, as in coalesce(n, '0').
             are_constants = len(computed) == len(values) and all(map(_is_string_or_null, computed))
             strings = list(filter(_is_string, computed)) if are_constants else []
-            if any(map(_is_integer, computed)):
-                uses |= TextUses(beside_integers=names)
+            if any(map(_is_number, computed)):
+                uses |= TextUses(beside_numbers=names)
             if any(map(_has_no_digit, strings)):
                 uses |= TextUses(required=names)
             elif not all(map(_spells_time, strings)) or any(map(_computes_text, computed)):
@@ -236,8 +236,8 @@ def _is_string_or_null(node: Node) -> bool:
     return _is_string(node) or node.get("literal", {}).get("kind") == "NULL_LITERAL"
 
 
-def _is_integer(node: Node) -> bool:
-    return bool(node.get("literal", {}).get("kind") == "INTEGER")
+def _is_number(node: Node) -> bool:
+    return node.get("literal", {}).get("kind") in ("INTEGER", "NUMERIC")
 
 
 def _has_no_digit(string: Node) -> bool:
