@@ -70,6 +70,8 @@ QUERIES = [
     ("sum(amount), count(sha512(code))", "true", [(29, 3)], ["code"]),
     ("count(code || 'x')", "code <> 1", [(3,)], []),
     ("count(*)", "amount <> 'unknown' and amount > 9.5", [(2,)], ["amount"]),
+    ("count(code || 'x')", "code <> id - 2", [(3,)], []),
+    ("max(case when id > 0 then amount else 0 end)", "amount <> '0'", [(10,)], []),
     ("format_string('%03d', amount)", "id = 3", [("009",)], []),
     ("string_agg(code, ' ' order by amount, id)", "true", [("1.10 1.1 12",)], ["code"]),
     ("first_value(code order by amount) || ''", "true", [("1.10",)], ["code"]),
@@ -228,6 +230,7 @@ def context():
         ("select count(code || 'x') from t", "code <> 1", 3),
         ("select count(*) from t where code <> 1", "code <> '5'", 3),
         ("select count(code || 'x') from t where code <> 1.0", "true", 3),
+        ("select count(code || 'x') from t where code <> id - 2", "true", 3),
         ("select count(*) from t where code = padded", "true", 0),
         ("select code from t intersect select '1.10'", "true", "1.10"),
         ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),
@@ -348,8 +351,10 @@ def test_an_input_whose_files_are_all_skipped_has_the_types_of_its_clean_files(c
     assert rows_of(result.read_all()) == [(10,)]
 
 
-def test_a_column_without_values_has_the_type_of_the_skipped_files_without_text(tmp_path):
-    inputs = write_years(tmp_path, "k,amount", {2024: "1,9", 2025: "1,unknown", 2026: "1,"})
+@pytest.mark.parametrize("content", ["k,amount\n1,\n", "k,amount\n", ""])
+def test_a_column_without_values_has_the_type_of_the_skipped_files_without_text(tmp_path, content):
+    inputs = write_years(tmp_path, "k,amount", {2024: "1,9", 2025: "1,unknown", 2026: ""})
+    (tmp_path / "year=2026/a.csv").write_text(content)
     text = "select count(amount), sum(amount) from t where year = 2026"
     assert rows_of(run(text, inputs, workers=1).table) == [(0, None)]
 

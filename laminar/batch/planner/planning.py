@@ -62,6 +62,7 @@ from laminar.io.read.selection import (
 )
 from laminar.io.read.sources import Kinds, SourceFile
 from laminar.io.read.text.csv_types import is_undecided
+from laminar.io.read.text.records import EmptyFileError
 from laminar.io.read.where.row_filter import columns_in, likely_matches
 from laminar.io.read.where.text_uses import text_uses_in
 from laminar.io.schema import selected, unpack_schema
@@ -136,10 +137,6 @@ def _plan_shuffle(request: PlanRequest, dry_run: bool) -> Plan:
     return plan
 
 
-class _TextOrderError(ConfigError):
-    """A filter would compare the numbers in a text column as strings."""
-
-
 class FileListing(NamedTuple):
     """The listing of an input: its files, and notes on the files that were left out."""
 
@@ -209,6 +206,7 @@ class InputPlanner:
         """The columns of the last plan that would be text with the skipped files."""
         self.text_columns: frozenset[str] = frozenset()
         """The columns of the last plan that the skipped files have made text."""
+        self._orders_numbers_as_text = False
         self.is_fallback = False
         """Whether files are read only because the job does not fit the types of the others."""
         self.where_uses: TextUses | None = None
@@ -248,10 +246,11 @@ class InputPlanner:
             return plan_files(chosen, pruned=pruned)
         except ColumnTypeError:
             raise
-        except (ConfigError, InputError) as error:
+        except (ConfigError, InputError):
+            refuses_filter = self._orders_numbers_as_text
             if self._fit_where_uses(where, partial(plan_files, chosen, pruned=pruned)):
                 return plan_files(chosen, pruned=pruned)
-            if isinstance(error, _TextOrderError):  # other files would hide it
+            if refuses_filter:  # with the other files, polars would compare strings
                 raise
             for stand_in in () if chosen else self.selection.stand_ins():
                 self.selection.stand_in = stand_in
@@ -297,7 +296,12 @@ class InputPlanner:
         spec = request.spec
         chosen = self.selection.ungrouped(chosen, chosen)
         all_files = self.selection.sources
-        facts = self.selection.facts(chosen, write=write_bad_rows, likely=likely)
+        try:
+            facts = self.selection.facts(chosen, write=write_bad_rows, likely=likely)
+        except EmptyFileError:
+            if len(chosen) in (0, len(all_files)):
+                raise
+            return self._plan_files((), pruned, write_bad_rows=write_bad_rows, likely=likely)
         try:
             resolved = self._resolve_schema(facts, chosen)
             wrongly_pruned = _files_that_may_match(resolved, pruned)
@@ -337,6 +341,7 @@ class InputPlanner:
         """
         request = self._request
         self.dirty_columns = self.text_columns = frozenset()
+        self._orders_numbers_as_text = False
         skipped = without_files(self.selection.sources, chosen)
         if all(file.schema is not None for file in skipped):  # their table declares the types
             return resolve_schema(request, facts, self._existing_output, skipped)
@@ -349,7 +354,7 @@ class InputPlanner:
             cleaned = without_dirty_columns(facts, read, texts, self._all_text_uses)
             self.dirty_columns, self.text_columns = cleaned.columns, cleaned.texts
             resolved = resolve_schema(request, cleaned.facts, self._existing_output, skipped)
-            _check_types_suit_filter(resolved, cleaned)
+            self._check_types_suit_filter(resolved, cleaned)
             return resolved.with_notes(*cleaned.notes)
 
         try:
@@ -370,6 +375,24 @@ class InputPlanner:
             facts = own_facts
         return resolve(request, facts).with_notes(note)
 
+    def _check_types_suit_filter(self, resolved: ResolvedInput, cleaned: Cleaned) -> None:
+        """Raise ``ConfigError`` if DuckDB refuses the filter, perhaps for a dirty column's type.
+
+        polars would take over, and read the skipped files too.
+        """
+        row_filter = resolved.row_filter
+        if row_filter is None or not row_filter.notes:
+            return
+        for column in row_filter.columns:
+            if row_filter.orders_numbers_as_text and column.lower() in cleaned.texts:
+                self._orders_numbers_as_text = True
+                raise ConfigError(
+                    f"--where compares column {column!r} with a number, but the job also needs it "
+                    f"as text: cast it, as in {column}::DOUBLE"
+                )
+        if not cleaned.columns.isdisjoint(map(str.lower, row_filter.columns)):
+            raise ConfigError(row_filter.notes[0])
+
     def _all_text_uses(self) -> TextUses:
         uses = self.text_uses | (self.where_uses or text_uses_in(self._request.spec.reading.where))
         folders = guessed_schema(self.selection.sources)
@@ -382,24 +405,6 @@ class InputPlanner:
             fields += unpack_schema(self._request.schema)
         texts = [field.name for field in fields if is_text(field.type)]
         return [*texts, *self._existing_output.texts]
-
-
-def _check_types_suit_filter(resolved: ResolvedInput, cleaned: Cleaned) -> None:
-    """Raise ``ConfigError`` if DuckDB refuses the filter, perhaps for a dirty column's type.
-
-    polars would take over, and read the skipped files too.
-    """
-    row_filter = resolved.row_filter
-    if row_filter is None or not row_filter.notes:
-        return
-    for column in row_filter.columns:
-        if row_filter.orders_numbers_as_text and column.lower() in cleaned.texts:
-            raise _TextOrderError(
-                f"--where compares column {column!r} with a number, but the job also needs it as "
-                f"text: cast it, as in {column}::DOUBLE"
-            )
-    if not cleaned.columns.isdisjoint(map(str.lower, row_filter.columns)):
-        raise ConfigError(row_filter.notes[0])
 
 
 def _files_that_may_match(resolved: ResolvedInput, files: Sequence[SourceFile]) -> list[SourceFile]:

@@ -128,15 +128,16 @@ class _Finder:
 
     def beside(self, node: Expr, is_wanted: Callable[[Expr], bool]) -> frozenset[Column]:
         """The dirty columns that ``node`` compares or mixes with a value that ``is_wanted``."""
-        if node.op not in _EQUALITIES | _ORDERINGS | _CHOICES:
+        if node.op not in {*_EQUALITIES, *_ORDERINGS, *_CHOICES, "CASE"}:
             return frozenset()
-        columns = frozenset[Column]().union(*map(self._sources, node.args))
-        peers = (peer for peer in node.args if not self._sources(peer))
+        values = case_results(node) if node.op == "CASE" else node.args
+        columns = frozenset[Column]().union(*map(self._sources, values))
+        peers = (peer for peer in values if not self._sources(peer))
         return columns if columns and any(map(is_wanted, peers)) else frozenset()
 
     def is_number(self, value: Expr) -> bool:
-        """Whether ``value`` is a number, whichever files are read."""
-        return (value.is_constant or not self._has_samples) and is_number(self._type_of(value))
+        """Whether ``value`` is a number."""
+        return is_number(self._type_of(value))
 
     def is_word(self, value: Expr) -> bool:
         """Whether ``value`` is a string that cannot spell a number."""

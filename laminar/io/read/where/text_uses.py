@@ -29,6 +29,27 @@ _PASS_FIRST: Final = re.compile(
 _DATE: Final = re.compile(r"\s*(\d{4})\D(\d\d?)\D(\d\d?)")
 _TIME_OF_DAY: Final = re.compile(r"\s*([01]?\d|2[0-4]):[0-5]?\d(?!\d)")
 
+_ARITHMETIC: Final = frozenset(
+    (
+        "+",
+        "-",
+        "*",
+        "/",
+        "//",
+        "%",
+        "abs",
+        "round",
+        "floor",
+        "ceil",
+        "sum",
+        "avg",
+        "count",
+        "length",
+    )
+)
+_NUMBER_TYPES: Final = re.compile(
+    r"u?(tiny|small|big|huge)?int(eger|\d+)?|decimal|numeric|double|real|float\d?"
+)
 _TEXT_TYPES: Final = frozenset(("text", "varchar", "string", "char", "bpchar", "nvarchar"))
 
 
@@ -237,7 +258,9 @@ def _is_string_or_null(node: Node) -> bool:
 
 
 def _is_number(node: Node) -> bool:
-    return node.get("literal", {}).get("kind") in ("INTEGER", "NUMERIC")
+    if node.get("literal", {}).get("kind") in ("INTEGER", "NUMERIC"):
+        return True
+    return _function(node) in _ARITHMETIC or _NUMBER_TYPES.fullmatch(_cast_target(node)) is not None
 
 
 def _has_no_digit(string: Node) -> bool:
