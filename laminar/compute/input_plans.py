@@ -30,13 +30,13 @@ class _Typing(NamedTuple):
     """See the attributes of :class:`InputPlanner`."""
 
     dirty_columns: frozenset[str]
-    text_columns: frozenset[str]
+    text_columns: Mapping[str, pa.DataType]
     is_fallback: bool
 
     @property
     def mixed_columns(self) -> frozenset[str]:
         """The columns that have text only in skipped files."""
-        return self.dirty_columns | self.text_columns
+        return self.dirty_columns.union(self.text_columns)
 
 
 class InputPlans:
@@ -55,14 +55,10 @@ class InputPlans:
         """The key columns of each input that is not broadcast."""
         self._typing: dict[str, _Typing] = {}
         self._texts: Mapping[str, frozenset[str]] = dict.fromkeys(self.specs, frozenset())
-        """By input, the columns that skipped files may make text."""
-        self._overrules_filters = False
-        """Whether ``_texts`` also stands for the columns that the filters use as text."""
+        """By input, the mixed columns that are text."""
+        self._numbers = self._texts
+        """By input, those that keep their types, even if a filter uses them as text."""
         self._plan(self.specs)
-
-    @property
-    def _dirty(self) -> dict[str, frozenset[str]]:
-        return {name: typing.dirty_columns for name, typing in self._typing.items()}
 
     def schemas(self) -> dict[str, pa.Schema]:
         """The columns that are read, as they are stored."""
@@ -75,8 +71,9 @@ class InputPlans:
 
     def fit_function(self) -> None:
         """Let skipped files make a column text if its counterpart in another input is text."""
-        if any(self._dirty.values()):
-            columns = TextColumns(self.schemas(), self._dirty, self.keys)
+        dirty = {name: typing.dirty_columns for name, typing in self._typing.items()}
+        if any(dirty.values()):
+            columns = TextColumns(self.schemas(), dirty, self.keys)
             self._choose_texts(columns, columns.for_function(), "", lambda _: True)
 
     def fit_query(self, query: Query) -> None:
@@ -96,17 +93,19 @@ class InputPlans:
     def _fit_texts(self, query: Query) -> None:
         from laminar.compute import query_plan
 
-        has_texts = any(typing.text_columns for typing in self._typing.values())
-        if has_texts and not self._overrules_filters:
-            self._overrules_filters = True  # the query may need these columns as numbers
-            self._plan(self.specs)
-        if not any(self._dirty.values()):
+        mixed = {name: typing.mixed_columns for name, typing in self._typing.items()}
+        if not any(mixed.values()):
             return
-        columns = TextColumns(self.schemas(), self._dirty, self.keys)
-        uses = query_plan.find_text_uses(query, self.schemas())
-        for name, dirty in self._dirty.items():
-            if dirty:
-                uses |= text_uses_in(self.specs[name].reading.where).renamed(columns.ids(name))
+        schemas = {
+            name: _with_own_types(schema, self._typing[name].text_columns)
+            for name, schema in self.schemas().items()
+        }
+        columns = TextColumns(schemas, mixed, self.keys)
+        uses = query_plan.find_text_uses(query, schemas)
+        for name in filter(mixed.get, mixed):
+            in_filter = text_uses_in(self.specs[name].reading.where)
+            in_filter |= TextUses(operands=frozenset(self._typing[name].text_columns))
+            uses |= in_filter.renamed(columns.ids(name))
         with query_plan.checking(query, self._spec) as is_valid:
             self._choose_texts(columns, columns.for_query(uses), query.sql, is_valid)
 
@@ -118,12 +117,15 @@ class InputPlans:
         is_valid: Callable[[Mapping[str, pa.Schema]], bool],
     ) -> None:
         """Plan with the ``preferred`` text columns, as far as the query and the filters allow."""
-        affected = [name for name, dirty in self._dirty.items() if dirty]
-        earlier = self._texts
+        affected = [name for name, typing in self._typing.items() if typing.mixed_columns]
+        filter_texts = {
+            name: self._numbers[name].union(typing.text_columns)
+            for name, typing in self._typing.items()
+        }
 
         def plan_with(choice: frozenset[str]) -> None:
-            added = columns.names(choice)
-            self._texts = {name: texts | added[name] for name, texts in earlier.items()}
+            self._texts, others = columns.names(choice), columns.other_names(choice)
+            self._numbers = {name: others[name] & filter_texts[name] for name in others}
             self._plan(affected)
 
         def can_plan(choice: frozenset[str]) -> bool:
@@ -142,13 +144,17 @@ class InputPlans:
             request = PlanRequest(spec, self._cautious)
             planner = InputPlanner(request, self._listings[name], ExistingOutput(texts=texts))
             planner.text_uses = TextUses(required=self._texts[name])
-            planner.where_uses = TextUses() if self._overrules_filters else None
-            uses = (texts, planner.text_uses, planner.where_uses)
+            planner.number_columns = self._numbers[name]
+            uses = (texts, planner.text_uses, planner.number_columns)
             key = (f"{name}, selected" if name in self.needed else name, uses)
             with naming_input(name):
                 self.plans[name], self._typing[name] = self._cache.get(
                     key, spec, self.files[name], self._cautious, partial(_planned, planner)
                 )
+
+
+def _with_own_types(schema: pa.Schema, kinds: Mapping[str, pa.DataType]) -> pa.Schema:
+    return pa.schema(field.with_type(kinds.get(field.name.lower(), field.type)) for field in schema)
 
 
 def _planned(planner: InputPlanner) -> tuple[tuple[Plan, _Typing], list[FileFacts]]:

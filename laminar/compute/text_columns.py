@@ -52,7 +52,9 @@ class TextColumns:
         by_name: dict[str, list[str]] = {}
         for name, schema in self._schemas.items():
             for position, field in enumerate(schema):
-                by_name.setdefault(field.name.lower(), []).append(column_id(name, position))
+                column = column_id(name, position)
+                if column in self._dirty or is_text(self._kinds[column]):
+                    by_name.setdefault(field.name.lower(), []).append(column)
         namesakes = chain.from_iterable(permutations(columns, 2) for columns in by_name.values())
         return self.for_query(TextUses(pairs=frozenset(namesakes)))
 
@@ -78,6 +80,10 @@ class TextColumns:
             input_name: frozenset(name for owner, name in chosen if owner == input_name)
             for input_name in self._schemas
         }
+
+    def other_names(self, choice: frozenset[str]) -> dict[str, frozenset[str]]:
+        """By input, the names of the dirty columns that are not in ``choice``."""
+        return self.names(frozenset(self._dirty) - choice)
 
     def schemas(self, choice: frozenset[str]) -> dict[str, pa.Schema]:
         """The schemas that the inputs have with ``choice``."""

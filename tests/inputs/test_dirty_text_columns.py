@@ -231,6 +231,7 @@ def context():
         ("select count(*) from t where code <> 1", "code <> '5'", 3),
         ("select count(code || 'x') from t where code <> 1.0", "true", 3),
         ("select count(code || 'x') from t where code <> id - 2", "true", 3),
+        ("select max(amount) from t where code <> 5", "code in ('1.1', 'A1')", 10),
         ("select count(*) from t where code = padded", "true", 0),
         ("select code from t intersect select '1.10'", "true", "1.10"),
         ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),
@@ -367,3 +368,16 @@ def test_a_note_names_a_column_that_a_union_by_name_makes_text(folder):
 def test_a_filter_that_needs_a_column_as_text_and_as_a_number_is_refused(folder):
     with pytest.raises(ConfigError, match="as in amount::DOUBLE"):
         read_as_job(folder, where="year = 2026 and amount <> 'unknown' and amount > 9.5")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("condition", "value"), [("code = '1.10'", 9), ("code in ('1.1', '1.10', 'A1')", 10)]
+)
+def test_the_filter_of_a_query_may_use_a_column_that_is_not_selected(
+    context, folder, condition, value
+):
+    options = {"by": "id", "select": ["id", "amount"], "where": f"year = 2026 and {condition}"}
+    query = Query("select max(amount) from t")
+    result = context.map_partitions(query, {"t": folder}, partitions=1, **options)
+    assert rows_of(result.read_all()) == [(value,)]

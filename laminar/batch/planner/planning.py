@@ -11,11 +11,13 @@ each of its inputs.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
+
+import pyarrow as pa
 
 from laminar.batch.planner.category_order import category_order
 from laminar.batch.planner.hot_partitions import spread_hot_partitions
@@ -204,12 +206,14 @@ class InputPlanner:
         """The columns that a query uses as text. Those of ``--where`` are added to them."""
         self.dirty_columns: frozenset[str] = frozenset()
         """The columns of the last plan that would be text with the skipped files."""
-        self.text_columns: frozenset[str] = frozenset()
-        """The columns of the last plan that the skipped files have made text."""
+        self.text_columns: Mapping[str, pa.DataType] = {}
+        """The columns of the last plan that skipped files have made text, and their own types."""
+        self.number_columns: frozenset[str] = frozenset()
+        """The columns that a query needs as numbers, even if ``--where`` uses them as text."""
         self._orders_numbers_as_text = False
         self.is_fallback = False
         """Whether files are read only because the job does not fit the types of the others."""
-        self.where_uses: TextUses | None = None
+        self._where_uses: TextUses | None = None
         """Replaces the uses that the syntax of ``--where`` shows, if those make a job invalid."""
 
     def plan(
@@ -264,16 +268,15 @@ class InputPlanner:
 
     def _fit_where_uses(self, where: str, plan: Callable[[], object]) -> bool:
         """Look for text columns with which the filter is valid. Returns whether there are any."""
-        before = self.where_uses
-        uses = before or text_uses_in(where)
+        uses = text_uses_in(where)
         others = self.dirty_columns.intersection(map(str.lower, columns_in(where))) - uses.names
 
         def is_valid(texts: frozenset[str]) -> bool:
-            self.where_uses = (uses & texts) | TextUses(required=texts & others)
+            self._where_uses = (uses & texts) | TextUses(required=texts & others)
             with suppress(ConfigError, InputError):
                 plan()
                 return True
-            self.where_uses = before
+            self._where_uses = None
             return False
 
         texts = nearest_valid(uses.names, others, is_valid)
@@ -340,7 +343,7 @@ class InputPlanner:
         their types cannot be used, or are text, those of the ``chosen`` files apply, with a note.
         """
         request = self._request
-        self.dirty_columns = self.text_columns = frozenset()
+        self.dirty_columns, self.text_columns = frozenset(), {}
         self._orders_numbers_as_text = False
         skipped = without_files(self.selection.sources, chosen)
         if all(file.schema is not None for file in skipped):  # their table declares the types
@@ -394,9 +397,10 @@ class InputPlanner:
             raise ConfigError(row_filter.notes[0])
 
     def _all_text_uses(self) -> TextUses:
-        uses = self.text_uses | (self.where_uses or text_uses_in(self._request.spec.reading.where))
+        uses = self.text_uses | (self._where_uses or text_uses_in(self._request.spec.reading.where))
         folders = guessed_schema(self.selection.sources)
-        return uses.beside({field.name.lower() for field in folders if is_text(field.type)})
+        uses = uses.beside({field.name.lower() for field in folders if is_text(field.type)})
+        return uses & (uses.names - self.number_columns)
 
     def _earlier_texts(self) -> list[str]:
         """The columns that are text in the output that the job adds to, or in the resumed run."""

@@ -17,10 +17,20 @@ import pyarrow as pa
 from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text
 from laminar.io.read.file_facts import FileFacts
-from laminar.io.read.text.csv_types import DATE_ORDERS, Types, best, candidates, counterparts
+from laminar.io.read.text.csv_types import (
+    ANY_NUMBER,
+    DATE_ORDERS,
+    Types,
+    best,
+    candidates,
+    counterparts,
+)
 
 ATTEMPTS_MAX: Final = 32
 """The most sets of text columns that are tried in the order of their size."""
+
+_STANDS_FOR: Final = {ANY_NUMBER: pa.float64(), **dict.fromkeys(DATE_ORDERS.values(), pa.date32())}
+"""The types of the placeholders that inference uses."""
 
 _Column = TypeVar("_Column", bound=str | tuple[str, str])
 
@@ -89,15 +99,22 @@ class TextUses:
         optional -= {first for first, second in self.pairs if second in numbers}
         texts = {name for name, kind in kinds.items() if is_text(kind)}
         texts.update(self.required.intersection(dirty), self.operands & optional)
-        texts.update(name for name in self.compared & optional if not _is_time(kinds[name]))
+        texts.update(
+            name for name in self.compared & optional if not pa.types.is_temporal(kinds[name])
+        )
         pairs = [(first, second) for first, second in self.pairs if first in optional]
         while added := {first for first, second in pairs if second in texts} - texts:
             texts |= added
         return frozenset(texts.intersection(dirty))
 
 
-def _is_time(kind: pa.DataType) -> bool:
-    return pa.types.is_temporal(kind) or kind in DATE_ORDERS.values()
+def spells_number(text: str) -> bool:
+    """Whether an engine can convert ``text`` to a number."""
+    try:
+        float(text)
+    except ValueError:
+        return False
+    return True
 
 
 def nearest_valid(
@@ -145,8 +162,8 @@ class Cleaned(NamedTuple):
     notes: tuple[str, ...] = ()
     columns: frozenset[str] = frozenset()
     """The columns whose skipped values are ignored, in lower case."""
-    texts: frozenset[str] = frozenset()
-    """The columns that skipped files make text, because the job uses them so."""
+    texts: Mapping[str, pa.DataType] = {}
+    """The columns that skipped files make text, as the job uses them so, and their own types."""
 
 
 def without_dirty_columns(
@@ -182,7 +199,9 @@ def without_dirty_columns(
     names = _names_by_key(facts)
     kinds = {key.lower(): own[key] if key in dirty else together[key] for key in own}
     kinds.update((key.lower(), own[key]) for key in dirty)  # where names differ only in case
+    kinds = {name: _STANDS_FOR.get(kind, kind) for name, kind in kinds.items()}
     used = find_uses().texts(kinds, set(map(str.lower, dirty)))
+    own_types = {name: kinds[name] for name in used}
     notes = []
     for key in sorted(dirty):
         if key.lower() in used:
@@ -198,7 +217,7 @@ def without_dirty_columns(
         fact if fact.source.name in read else _emptied(fact, dirty & (decided | _text_keys(fact)))
         for fact in facts
     ]
-    return Cleaned(cleaned, tuple(notes), frozenset(map(str.lower, dirty)), used)
+    return Cleaned(cleaned, tuple(notes), frozenset(map(str.lower, dirty)), own_types)
 
 
 def _mixed_columns(facts: Sequence[FileFacts]) -> list[str]:

@@ -17,6 +17,7 @@ import pyarrow.types as pat
 from laminar.arrow.nested_types import any_type
 from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text, storage
+from laminar.io.read.dirty_columns import spells_number
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, Subquery, case_results
@@ -141,7 +142,8 @@ class _Finder:
 
     def is_word(self, value: Expr) -> bool:
         """Whether ``value`` is a string that cannot spell a number."""
-        return value.is_constant and self._has_text(value) and not self._may_spell_time(value)
+        is_string = value.is_constant and self._has_text(value)
+        return is_string and not spells_number(self._catalog.constant_text(value))
 
     def _find_sources(self, value: Expr) -> frozenset[Column]:
         """The dirty columns whose values ``value`` may have, unchanged."""

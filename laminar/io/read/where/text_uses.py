@@ -9,7 +9,7 @@ from functools import lru_cache
 from itertools import chain, permutations, product
 from typing import Final, TypeAlias
 
-from laminar.io.read.dirty_columns import TextUses
+from laminar.io.read.dirty_columns import TextUses, spells_number
 from laminar.io.read.where.sql import Engine, Node, SqlError, descendants
 from laminar.io.read.where.string_functions import formatted_as_text, returns_text, takes_text
 
@@ -110,7 +110,7 @@ class TextSearch:
             strings = list(filter(_is_string, computed)) if are_constants else []
             if any(map(_is_number, computed)):
                 uses |= TextUses(beside_numbers=names)
-            if any(map(_has_no_digit, strings)):
+            if any(map(_is_word, strings)):
                 uses |= TextUses(required=names)
             elif not all(map(_spells_time, strings)) or any(map(_computes_text, computed)):
                 uses |= TextUses(operands=names)
@@ -263,8 +263,8 @@ def _is_number(node: Node) -> bool:
     return _function(node) in _ARITHMETIC or _NUMBER_TYPES.fullmatch(_cast_target(node)) is not None
 
 
-def _has_no_digit(string: Node) -> bool:
-    return not any(map(str.isdigit, string["literal"].get("text", "")))
+def _is_word(string: Node) -> bool:
+    return not (spells_number(string["literal"].get("text", "")) or _spells_time(string))
 
 
 def _spells_time(string: Node) -> bool:
