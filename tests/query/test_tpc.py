@@ -39,6 +39,7 @@ def test_tpch_equals_duckdb(number, spilling, suites):
 
 
 @pytest.mark.parametrize("number", range(1, 100))
+@pytest.mark.timeout(360)  # query 72 takes 90 s on two cores when it spills
 def test_tpcds_equals_duckdb(number, spilling, suites):
     queries, inputs = suites("tpcds", 0.05)
     expected = duckdb_alone(queries[number], inputs)
