@@ -10,7 +10,8 @@ from itertools import chain, permutations
 
 import pyarrow as pa
 
-from laminar.compute.key_types import decoded
+from laminar.compute.key_types import aligned, decoded
+from laminar.errors import UnsupportedKeyError
 from laminar.io.nested import is_text
 from laminar.io.read.dirty_columns import TextUses, nearest_valid
 
@@ -70,6 +71,7 @@ class TextColumns:
             return self._with_keys(preferred)
         lowered = sql.lower()
         named = frozenset(column for column, (_, name) in self._dirty.items() if name in lowered)
+        named |= {key for key, _ in self._key_pairs() if key in self._dirty}
         nearest = nearest_valid(preferred, named - preferred, is_usable)
         return self._with_keys(preferred if nearest is None else nearest)
 
@@ -102,17 +104,17 @@ class TextColumns:
 
     def _with_keys(self, choice: frozenset[str]) -> frozenset[str]:
         """``choice``, and the dirty keys whose counterpart in another input is then text."""
-        texts = self._all_texts(choice)
+        texts = choice.union(column for column, kind in self._kinds.items() if is_text(kind))
         return choice.union(
             one for one, other in self._key_pairs() if other in texts and one in self._dirty
         )
 
-    def _all_texts(self, choice: frozenset[str]) -> frozenset[str]:
-        return choice.union(column for column, kind in self._kinds.items() if is_text(kind))
-
     def _keys_agree(self, choice: frozenset[str]) -> bool:
-        texts = self._all_texts(choice)
-        return all((one in texts) == (other in texts) for one, other in self._key_pairs())
+        try:
+            aligned(self.schemas(choice), self._keys)
+        except UnsupportedKeyError:
+            return False
+        return True
 
     def _key_pairs(self) -> frozenset[tuple[str, str]]:
         """The keys of different inputs that must have a common type."""

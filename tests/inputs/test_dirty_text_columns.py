@@ -232,6 +232,8 @@ def context():
         ("select count(code || 'x') from t where code <> 1.0", "true", 3),
         ("select count(code || 'x') from t where code <> id - 2", "true", 3),
         ("select max(amount) from t where code <> 5", "code in ('1.1', 'A1')", 10),
+        ("select max(amount) from t", "code between '1.1' and '1.9Z'", 10),
+        ("select count(*) from t where day >= '2026-01'", "true", 1),
         ("select count(*) from t where code = padded", "true", 0),
         ("select code from t intersect select '1.10'", "true", "1.10"),
         ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),
@@ -381,3 +383,14 @@ def test_the_filter_of_a_query_may_use_a_column_that_is_not_selected(
     query = Query("select max(amount) from t")
     result = context.map_partitions(query, {"t": folder}, partitions=1, **options)
     assert rows_of(result.read_all()) == [(value,)]
+
+
+@pytest.mark.slow
+def test_keys_are_text_if_their_own_types_have_no_common_type(context, tmp_path):
+    inputs = {}
+    for name, codes in {"t": "250\n401.9", "u": "250"}.items():
+        (tmp_path / name).mkdir()
+        inputs[name] = write_years(tmp_path / name, "code", {2025: "V10", 2026: codes})["t"]
+    query, where = Query("select code from t join u using (code)"), "year = 2026"
+    result = context.map_partitions(query, inputs, by="code", where=dict.fromkeys("tu", where))
+    assert rows_of(result.read_all()) == [("250",)]

@@ -318,6 +318,7 @@ class InputPlanner:
             raise ColumnTypeError(str(error)) from error  # the job plans again, from all rows
 
         if wrongly_pruned:
+            self.is_fallback |= bool(self.dirty_columns)  # these files may make them text
             skipped = without_files(all_files, [*chosen, *wrongly_pruned])
             return self._plan_files(
                 chosen=without_files(all_files, skipped),  # in the order of the listing

@@ -29,7 +29,10 @@ from laminar.io.read.text.csv_types import (
 ATTEMPTS_MAX: Final = 32
 """The most sets of text columns that are tried in the order of their size."""
 
-_STANDS_FOR: Final = {ANY_NUMBER: pa.float64(), **dict.fromkeys(DATE_ORDERS.values(), pa.date32())}
+_STANDS_FOR: Final[dict[pa.DataType, pa.DataType]] = {
+    ANY_NUMBER: pa.float64(),
+    **dict.fromkeys(DATE_ORDERS.values(), pa.date32()),
+}
 """The types of the placeholders that inference uses."""
 
 _Column = TypeVar("_Column", bound=str | tuple[str, str])

@@ -26,7 +26,7 @@ _PASS_FIRST: Final = re.compile(
 )
 """The functions that return values of their first argument, without ordering them."""
 
-_DATE: Final = re.compile(r"\s*(\d{4})\D(\d\d?)\D(\d\d?)")
+_DATE: Final = re.compile(r"\s*(\d{4})\D(\d\d?)\D(\d\d?)(\s*$|[ T]\d\d?:\d)")
 _TIME_OF_DAY: Final = re.compile(r"\s*([01]?\d|2[0-4]):[0-5]?\d(?!\d)")
 
 _ARITHMETIC: Final = frozenset(
@@ -88,6 +88,8 @@ class TextSearch:
                 uses |= TextUses(operands=self._names(operands))
             elif _cast_target(node) == "date":  # DuckDB casts '20260105', but not that number
                 uses |= TextUses(compared=self._names([node["child"]]))
+            elif any(map(_is_word, filter(_is_string, _ordered(node)))):
+                uses |= TextUses(required=self._names(_ordered(node)))
             for peers in self._peer_groups(node):
                 uses |= self.uses_among(peers)
         return uses
@@ -186,6 +188,13 @@ def _choices(node: Node) -> list[Node]:
     return []
 
 
+def _ordered(node: Node) -> list[Node]:
+    """The operands of ``<``, ``BETWEEN`` and the like."""
+    if node.get("class") == "BETWEEN":
+        return [node["input"], node["lower"], node["upper"]]
+    return _operands(node) if node.get("class") == "COMPARISON" and "THAN" in node["type"] else []
+
+
 def _function(node: Node) -> str:
     return str(node.get("function_name", "")).lower()
 
@@ -273,7 +282,7 @@ def _spells_time(string: Node) -> bool:
     if (match := _DATE.match(text)) is None:
         return _TIME_OF_DAY.match(text) is not None
     try:
-        date(*map(int, match.groups()))
+        date(*map(int, match.groups()[:3]))
     except ValueError:  # such as MySQL's 0000-00-00
         return False
     return True
