@@ -234,6 +234,8 @@ def context():
         ("select max(amount) from t where code <> 5", "code in ('1.1', 'A1')", 10),
         ("select max(amount) from t", "code between '1.1' and '1.9Z'", 10),
         ("select count(*) from t where day >= '2026-01'", "true", 1),
+        ("select count(*) from t where day >= '2026'", "true", 1),
+        ("select max(amount) from t", "day between '0' and '3'", 10),
         ("select count(*) from t where code = padded", "true", 0),
         ("select code from t intersect select '1.10'", "true", "1.10"),
         ("select string_agg(code, ' ' order by amount, id) from t", "true", "1.10 1.1 12"),

@@ -52,11 +52,14 @@ class TextUses:
     """The columns that must be text, such as those that are compared with a word."""
     beside_numbers: frozenset[str] = frozenset()
     """The columns that are compared with a number. An engine would round text to its type."""
+    numerals: frozenset[str] = frozenset()
+    """The columns that are ordered by a string such as ``'2026'``, which suits only a number."""
 
     @property
     def names(self) -> frozenset[str]:
         """All of these columns."""
-        return self.operands.union(self.compared, self.required, (first for first, _ in self.pairs))
+        paired = (first for first, _ in self.pairs)
+        return self.operands.union(self.compared, self.required, self.numerals, paired)
 
     def __or__(self, other: TextUses) -> TextUses:
         return TextUses(
@@ -65,6 +68,7 @@ class TextUses:
             self.pairs | other.pairs,
             self.required | other.required,
             self.beside_numbers | other.beside_numbers,
+            self.numerals | other.numerals,
         )
 
     def __and__(self, names: frozenset[str]) -> TextUses:
@@ -75,6 +79,7 @@ class TextUses:
             pairs,
             self.required & names,
             self.beside_numbers,
+            self.numerals & names,
         )
 
     def renamed(self, names: Mapping[str, str]) -> TextUses:
@@ -89,6 +94,7 @@ class TextUses:
             frozenset((names.get(one, one), names.get(other, other)) for one, other in self.pairs),
             rename(self.required),
             rename(self.beside_numbers),
+            rename(self.numerals),
         )
 
     def beside(self, texts: Collection[str]) -> TextUses:
@@ -105,6 +111,7 @@ class TextUses:
         texts.update(
             name for name in self.compared & optional if not pa.types.is_temporal(kinds[name])
         )
+        texts.update(name for name in self.numerals & optional if not is_number(kinds[name]))
         pairs = [(first, second) for first, second in self.pairs if first in optional]
         while added := {first for first, second in pairs if second in texts} - texts:
             texts |= added
@@ -180,9 +187,9 @@ def without_dirty_columns(
     ``read`` names the other files. If they have no value in a column, the skipped files without
     text in it decide.
 
-    ``texts`` are the columns that are text in the earlier work that
-    the job continues; they stay text, as do the columns that the job uses as text. Finding those
-    takes DuckDB, so ``find_uses`` is called only if a column is dirty.
+    ``texts`` are the columns that are text in the earlier work that the job continues; they stay
+    text, as do the columns that the job uses as text. Finding those takes DuckDB, so ``find_uses``
+    is called only if a column is dirty.
     """
     if all(fact.source.format != "csv" for fact in facts):
         return Cleaned(facts)

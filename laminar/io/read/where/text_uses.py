@@ -88,8 +88,8 @@ class TextSearch:
                 uses |= TextUses(operands=self._names(operands))
             elif _cast_target(node) == "date":  # DuckDB casts '20260105', but not that number
                 uses |= TextUses(compared=self._names([node["child"]]))
-            elif any(map(_is_word, filter(_is_string, _ordered(node)))):
-                uses |= TextUses(required=self._names(_ordered(node)))
+            elif operands := _ordered(node):
+                uses |= self._uses_in_order(operands)
             for peers in self._peer_groups(node):
                 uses |= self.uses_among(peers)
         return uses
@@ -118,6 +118,18 @@ class TextSearch:
                 uses |= TextUses(operands=names)
             elif strings:
                 uses |= TextUses(compared=names)
+        return uses
+
+    def _uses_in_order(self, operands: Sequence[Node]) -> TextUses:
+        """``amount > '5'`` compares numbers, but a string may not fit the type of the column."""
+        uses, names = TextUses(), self._names(operands)
+        for string in filter(_is_string, operands):
+            if _is_word(string):
+                uses |= TextUses(required=names)
+            elif _spells_time(string):
+                uses |= TextUses(compared=names)
+            else:
+                uses |= TextUses(numerals=names)
         return uses
 
     def _peer_groups(self, node: Node) -> list[Sequence[Sequence[Term]]]:
