@@ -86,7 +86,7 @@ class TextSearch:
         for node in descendants(tree):
             if operands := _text_operands(node):
                 uses |= TextUses(operands=self._names(operands))
-            elif _cast_target(node) == "date":  # DuckDB casts '20260105', but not that number
+            elif _cast_target(node) == "date":  # DuckDB casts no number to a date
                 uses |= TextUses(compared=self._names([node["child"]]))
             elif operands := _ordered(node):
                 uses |= self._uses_in_order(operands)
