@@ -59,4 +59,6 @@ def _as_reader(data: Any, partition: int) -> pa.RecordBatchReader:
 
 def _holds_rows(series: Any) -> bool:
     """Whether a pandas or polars Series has structs, whose fields are the result's columns."""
+    if not hasattr(series, "__arrow_c_stream__"):  # before pandas 3
+        return False
     return pa.types.is_struct(pa.chunked_array(series).type)
