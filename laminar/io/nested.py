@@ -157,6 +157,7 @@ def map_child_arrays(array: Any, kind: Any, change: Callable[[Any, Field], Any])
     if pa.types.is_map(kind):
         fields = list(children(kind).values())
         pair = [change(array.values.field(index), field) for index, field in enumerate(fields)]
+        _ = pair[0].null_count  # pyarrow 25 aborts if the keys' nulls have not been counted
         values = pa.StructArray.from_arrays(pair, fields=fields)
     else:
         values = change(array.values, kind.value_field)
