@@ -51,7 +51,9 @@ class InputPlans:
         self._output_texts = output_texts(spec)
         self._listings = input_files(spec, self.specs)
         self.files = {name: listing.files for name, listing in self._listings.items()}
-        self.keys = {name: each.by for name, each in self.specs.items() if each.by}
+        self.keys = {
+            name: input_spec.by for name, input_spec in self.specs.items() if input_spec.by
+        }
         """The key columns of each input that is not broadcast."""
         self._typing: dict[str, _Typing] = {}
         self._texts: Mapping[str, frozenset[str]] = dict.fromkeys(self.specs, frozenset())

@@ -65,7 +65,8 @@ class TextColumns:
         """The valid choice nearest to ``preferred``; that one itself if none is valid."""
 
         def is_usable(choice: frozenset[str]) -> bool:
-            return self._keys_agree(self._with_keys(choice)) and is_valid(self._with_keys(choice))
+            with_keys = self._with_keys(choice)
+            return self._keys_agree(with_keys) and is_valid(with_keys)
 
         if is_usable(preferred):
             return self._with_keys(preferred)

@@ -166,7 +166,9 @@ def _plan_with_text_uses(
             break
 
     others = frozenset(
-        (each.name, column) for each in inputs for column in each.named_dirty_columns
+        (query_input.name, column)
+        for query_input in inputs
+        for column in query_input.named_dirty_columns
     )
     if (texts := nearest_valid(used, others, is_valid)) is not None:
         inputs = inputs_with(texts, is_final=True)

@@ -140,7 +140,14 @@ def test_a_number_that_is_cast_to_a_date_is_text(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("placing", [{"by": "code"}, {"by": {"t": "id"}, "broadcast": ["u"]}])
+@pytest.mark.parametrize(
+    "placing",
+    [
+        {"by": "code"},
+        {"by": {"t": "code"}, "broadcast": ["u"]},
+        {"by": {"t": "id"}, "broadcast": ["u"]},
+    ],
+)
 def test_a_function_gets_text_where_another_input_has_text(folder, placing):
     def join(t, u):
         return t.read_all().join(u.read_all(), "code", join_type="inner").select(["id"])

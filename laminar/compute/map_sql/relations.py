@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import reduce
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Any, NamedTuple, TypeAlias
 
 import pyarrow as pa
@@ -195,8 +195,8 @@ class Scope:
         if is_field:
             return Column()
         if any(column.name is None for column in visible):
-            included = (each for column in visible for each in column.among if each.name == name)
-            return Column(terms=next((each.terms for each in included), ()))
+            included = chain.from_iterable(column.among for column in visible)
+            return Column(terms=next((known.terms for known in included if known.name == name), ()))
         if not qualifier and name in self.aliases:
             node = self.aliases[name]
             others = {alias: aliased for alias, aliased in self.aliases.items() if alias != name}
@@ -206,7 +206,8 @@ class Scope:
 
 def unknown_columns(among: Iterable[Column]) -> Column:
     """Any number of columns, which may include those ``among`` under their own names."""
-    return Column(None, among=tuple(each for column in among for each in column.among or [column]))
+    known = chain.from_iterable(column.among or [column] for column in among)
+    return Column(None, among=tuple(known))
 
 
 def positional(columns: Iterable[Column]) -> list[Column]:

@@ -24,6 +24,7 @@ from laminar.io.read.text.csv_types import (
     best,
     candidates,
     counterparts,
+    settle,
 )
 
 ATTEMPTS_MAX: Final = 32
@@ -83,7 +84,7 @@ class TextUses:
         )
 
     def renamed(self, names: Mapping[str, str]) -> TextUses:
-        """These uses, with other ``names`` for their columns."""
+        """A copy in which each column has the name that ``names`` maps it to."""
 
         def rename(columns: frozenset[str]) -> frozenset[str]:
             return frozenset(names.get(column, column) for column in columns)
@@ -98,7 +99,7 @@ class TextUses:
         )
 
     def beside(self, texts: Collection[str]) -> TextUses:
-        """These uses, given that the columns ``texts`` are text."""
+        """A copy in which a column that is paired with one of ``texts`` is used as text."""
         return self | TextUses(frozenset(first for first, second in self.pairs if second in texts))
 
     def texts(self, kinds: Mapping[str, pa.DataType], dirty: Collection[str]) -> frozenset[str]:
@@ -193,13 +194,14 @@ def without_dirty_columns(
     """
     if all(fact.source.format != "csv" for fact in facts):
         return Cleaned(facts)
-    fitting = _fitting_types(fact for fact in facts if fact.source.name in read)
+    fitting = candidates(_columns_of(fact for fact in facts if fact.source.name in read))
     decided = {key for key, types in fitting.items() if types is not None}
-    without_texts = _csv_kinds(_emptied(fact, _text_keys(fact)) for fact in facts)
-    own = {
-        key: best(fitting[key]) if key in decided else without_texts[key]
-        for key in (fitting if read else without_texts)
-    }
+    own = {key: best(types) for key, types in fitting.items() if key in decided}
+    if not read or len(decided) < len(fitting):
+        without_texts = _csv_kinds(_emptied(fact, _text_keys(fact)) for fact in facts)
+        own = {
+            key: own.get(key, without_texts[key]) for key in (fitting if read else without_texts)
+        }
     together = _csv_kinds(facts)
     kept = {*texts, *map(str.lower, texts)}
     dirty = {key for key, kind in own.items() if not is_text(kind) and is_text(together[key])}
@@ -272,16 +274,16 @@ def _keys(fact: FileFacts) -> list[str]:
 
 def _csv_kinds(facts: Iterable[FileFacts]) -> dict[str, pa.DataType]:
     """The type that each column would have in a CSV file beside these files."""
-    return {key: best(types) for key, types in _fitting_types(facts).items()}
+    return settle(_columns_of(facts))
 
 
-def _fitting_types(facts: Iterable[FileFacts]) -> dict[str, Types | None]:
-    """The types that fit all values of each column; None if it has no value."""
+def _columns_of(facts: Iterable[FileFacts]) -> list[tuple[str, Types | None]]:
+    """Each column of each file, with the types that fit its values; None if it has no value."""
     columns: list[tuple[str, Types | None]] = []
     for fact in facts:
         types = fact.fitting or map(counterparts, fact.schema.types)
         columns += zip(_keys(fact), types, strict=True)
-    return candidates(columns)
+    return columns
 
 
 def _text_keys(fact: FileFacts) -> set[str]:

@@ -12,7 +12,7 @@ from laminar.io.read.where.sql import Engine
 _JOINS_TEXT: Final = frozenset(
     ("||", "concat", "concat_ws", "string_agg", "listagg", "group_concat")
 )
-"""These accept any type, and convert it to text."""
+"""The functions that convert arguments of any type to text."""
 
 _TEXT_MACROS: Final = frozenset(("split_part", "array_to_string"))
 """DuckDB's catalog has no types for macros."""
