@@ -19,7 +19,7 @@ from azure.core.exceptions import (
 )
 from azure.storage.blob import BlobBlock, ContainerClient
 
-from laminar.errors import StoreError
+from laminar.errors import NotFoundError, StoreError
 from laminar.storage.cloud.azure_account import DOMAIN, AzurePlace, azure_place
 from laminar.storage.cloud.bucket import Upload
 from laminar.storage.cloud.failures import Failure, by_response
@@ -123,6 +123,8 @@ class AzureBucket:
             return with_retries(self._uri, request, _failure)
         except AzureError as error:
             where = self._display_name if name is None else f"{self._display_name}/{name}"
+            if getattr(error, "error_code", None) == "BlobNotFound":
+                raise NotFoundError(f"{where}: there is no such object") from error
             raise StoreError(f"{where}: {_reason(error)}") from error
 
 

@@ -54,7 +54,11 @@ class Bucket(Protocol):
         """List the names of all objects, sorted."""
 
     def read(self, name: str) -> bytes:
-        """The content of a small object."""
+        """The content of a small object.
+
+        Raises :class:`~laminar.errors.NotFoundError` only if the service says that the bucket has
+        no such object.
+        """
 
     def write(self, name: str, data: bytes) -> None:
         """Write a small object, replacing any existing one."""

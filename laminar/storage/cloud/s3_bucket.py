@@ -16,7 +16,7 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from botocore.parsers import ResponseParserError
 
-from laminar.errors import StoreError
+from laminar.errors import NotFoundError, StoreError
 from laminar.storage.cloud.aws_session import new_session
 from laminar.storage.cloud.aws_settings import endpoint_of
 from laminar.storage.cloud.bucket import Upload
@@ -214,6 +214,8 @@ class S3Bucket:
             return with_retries(self._uri, partial(call, Bucket=self._bucket, **options), _failure)
         except ERRORS as error:
             where = self._display_name if name is None else f"{self._display_name}/{name}"
+            if isinstance(error, ClientError) and error.response["Error"]["Code"] == "NoSuchKey":
+                raise NotFoundError(f"{where}: there is no such object") from error
             raise StoreError(f"{where}: {_reason(error)}") from error
 
 

@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from laminar.errors import ConfigError, StoreError
+from laminar.errors import ConfigError, NotFoundError, StoreError
 from laminar.storage.cloud.azure_account import azure_place
 from laminar.storage.cloud.buckets import open_bucket
 from tests.storage import azurite
@@ -38,6 +38,11 @@ def test_an_upload_becomes_visible_when_another_client_completes_it(lake):
     assert list(bucket.names()) == ["b", "whole"]
     bucket.delete(["whole", "never there"])
     assert list(bucket.names()) == ["b"]
+    with pytest.raises(NotFoundError, match="az://lake/a/whole"):
+        bucket.read("whole")
+    with pytest.raises(StoreError) as caught:
+        open_bucket("az://none", known=True).read("b")
+    assert not isinstance(caught.value, NotFoundError)
     with pytest.raises(StoreError, match=r"^az://none: .*not exist"):
         open_bucket("az://none")
 

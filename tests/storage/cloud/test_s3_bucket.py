@@ -8,7 +8,7 @@ from itertools import islice
 import google.oauth2.credentials
 import pytest
 
-from laminar.errors import ConfigError, StoreError
+from laminar.errors import ConfigError, NotFoundError, StoreError
 from laminar.storage.cloud.bucket import PART_BYTES, Upload, part_sizes
 from laminar.storage.cloud.buckets import open_bucket
 from tests.storage import moto_server
@@ -36,8 +36,11 @@ def test_objects_are_written_listed_read_and_deleted(bucket):
     assert bucket.read("b") == b"3"
     bucket.delete(["b", "never there"])
     assert list(bucket.names()) == ["a/c"]
-    with pytest.raises(StoreError, match=r"s3://lake/.*/b: "):
+    with pytest.raises(NotFoundError, match=r"s3://lake/.*/b: "):
         bucket.read("b")
+    with pytest.raises(StoreError) as caught:
+        open_bucket("s3://none", known=True).read("b")
+    assert not isinstance(caught.value, NotFoundError)
 
 
 def test_an_upload_becomes_visible_when_another_client_completes_it(bucket, service):
@@ -96,6 +99,8 @@ def test_google_accepts_s3_requests_with_a_bearer_token(service, monkeypatch):
     assert bucket.read("google") == b"content"
     bucket.delete(["google"])
     assert "google" not in bucket.names()
+    with pytest.raises(NotFoundError):
+        bucket.read("google")
 
 
 def test_open_errors_are_reported_in_one_line_within_seconds(service, monkeypatch, tmp_path):
