@@ -84,12 +84,16 @@ class DeltaTable:
         removed = self._replaced(files)
         return self._attempt(lambda: self._commit(folder, files, once, removed))
 
+    def committed_version(self, writer: str) -> int:
+        """See :meth:`.tables.Table.committed_version`."""
+        return 0 if self._table is None else int(self._table.transaction_version(writer) or 0)
+
     def has(self, writer: str, version: int) -> bool:
         """See :meth:`.tables.Table.has`."""
         self._refresh()
         if self._table is None:
             raise OutputError("the table no longer exists")
-        return bool((self._table.transaction_version(writer) or 0) >= version)
+        return self.committed_version(writer) >= version
 
     def accepts(self, files: Sequence[File]) -> bool:
         """See :meth:`.tables.Table.accepts`."""

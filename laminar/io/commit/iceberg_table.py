@@ -121,10 +121,14 @@ class IcebergTable:
             return True
         return self._commit(folder, files, {}, {})
 
+    def committed_version(self, writer: str) -> int:
+        """See :meth:`.tables.Table.committed_version`."""
+        return int(self._table.properties.get(writer, 0))
+
     def has(self, writer: str, version: int) -> bool:
         """See :meth:`.tables.Table.has`. A table property outlasts expired snapshots."""
         self._load()
-        return int(self._table.properties.get(writer, 0)) >= version
+        return self.committed_version(writer) >= version
 
     def accepts(self, files: Sequence[File]) -> bool:
         """See :meth:`.tables.Table.accepts`. Only a table that was recreated does not."""

@@ -64,6 +64,9 @@ class Table(Protocol):
     def add(self, folder: str, files: Sequence[File], schema: pa.Schema) -> bool:
         """Append the files in ``folder``, or replace rows with theirs; see :meth:`add_once`."""
 
+    def committed_version(self, writer: str) -> int:
+        """The last version that ``writer`` had committed when the table was loaded; 0 if none."""
+
     def has(self, writer: str, version: int) -> bool:
         """Whether ``writer`` has committed ``version`` or later. Loads the latest version."""
 
