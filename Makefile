@@ -17,6 +17,7 @@
 #   make simulate-jobs  run 5,000 seeds of the job simulator
 #   make simulate-consensus  run 50,000 seeds of the Raft simulator
 #   make simulate-tasks  run 20,000 seeds of the task simulator
+#   make simulate-histories  run 1,000 histories of failed, repeated and overlapping runs
 #   make compare-sql  compare 20,000 generated queries with DuckDB
 #   make verify    check the Raft log with porcupine (Go) and stateright (Rust), and plan fields
 #   make check     format, lint, types, layers
@@ -72,6 +73,7 @@ GOSSIP_SEEDS ?= 0 10000
 JOB_SEEDS ?= 0 5000
 CONSENSUS_SEEDS ?= 0 50000
 TASK_SEEDS ?= 0 20000
+HISTORY_SEEDS ?= 0 1000
 SQL_SEEDS ?= 0 20000
 JOBS ?= 2
 # Seconds for each target; more of its options in FUZZ_ARGS.
@@ -95,8 +97,8 @@ WHEEL_DIR := $(BUILD)/wheel
 .DELETE_ON_ERROR:
 .PHONY: help demo test test-slow test-wheel test-clusters test-tpc test-interop test-release \
     test-lowest test-newest-python test-latest test-install nightly simulate simulate-gossip \
-    simulate-jobs simulate-consensus simulate-tasks compare-sql verify check docs bench fuzz fmt \
-    requirements clean
+    simulate-jobs simulate-consensus simulate-tasks simulate-histories compare-sql verify check \
+    docs bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -212,7 +214,7 @@ test-interop: $(VENV)/interop/.ready
 	$(VENV)/interop/bin/python -m pytest -n 2 --dist loadfile -m "interop and not nightly" \
 	    --timeout 400 tests/interop tests/compat $(PYTEST_ARGS)
 	$(VENV)/interop/bin/python -m benchmarks.namespace $(VENV)/interop/bin/$(PYTEST) \
-	    -m "interop and not nightly" tests/inputs $(PYTEST_ARGS)
+	    -m "interop and not nightly" tests/inputs tests/histories $(PYTEST_ARGS)
 
 test-release: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.compat.gate $(RELEASE:%=--release %) $(RELEASE_TESTS:%=--tests %) \
@@ -263,6 +265,7 @@ nightly: $(VENV)/dev/.ready
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
 	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks compare-sql
+	@$(MAKE) simulate-histories
 
 simulate: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.simulation $(SEEDS) --jobs $(JOBS)
@@ -285,6 +288,11 @@ simulate-consensus: $(VENV)/dev/.ready
 
 simulate-tasks: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.task_simulation $(TASK_SEEDS) --jobs $(JOBS)
+
+# Needs minio. The cloud SDKs run in a network namespace without a route.
+simulate-histories: $(VENV)/dev/.ready
+	$(DEV)/python -m benchmarks.namespace \
+	    $(DEV)/python -m tests.histories $(HISTORY_SEEDS) --jobs $(JOBS)
 
 compare-sql: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.query.generated $(SQL_SEEDS) --jobs $(JOBS)

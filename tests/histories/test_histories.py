@@ -1,0 +1,69 @@
+"""Invariant: after any history, readers see what the successful runs would have published."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.histories.plan import history_of, uses_bucket
+from tests.histories.steps import (
+    BatchJob,
+    Change,
+    Fault,
+    FinishAll,
+    History,
+    Start,
+    StreamJob,
+    Target,
+)
+from tests.inputs.test_object_storage import pytestmark as needs_minio
+
+LOCAL_SEEDS = [seed for seed in range(18) if not uses_bucket(seed)]
+BUCKET_SEEDS = [seed for seed in range(24) if uses_bucket(seed)]
+
+MAP = BatchJob("map", "overwrite", resume=True)
+LOAD_NEW_FILE = Change("add_file"), Start(StreamJob())
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        *(pytest.param(seed, marks=pytest.mark.slow) for seed in LOCAL_SEEDS),
+        *(pytest.param(seed, marks=needs_minio) for seed in BUCKET_SEEDS),
+    ],
+)
+def test_generated_history(check, seed):
+    check(history_of(seed))
+
+
+@pytest.mark.parametrize("target", [pytest.param(Target(in_bucket=True), marks=needs_minio)])
+def test_overlapping_tries_keep_the_published_files(check, target):
+    steps = [Start(MAP, Fault("pause", "call", 2)), Start(MAP, Fault("pause", "call", 1))]
+    assert "overlap" in check(History(target, [*steps, FinishAll(), Start(MAP)]))
+
+
+def test_tuesday_does_not_resume_the_failed_rerun_of_monday(check):
+    monday = replace(MAP, mode="replace written", day_from="argv")
+    tuesday = replace(monday, day="tue")
+    steps = [Start(monday), Start(monday, Fault("fail", "call", 2)), Start(tuesday)]
+    assert "fail at call" in check(History(Target(is_partitioned=True), steps))
+
+
+def test_the_files_of_a_failed_map_are_invisible_to_globs(check):
+    steps = [Start(MAP), Start(MAP, Fault("fail", "call", 2))]
+    assert "fail at call" in check(History(Target(has_sibling=True), steps))
+
+
+def test_a_restored_store_loses_no_rows_of_a_delta_table(check):
+    steps = [*LOAD_NEW_FILE, Change("back_up_store"), *LOAD_NEW_FILE, *LOAD_NEW_FILE]
+    steps += [Change("restore_store"), *LOAD_NEW_FILE, Start(StreamJob(allow_duplicates=True))]
+    check(History(Target("delta"), steps))
+
+
+@pytest.mark.parametrize("change", ["grow_file", "move_file"])
+def test_a_changed_file_does_not_repeat_its_rows_in_silence(check, change):
+    check(History(Target(), [*LOAD_NEW_FILE, Change(change, 0), Start(StreamJob())]))
+
+
+def test_a_changed_type_does_not_round_the_values_of_a_parquet_sink(check):
+    steps = [*LOAD_NEW_FILE, Change("add_file"), Start(StreamJob(has_fractions=True))]
+    check(History(Target(), [*steps, Start(StreamJob())]))
