@@ -378,7 +378,7 @@ class OutputError(JobError):
 
 
 class ResumeError(OutputError):
-    """The interrupted run is incompatible with this one, or corrupt. It is left unmodified."""
+    """The interrupted run is incompatible with this one, or corrupt. The job then starts over."""
 
 
 class StateTooLargeError(JobError):

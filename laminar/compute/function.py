@@ -15,7 +15,7 @@ from types import CodeType
 from typing import TYPE_CHECKING, Final
 
 from laminar.batch.worker.calls import raised_by_user
-from laminar.compute.resume.function_digest import digest_of
+from laminar.compute.resume.identity import Identity
 from laminar.errors import ConfigError, FunctionError, LaminarError
 
 if TYPE_CHECKING:
@@ -33,8 +33,6 @@ class PackedFunction:
 
     pickled: bytes
     name: str
-    digest: str
-    """See :func:`~.resume.function_digest.digest_of`."""
 
     @classmethod
     def of(cls, function: Callable[..., object], inputs: Iterable[str]) -> PackedFunction:
@@ -53,11 +51,7 @@ class PackedFunction:
                 f"cannot send the function to the workers: {error}; "
                 "create connections, locks and files inside it"
             ) from error
-        return cls(
-            pickled,
-            name_of(function),
-            digest_of(function.sql if isinstance(function, Query) else function),
-        )
+        return cls(pickled, name_of(function))
 
     def load(self) -> Callable[..., object]:
         """Unpickle the function in a worker. Raises :class:`~laminar.errors.FunctionError`."""
@@ -79,6 +73,13 @@ def _pickled(function: object) -> bytes:
 
     Pickler(pickled := io.BytesIO()).dump(function)
     return pickled.getvalue()
+
+
+def identity_of(function: object) -> Identity:
+    """What an unnamed run must share with the run that it resumes."""
+    if isinstance(function, Query):
+        return Identity.of_query(function.sql)
+    return Identity.of_function(function)
 
 
 def name_of(function: object) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -29,6 +28,7 @@ from laminar.compute.function_input import Share
 from laminar.compute.plan import ComputePlan, InputPlan
 from laminar.compute.results import combined
 from laminar.compute.resume.finished import FinishedPartitions
+from laminar.compute.resume.identity import Identity
 from laminar.compute.tasks import Calls, CallWork, PlanWork, ReadWork
 from laminar.errors import JobError
 from laminar.io.commit.tables import open_table
@@ -50,8 +50,8 @@ class FunctionProgram:
     writes_files: bool
     is_remote: bool
     calls: CallOptions = CallOptions()  # noqa: RUF009 - immutable
-    is_resumable: bool = False
-    """Whether the job's inputs and output outlast the call."""
+    identity: Identity | None = None
+    """None if the job cannot be resumed, because its inputs or output do not outlast the call."""
 
     @classmethod
     def of(cls, spec: JobSpec, function: PackedFunction, **options: Any) -> FunctionProgram:
@@ -72,7 +72,7 @@ class FunctionProgram:
         """See ``Program``."""
         job.extend_snapshot = lambda snapshot: replace(snapshot, stages=())
         spec = replace(self.spec, workers=pool.workers)
-        finished = FinishedPartitions(job, output, spec, self.function.digest)
+        finished = FinishedPartitions(job, output, spec, self.identity)
         await finished.load()
         earlier = finished.earlier
         cautious = earlier.cautious if earlier else cautious
@@ -83,7 +83,7 @@ class FunctionProgram:
         job.phase, job.extend_snapshot = "shuffling", partial(_with_totals, plan, finished)
         for warning in plan.query.warnings if plan.query else ():
             job.warn(warning)
-        async with finished.saving(plan, cautious=cautious) if self.is_resumable else nullcontext():
+        async with finished.saving(plan, cautious=cautious):
             results = dict(finished.resumed)
             if due := [number for number in range(plan.partitions) if number not in results]:
                 outputs = await self._compute(job, pool, spec, plan, finished)

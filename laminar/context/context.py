@@ -226,6 +226,16 @@ class Context:
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary: ...
     @overload
+    def sql(  # type: ignore[overload-overlap]
+        self,
+        query: str,
+        inputs: Mapping[str, Data] | None = None,
+        *,
+        table: str,
+        explain: Literal[False] = False,
+        **options: Any,
+    ) -> Summary: ...
+    @overload
     def sql(
         self,
         query: str,
@@ -245,7 +255,7 @@ class Context:
         explain: bool,
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary | pa.RecordBatchReader | str: ...
-    @keywords.append_option_docs(
+    @keywords.append_option_docs(  # type: ignore[misc] # table is also among the options
         keywords.QueryKeywords, keywords.JobKeywords, keywords.ReadKeywords, keywords.WriteKeywords
     )
     @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
@@ -277,8 +287,8 @@ class Context:
         ``inputs`` adds tables for this call only, which hide the context's of the same name.
 
         Returns a ``pyarrow.RecordBatchReader``, which can be read once and has no columns if there
-        was no query. With ``out``, returns a :class:`~laminar.repartition.summary.Summary`;
-        with ``explain``, text.
+        was no query. With ``out`` or ``table``, returns a
+        :class:`~laminar.repartition.summary.Summary`; with ``explain``, text.
 
         Raises the errors of :func:`laminar.sql`. If any statement fails, no table or view changes.
         """
@@ -312,7 +322,7 @@ class Context:
                 check_engine_threads()
                 return call.run(result_cleanup)
 
-        return self._call(run, publishes=out is not None)
+        return self._call(run, publishes=out is not None or write_options.table is not None)
 
     @overload
     def map_partitions(
@@ -340,11 +350,20 @@ class Context:
         function: Callable[..., object],
         inputs: Mapping[str, Data] | Sequence[str] | None = None,
         *,
+        table: str,
+        **options: Any,
+    ) -> Summary: ...
+    @overload
+    def map_partitions(
+        self,
+        function: Callable[..., object],
+        inputs: Mapping[str, Data] | Sequence[str] | None = None,
+        *,
         by: PerInput[Columns],
         out: None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> pa.RecordBatchReader: ...
-    @keywords.append_option_docs(
+    @keywords.append_option_docs(  # type: ignore[misc]
         keywords.FunctionKeywords,
         keywords.JobKeywords,
         keywords.ReadKeywords,
@@ -362,7 +381,7 @@ class Context:
         into: str | None = None,
         broadcast: Columns | Mapping[str, Data] = (),
         partitions: int | None = None,
-        resume: bool = False,
+        resume: bool | str = False,
         on_progress: OnProgress | None = None,
         **options: Unpack[keywords.DataKeywords],
     ) -> Summary | pa.RecordBatchReader:
@@ -382,8 +401,8 @@ class Context:
         ``into`` stores the results as a new table of the context, and cannot be combined with
         ``out``. Pass ``overwrite=True`` to replace an existing table.
 
-        Returns a :class:`~laminar.repartition.summary.Summary` with ``out`` or ``into``, and
-        otherwise a ``pyarrow.RecordBatchReader``.
+        Returns a :class:`~laminar.repartition.summary.Summary` with ``out``, ``table`` or ``into``,
+        and otherwise a ``pyarrow.RecordBatchReader``.
 
         :func:`laminar.map_partitions` describes the function's arguments and results, and
         the errors.
@@ -417,7 +436,7 @@ class Context:
             with monitor:
                 return call.run(result_cleanup)
 
-        return self._call(run, publishes=out is not None)
+        return self._call(run, publishes=call.publishes)
 
     def _call(self, work: Callable[[ExitStack], _T], *, publishes: bool = False) -> _T:
         """Run one call in a thread of its own, out of the reach of signal handlers, and wait.

@@ -15,6 +15,7 @@ import pyarrow as pa
 
 from laminar.batch.output.results import read_result
 from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.inputs import (
     STREAM,
     Data,
@@ -30,7 +31,7 @@ from laminar.batch.request.options import (
 )
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
-from laminar.compute.function import PackedFunction
+from laminar.compute.function import PackedFunction, identity_of
 from laminar.compute.keys import with_keys
 from laminar.context.catalog import CatalogEntry
 from laminar.context.function_inputs import resolve_function_inputs
@@ -56,22 +57,27 @@ class FunctionCall:
     into: str | None
     broadcast: Columns | Mapping[str, Data]
     partitions: int | None
-    resume: bool
+    resume: bool | str
     call_options: CallOptions
     read_options: ReadOptions
     write_options: WriteOptions
 
     def __post_init__(self) -> None:
         options = self.write_options
-        if self.out is None and (options.table or options.partition_by or options.append):
-            raise ConfigError("table, partition_by and append require out")
-        if self.into is not None and (self.out is not None or not self.state.is_persistent):
-            raise ConfigError("into names a table of a laminar.Context, and excludes out")
-        if self.out is None:
+        if not self.publishes and (options.partition_by or options.append):
+            raise ConfigError("partition_by and append require out or table")
+        if self.into is not None and (self.publishes or not self.state.is_persistent):
+            raise ConfigError("into names a table of a laminar.Context, and excludes out and table")
+        if not self.publishes:
             # Tables and returned results use Arrow IPC, the only format that keeps every type.
             default_compression = None if self.into is None else "lz4"
             compression = options.compression or default_compression
             self.write_options = replace(options, output_format="arrow", compression=compression)
+
+    @property
+    def publishes(self) -> bool:
+        """Whether the result goes to the user's folder or table."""
+        return self.out is not None or self.write_options.table is not None
 
     def run(self, result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader:
         """Run the call. The rows of a returned reader are in files that ``result_cleanup`` owns."""
@@ -83,6 +89,9 @@ class FunctionCall:
         inputs = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
         inputs = with_options(inputs, self.read_options.given)
         inputs = with_keys(inputs, self.by, resolved.broadcast_names)
+        if self.publishes:
+            writing = self.write_options.output_options()
+            self.out = out_or_default(self.out, writing, inputs, resume=self.resume)
         if self.resume and not self._is_resumable(inputs):
             raise ConfigError("resume requires out, and inputs that are files: write them first")
         pack = partial(PackedFunction.of, self.function, [named.name for named in inputs])
@@ -120,13 +129,16 @@ class FunctionCall:
         staged_inputs = self.state.stage_inputs(inputs, data, self.read_options.staging, self.out)
         file_inputs = [self._materialize_if_view(named_input) for named_input in staged_inputs]
         spec = replace(spec.with_inputs(tuple(file_inputs)), resume=self.resume)
+        identity = None
+        if self._is_resumable(inputs):
+            identity = job_runner.pools.caller.run(partial(identity_of, self.function))
         return job_runner.run_function(
             spec,
             function,
             self.monitor,
             writes_files=self.out is not None or self.into is not None,
             call_options=self.call_options,
-            is_resumable=self._is_resumable(inputs),
+            identity=identity,
         )
 
     def _materialize_if_view(self, named_input: NamedInput) -> NamedInput:

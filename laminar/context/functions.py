@@ -63,6 +63,15 @@ def sql(
     **options: Unpack[SqlKeywords],
 ) -> Summary: ...
 @overload
+def sql(  # type: ignore[overload-overlap]
+    query: str,
+    inputs: Mapping[str, Data] | None = None,
+    *,
+    table: str,
+    explain: Literal[False] = False,
+    **options: Any,
+) -> Summary: ...
+@overload
 def sql(
     query: str,
     inputs: Mapping[str, Data] | None = None,
@@ -80,7 +89,7 @@ def sql(
     explain: bool,
     **options: Unpack[SqlKeywords],
 ) -> Summary | pa.RecordBatchReader | str: ...
-@append_option_docs(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@append_option_docs(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)  # type: ignore[misc] # table is also among the options
 @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def sql(
     query: str,
@@ -106,9 +115,9 @@ def sql(
     maps table names to data: a path or URI, a list of them, an Arrow table or reader, a pandas or
     polars frame, a Ray Dataset or a Dask DataFrame.
 
-    Returns a ``pyarrow.RecordBatchReader`` of the result, in the query's order. With ``out``,
-    returns a :class:`~laminar.repartition.summary.Summary` once the files are published; with
-    ``explain``, text. The summary's notes on the job are also logged.
+    Returns a ``pyarrow.RecordBatchReader`` of the result, in the query's order. With ``out`` or
+    ``table``, returns a :class:`~laminar.repartition.summary.Summary` once the files are published;
+    with ``explain``, text. The summary's notes on the job are also logged.
 
     Raises :class:`~laminar.errors.QueryError` or another :class:`~laminar.errors.LaminarError`. A
     query that fails publishes nothing.
@@ -142,6 +151,10 @@ def map_partitions(
 ) -> Summary: ...
 @overload
 def map_partitions(
+    function: Callable[..., object], inputs: Mapping[str, Data], *, table: str, **options: Any
+) -> Summary: ...
+@overload
+def map_partitions(
     function: Callable[..., object],
     inputs: Mapping[str, Data],
     *,
@@ -149,7 +162,7 @@ def map_partitions(
     out: None = None,
     **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
-@append_option_docs(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@append_option_docs(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)  # type: ignore[misc]
 @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def map_partitions(
     function: Callable[..., object],
@@ -159,7 +172,7 @@ def map_partitions(
     out: Name | None = None,
     broadcast: Columns | Mapping[str, Data] = (),
     partitions: int | None = None,
-    resume: bool = False,
+    resume: bool | str = False,
     on_progress: OnProgress | None = None,
     **options: Unpack[SingleCallKeywords],
 ) -> Summary | pa.RecordBatchReader:
@@ -182,7 +195,7 @@ def map_partitions(
     If a worker is lost, its calls are repeated. By default there is one worker per core; more
     ``threads`` only speed up reading.
 
-    Returns a ``pyarrow.RecordBatchReader`` of all results. With ``out``, returns a
+    Returns a ``pyarrow.RecordBatchReader`` of all results. With ``out`` or ``table``, returns a
     :class:`~laminar.repartition.summary.Summary` once the files are published.
 
     Raises :class:`~laminar.errors.FunctionError`, with the partition and the traceback, if the

@@ -102,9 +102,11 @@ class WriteKeywords(TypedDict, total=False):
     - ``file_bytes``: the size at which a new file starts.
     - ``overwrite``: replace an existing output.
     - ``append``: add files to an existing output.
-    - ``table``: also commit the files to ``"delta:PATH"`` or ``"iceberg:CATALOG.NAMESPACE.NAME"``.
+    - ``table``: commit the files to ``"delta:PATH"`` or ``"iceberg:CATALOG.NAMESPACE.NAME"``.
+      ``out`` is then optional.
     - ``replace_rows``: replace all existing rows of ``table``, in the same commit.
-    - ``replace_partitions``: replace the existing rows of each partition that gets new rows.
+    - ``replace_partitions``: replace the existing rows of each partition that gets new rows. A
+      mapping such as ``{"day": "2026-03-01"}`` replaces just that partition, even with no rows.
     """
 
     output_format: OutputFormat
@@ -117,7 +119,7 @@ class WriteKeywords(TypedDict, total=False):
     append: bool
     table: str | None
     replace_rows: bool
-    replace_partitions: bool
+    replace_partitions: bool | Mapping[str, object]
 
 
 class JobKeywords(TypedDict, total=False):
@@ -177,14 +179,15 @@ class FunctionKeywords(DataKeywords, total=False):
     - ``by``: the key columns, or a mapping from each input's name to its key columns.
     - ``out``: a folder or URI to write the result to, instead of returning its rows.
     - ``broadcast``: inputs that every call receives whole: their names, or names mapped to data.
-    - ``resume``: keep the partitions that an interrupted run into ``out`` has finished.
+    - ``resume``: keep the partitions that an interrupted run into ``out`` has finished. Pass a
+      name, such as the day that the job computes, or True to require an unchanged program.
     - ``partitions``: the number of partitions. By default each partition fits the memory limit.
     - ``on_progress``: a callback that periodically receives a
       :class:`~laminar.repartition.summary.Snapshot` of the job.
     """
 
     broadcast: Columns | Mapping[str, Data]
-    resume: bool
+    resume: bool | str
     partitions: int | None
     on_progress: OnProgress | None
 

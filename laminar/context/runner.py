@@ -24,6 +24,7 @@ from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.summary import Summary, log_notes
 from laminar.compute.function import WORKER_MODULES, PackedFunction
 from laminar.compute.program import FunctionProgram
+from laminar.compute.resume.identity import Identity
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import WorkerPools
 from laminar.hosting.user_modules import module_versions
@@ -112,7 +113,7 @@ class JobRunner:
         *,
         writes_files: bool,
         call_options: CallOptions,
-        is_resumable: bool,
+        identity: Identity | None,
     ) -> Summary:
         """Reserve workers, and call ``function`` on each partition."""
         self._stop_stale_workers(runs_user_code=True)
@@ -123,7 +124,7 @@ class JobRunner:
             writes_files=writes_files,
             is_remote=self._is_remote,
             calls=call_options,
-            is_resumable=is_resumable,
+            identity=identity,
         )
         return self._run(program, self.function_sizing, WORKER_MODULES, monitor)
 

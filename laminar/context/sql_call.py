@@ -15,6 +15,7 @@ import pyarrow as pa
 
 from laminar.batch.output.results import no_result, read_result
 from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.inputs import (
     STREAM,
     Data,
@@ -38,7 +39,7 @@ from laminar.query.script import Parameters, Session
 from laminar.query.statements import Statement, checked_statements, strip_explain_analyze
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class SqlCall:
     """The arguments of :meth:`laminar.Context.sql`, and the context on which they run."""
 
@@ -60,6 +61,9 @@ class SqlCall:
     def run(self, result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader | str:
         """Run the call. Without ``out``, the result is in files that ``result_cleanup`` deletes."""
         inputs = self._describe_inputs()
+        if self.write_options.table is not None:
+            writing = self.write_options.output_options()
+            self.out = out_or_default(self.out, writing, inputs, query=(self.query, self.params))
         folder = self.out
         if folder is None:
             folder = result_cleanup.enter_context(temporary_folder())

@@ -185,10 +185,16 @@ def column(value: str | None, kind: Any, rows: int) -> Any:
     return cast(pa.repeat(constant.cast(plain), rows), kind)
 
 
+def spelling(kind: pa.DataType, value: str | None) -> str | None:
+    """The folder value for rows of this type. Raises ``pyarrow.ArrowException`` if none fits."""
+    text: str | None = _decoded(column(value, kind, 1)).cast(pa.string())[0].as_py()
+    return text
+
+
 def is_spelled_as(kind: pa.DataType, value: str | None) -> bool:
     """Whether rows of this type would go to the folder with this value."""
     try:
-        return bool(_decoded(column(value, kind, 1)).cast(pa.string())[0].as_py() == value)
+        return spelling(kind, value) == value
     except pa.ArrowException:
         return False
 

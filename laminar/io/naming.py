@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
+from pathlib import PurePosixPath
 from typing import Final
 
 from laminar.io.output_options import OutputFormat
@@ -14,9 +16,18 @@ UNFINISHED: Final = "part-unfinished"
 """Stem of the marker file that exists while an output is being published. It is neither Parquet nor
 Arrow, so readers of ``*.parquet`` or ``part-*`` fail instead of reading partial data."""
 
+STAGED: Final = ".staged"
+"""Ends the name of a local file until its commit, so that no glob for data files matches it."""
+
+CLAIM: Final = ".laminar-run-"
+"""Starts the name of the object by which a run owns a prefix in a bucket."""
+
+PENDING: Final = "_laminar-pending-"
+"""Starts the name of the file that lists what a run is about to commit to a table."""
+
 MANIFEST: Final = ".laminar-manifest"
 """Lists the finished files of a staging folder. It may remain in an output if the run is killed
-while publishing."""
+while publishing. In a bucket, the run's id follows."""
 
 MAP_MANIFEST_START: Final = b"laminar map "
 """Tells the manifest of ``map`` from that of a shuffle."""
@@ -38,7 +49,7 @@ _PART = re.compile(
     r"(?:(?P<spark>_(?P=partition)\.c000)|(?P<iceberg>\.iceberg))?"
     rf"|{UNFINISHED}(?:-[0-9a-f]+)?)\.(?:parquet|arrow)"
 )
-_HIDDEN = re.compile(r"\.(?:.+\.)?laminar-(?P<role>staging|old)-(?P<pid>\d+)-[0-9a-f]+")
+_HIDDEN = re.compile(r"\.(?:.+\.)?laminar-(?P<role>staging|old|commit)-(?P<pid>\d+)-[0-9a-f]+")
 
 
 def part_name(
@@ -80,9 +91,24 @@ def is_part(name: str) -> bool:
     return name == MANIFEST or (_PART.fullmatch(last) is not None and all(map(is_values, folders)))
 
 
+def marker_names(names: Collection[str], run_id: str) -> list[str]:
+    """The markers for a commit of these files.
+
+    A second marker is among the files, because a glob such as ``*/*.parquet`` skips the top level.
+    """
+    first = PurePosixPath(min(names, default="part.parquet"))
+    marker = f"{UNFINISHED}-{run_id}{first.suffix}"
+    return list(dict.fromkeys([marker, str(first.with_name(marker))]))
+
+
+def is_marker(name: str) -> bool:
+    """Whether a file of this name, or path, marks an output as unfinished."""
+    return name.rpartition("/")[2].startswith(UNFINISHED)
+
+
 def is_values(name: str) -> bool:
     """Whether ``name`` is a Hive-style partition folder, as ``--partition-by`` writes them."""
-    return "=" in name[1:]
+    return "=" in name[1:] and hidden_role(name) is None
 
 
 def hidden_name(out: str | None, role: str, pid: int, run_id: str) -> str:
@@ -102,6 +128,12 @@ def hidden_pid(name: str, out: str | None, role: str) -> int | None:
     if not name.startswith(hidden_name(out, role, int(match["pid"]), "")):
         return None
     return int(match["pid"])
+
+
+def hidden_role(name: str) -> str | None:
+    """The role in a name that :func:`hidden_name` made for any output; else None."""
+    match = _HIDDEN.fullmatch(name)
+    return match["role"] if match else None
 
 
 def natural_key(name: str) -> tuple[list[str | int], str]:

@@ -68,6 +68,8 @@ class OutputOptions:
     """Replace all existing rows of ``table``."""
     replace_partitions: bool = False
     """Replace the partitions that get rows: those of ``table``, or else the output's folders."""
+    named_partition: tuple[tuple[str, str | None], ...] = ()
+    """Replace the partition with these column values instead, even if it gets no rows."""
     base_version: int | None = None
     """The version of ``table`` whose rows are replaced. Set when the table is first opened, before
     the inputs are listed: the run must not remove later rows, which it may not have read."""
@@ -99,7 +101,21 @@ class OutputOptions:
             )
         self._check_replacing()
 
+    def check_named_partition(self) -> None:
+        """Raise :class:`~laminar.errors.ConfigError` unless it names only partition columns."""
+        names = [name for name, _ in self.named_partition]
+        for name in names:
+            if name not in self.partition_by:
+                raise ConfigError(
+                    f"cannot replace a partition by {name!r}: the partition columns are "
+                    f"{', '.join(self.partition_by)}"
+                )
+            if names.count(name) > 1:
+                raise ConfigError(f"--replace-only names column {name!r} twice")
+
     def _check_replacing(self) -> None:
+        if self.named_partition:
+            object.__setattr__(self, "replace_partitions", True)
         if self.replace_rows and self.replace_partitions:
             raise ConfigError("--replace-rows and --replace-partitions are mutually exclusive")
         if self.replace_rows and self.table is None:
@@ -107,6 +123,7 @@ class OutputOptions:
         if self.replace_partitions and self.table is None:
             if not self.partition_by:
                 raise ConfigError("--replace-partitions requires --partition-by or --table")
+            self.check_named_partition()
             object.__setattr__(self, "append", True)  # the files must fit the partitions that stay
 
     @property

@@ -5,12 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from laminar.io.output_options import OutputOptions
 from laminar.storage.cloud.bucket import Upload
-
-RESTART_REMEDY: Final = "start over without --resume"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

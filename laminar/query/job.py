@@ -52,7 +52,7 @@ class SqlJob:
         check_table_names([named_input.name for named_input in spec.named_inputs])
         if not writes_files and spec.writing != OutputOptions():
             raise ConfigError(
-                "options for output files and tables require out; to sort, use ORDER BY"
+                "options for output files require out or table; to sort, use ORDER BY"
             )
         target = open_table(spec.target)
         spec = spec.for_table(target.writing if target else None)

@@ -31,12 +31,12 @@ from laminar.batch.request.spec import JobSpec, Location
 from laminar.errors import ResumeError
 from laminar.io.naming import MANIFEST
 from laminar.io.read.plan import Division, Plan, Rules, without_inode
-from laminar.io.target import RESTART_REMEDY, File
+from laminar.io.target import File
 from laminar.repartition.scheduler import Received
 from laminar.support.format_versions import check_version
 from laminar.support.redaction import without_secrets
 
-FORMAT: Final = 6
+FORMAT: Final = 7
 
 FILE_FIELDS: Final = {
     "name": "name",
@@ -52,7 +52,10 @@ _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 class _Stored(msgspec.Struct):
-    """Format version 6. URIs have no credentials, which may therefore change between runs."""
+    """Format versions 6 and 7, which adds options and stages local files with a suffix.
+
+    URIs have no credentials, which may therefore change between runs.
+    """
 
     options: dict[str, Any]
     whole_csv: bool
@@ -190,7 +193,7 @@ class Manifest:
         """Raise :class:`~laminar.errors.ResumeError` if the inputs have changed."""
         changed = next(_changes(self._stored, plan), None)
         if changed is not None:
-            raise ResumeError(f"cannot resume: {changed}: {RESTART_REMEDY}")
+            raise ResumeError(changed)
 
 
 def _division(plan: Plan) -> Division:

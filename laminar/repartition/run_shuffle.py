@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
 
 from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.distributed_input import engine_of, staged_blocks
 from laminar.batch.request.hosts import open_cluster, serve_if_agent
 from laminar.batch.request.inputs import STREAM, ArrowStream, Data, input_names, staged_stream
@@ -24,7 +25,7 @@ from laminar.batch.request.options import (
     pop_options,
 )
 from laminar.batch.request.sizing import Sizing
-from laminar.batch.request.spec import JobSpec
+from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.summary import OnProgress, Summary, log_notes
 from laminar.errors import ConfigError
 from laminar.hosting.links.network import JobCompression
@@ -48,7 +49,7 @@ def run_shuffle(
     data: Data,
     *,
     by: str | Sequence[str] = ...,
-    out: Name,
+    out: Name | None = ...,
     partitions: int = ...,
     hash: HashName = ...,
     select: Sequence[str] | None = ...,
@@ -67,11 +68,11 @@ def run_shuffle(
     append: bool = ...,
     table: str | None = ...,
     replace_rows: bool = ...,
-    replace_partitions: bool = ...,
+    replace_partitions: bool | Mapping[str, object] = ...,
     output_format: OutputFormat = ...,
     compression: str | None = ...,
     overwrite: bool = ...,
-    resume: bool = ...,
+    resume: bool | str = ...,
     save_every_s: float = ...,
     workers: int | None = ...,
     threads: int | None = ...,
@@ -91,13 +92,13 @@ def run_shuffle(
     dashboard: bool | str = ...,
     dry_run: Literal[False] = ...,
 ) -> Summary: ...
-@accepts_options(WriteOptions, WorkerOptions, ReportOptions)  # type: ignore[misc] # a dry run requires out
+@accepts_options(WriteOptions, WorkerOptions, ReportOptions)
 @passes_interrupts
 def run_shuffle(
     data: Data,
     *,
     by: str | Sequence[str] = (),
-    out: Name,
+    out: Name | None = None,
     partitions: int = 16,
     hash: HashName = "laminar",  # noqa: A002 - named after --hash
     select: Sequence[str] | None = None,
@@ -109,7 +110,7 @@ def run_shuffle(
     json_types: Mapping[str, str] | None = None,
     bad_rows: Name | None = None,
     split_hot_keys: bool = False,
-    resume: bool = False,
+    resume: bool | str = False,
     save_every_s: float = 120.0,
     staging: Name | None = None,
     on_progress: OnProgress | None = None,
@@ -127,7 +128,8 @@ def run_shuffle(
     ``__arrow_c_stream__``: a pyarrow table or reader, a polars or pandas frame, a DuckDB relation.
     A stream is first written to a temporary folder in ``TMPDIR`` or ``/var/tmp``. ``by`` is one
     column or a list. The other options match ``laminar shuffle``; ``dry_run`` returns the plan
-    without writing output.
+    without writing output. ``resume`` is True or the name of the run, ``replace_partitions`` is
+    True or the column values of one partition, and ``out`` is optional with ``table``.
 
     A Ray Dataset or Dask DataFrame is first written by its own tasks to a temporary folder in
     ``staging``, by default beside ``out``.
@@ -144,10 +146,13 @@ def run_shuffle(
     if not dry_run:
         serve_if_agent(placing)
     with monitor, ExitStack() as stack:
+        source = NamedInput("", input_names(data), (), InputOptions(where=where))
+        out = out_or_default(out, writing.output_options(), [source], resume=resume)
+        sources = source.sources
         if engine_of(data):
             if resume:
                 raise ConfigError("resume requires input files: write the Ray or Dask data first")
-            data = stack.enter_context(
+            data = sources = stack.enter_context(
                 staged_blocks(data, STREAM, out=out, staging=staging, on=on, scheduler=scheduler)
             )
         sizing = Sizing(placing.workers, placing.threads, placing.memory_limit_bytes, partitions)
@@ -155,9 +160,9 @@ def run_shuffle(
         if host is not None:
             stack.callback(host.close)
         spec = JobSpec(
-            inputs=input_names(data),
+            inputs=sources,
             by=column_names(by),
-            out=os.fspath(out),
+            out=out,
             reading=InputOptions(
                 select=None if select is None else column_names(select),
                 where=where,

@@ -9,7 +9,7 @@ from laminar.io.commit.tables import add_output, open_table
 from laminar.io.input_options import InputOptions
 from laminar.io.output_options import OutputOptions
 from laminar.io.target import File
-from laminar.io.write.part_files import part_files
+from laminar.io.write.part_files import FolderFiles
 from laminar.io.write.partition_output import PartitionOutput
 from laminar.io.write.writers import WriterBudget
 from laminar.repartition.worker.file_sink import encoding_of
@@ -24,7 +24,7 @@ def copy(source, out, *, select=None, whole=False, output_format="parquet", **wr
     table = open_table(spec.target)
     spec = spec.for_table(table.writing if table else None)
     plan = make_plan(spec, whole_csv=whole)
-    reader, files = SplitReader(spec, plan.layout), part_files(out)
+    reader, files = SplitReader(spec, plan.layout), FolderFiles(out)
     batches = [batch for split in plan.splits for batch in reader.batches(split)]
     encoding, budget = encoding_of(spec, plan.layout), WriterBudget(1 << 20, 1 << 24)
     out.mkdir(parents=True)

@@ -5,7 +5,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from laminar.io.naming import MANIFEST
+from laminar.io.naming import MANIFEST, STAGED
 from laminar.repartition.coordinator import checkpoints
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.manifest import Manifest
@@ -40,4 +40,5 @@ async def stop_at_first_checkpoint(spec):
 def checkpointed_file(beside: Path) -> Path:
     """A file in the manifest of the run into ``beside / "out"``; others may be unfinished."""
     (left,) = beside.glob(".out.laminar-staging-*")
-    return left / Manifest.decode((left / MANIFEST).read_bytes(), left).files[0].name
+    name = Manifest.decode((left / MANIFEST).read_bytes(), left).files[0].name
+    return left / f"{name}{STAGED}"

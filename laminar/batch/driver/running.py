@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Protocol
 
 import anyio.to_thread
@@ -16,11 +17,13 @@ from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.pool import Pool
 from laminar.batch.output.publisher import Destination, TaskOutput, task_output
 from laminar.batch.output.results import TaskFiles
+from laminar.batch.output.resume_checks import starting_over
 from laminar.batch.protocol import JobSettings
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.options import CallOptions
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
+from laminar.errors import ResumeError
 from laminar.io.commit.outputs import MISLED
 
 
@@ -72,7 +75,7 @@ async def run_program(
     """Run ``program`` until its result is published, or is in ``program.spec.out``.
 
     If a sample of the inputs proves misleading, for example about a column's type, the program runs
-    once more without relying on samples.
+    once more without relying on samples. If earlier work does not fit, the program starts over.
 
     Raises a :class:`~laminar.errors.LaminarError`. A failure or cancellation leaves no output.
     """
@@ -102,10 +105,16 @@ async def run_program(
             monitor=monitor,
         )
 
+    warnings: list[str] = []
+    run_once = partial(_run_once, program, pool, request_for, warnings)
     try:
-        return await _run_once(program, pool, request_for, cautious=False)
+        try:
+            return await run_once(cautious=False)
+        except ResumeError as error:  # the output has discarded that work
+            warnings.append(starting_over(error))
+        return await run_once(cautious=False)
     except MISLED as error:
-        summary = await _run_once(program, pool, request_for, cautious=True)
+        summary = await run_once(cautious=True)
         return replace(summary, notes=(*summary.notes, f"read twice: {error}"))
 
 
@@ -113,6 +122,7 @@ async def _run_once(
     program: Program,
     pool: Pool,
     request_for: Callable[[Destination], JobRequest],
+    warnings: Sequence[str],
     *,
     cautious: bool,
 ) -> Summary:
@@ -123,6 +133,8 @@ async def _run_once(
         output_context = task_output(spec, writes_files=program.writes_files)
         output = await anyio.to_thread.run_sync(stack.enter_context, output_context)
         async with pool.job(request_for(output.destination)) as job:
+            for warning in warnings:
+                job.warn(warning)
             outcome = await program.run(job, pool, output, cautious=cautious)
         files = outcome.result.files
         job.enter_phase("publishing" if program.writes_files else job.phase)

@@ -3,9 +3,9 @@
 A task may have several attempts, of which the scheduler chooses one. On a file system, the chosen
 attempt's files move twice::
 
-    STAGING/.attempts/part-…   every attempt writes here, with file names of its own
-    STAGING/part-…             TaskOutput.publish moves the chosen files out
-    OUT/part-…                 publish commits the staging folder
+    STAGING/.attempts/part-….staged   every attempt writes here, with file names of its own
+    STAGING/part-….staged             TaskOutput.publish moves the chosen files out
+    OUT/part-…                        publish commits the staging folder
 
 ``laminar shuffle`` uses only the last step.
 """
@@ -24,14 +24,15 @@ from typing import Final
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary, with_removal
 from laminar.errors import OutputError
+from laminar.io.commit.hidden_folders import SUPERSEDED
 from laminar.io.commit.output import Output, open_output
 from laminar.io.commit.outputs import files_in
 from laminar.io.commit.replacement import Removal
-from laminar.io.commit.tables import Table, add_output, open_table
+from laminar.io.commit.table_commit import commit_to_table
+from laminar.io.commit.tables import Table, open_table
 from laminar.io.location import display_name
-from laminar.io.naming import MANIFEST
+from laminar.io.naming import MANIFEST, STAGED
 from laminar.io.target import File
-from laminar.support.durable import sync_folder
 
 ATTEMPTS: Final = ".attempts"
 """The subfolder of the staging folder that attempts write to."""
@@ -60,13 +61,16 @@ def publish(
     ``schema`` is the packed schema of the files, or empty if the job had no result. Raises
     :class:`~laminar.errors.OutputError`.
     """
-    notes = output.publish(files)
+    partition = spec.writing.named_partition
+    if partition:
+        from laminar.batch.planner.output.replacing import replaced_partition  # loads Arrow
+
+        partition = replaced_partition(spec, [file.name for file in files], schema)
     if table is None:
+        notes = output.publish(files, partition)
         return Published((*notes, *_empty_value_notes(files)), output.removal)
-    if not schema:
-        return Published(notes, output.removal, spec.writing.table)
-    removal = add_output(table, spec.target, files, schema)
-    return Published(notes, removal, spec.writing.table)
+    notes = commit_to_table(table, spec.target, output, files, schema)
+    return Published(notes, table.removal, spec.writing.table)
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,8 +150,9 @@ class TaskOutput:
         if not isinstance(attempts, Path) or self._saved_names is None:
             return
         with suppress(OSError):  # the next run deletes what is left
-            for name in set(files_in(attempts)) - self._saved_names:
-                (attempts / name).unlink(missing_ok=True)
+            for name in list(files_in(attempts)):
+                if name.removesuffix(STAGED) not in self._saved_names:
+                    (attempts / name).unlink(missing_ok=True)
 
     def publish(self, files: Collection[File], schema: str) -> Published:
         """Commit the ``files`` of the chosen attempts, and discard all other files.
@@ -156,7 +161,7 @@ class TaskOutput:
         """
         if isinstance(self.place, Path):
             with _output_errors(self.place):
-                _move_out_of_attempts(self.place, files)
+                _move_out_of_attempts(self.place, files, STAGED if self._output else "")
                 self.discard_attempts()
         if self._output is None:
             return Published()
@@ -196,23 +201,20 @@ def task_output(spec: JobSpec, *, writes_files: bool) -> Iterator[TaskOutput]:
         yield job_output
 
 
-def _move_out_of_attempts(staging: Path, files: Iterable[File]) -> None:
-    subfolders: set[Path] = set()
+def _move_out_of_attempts(staging: Path, files: Iterable[File], suffix: str) -> None:
     for file in files:
-        _move_file(staging / ATTEMPTS / file.name, staging / file.name)
-        subfolders.update(Path(file.name).parents[:-1])  # the last parent is "."
-    for subfolder in subfolders:
-        sync_folder(staging / subfolder)
+        _move_file(staging / ATTEMPTS / f"{file.name}{STAGED}", staging / f"{file.name}{suffix}")
 
 
 def _undo_partial_publish(attempts: Path, saved_names: Iterable[str]) -> None:
     """Restore the staging folder of a run that may have been killed while it published."""
     staging = attempts.parent
-    for name in saved_names:
+    for saved_name in saved_names:
+        name = f"{saved_name}{STAGED}"
         if (staging / name).exists():
             _move_file(staging / name, attempts / name)
     for path in staging.iterdir():
-        if path.name in (ATTEMPTS, MANIFEST):
+        if path.name in (ATTEMPTS, MANIFEST, SUPERSEDED):
             continue
         if path.is_dir():
             shutil.rmtree(path)

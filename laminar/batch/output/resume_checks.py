@@ -18,10 +18,10 @@ import msgspec
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import NewerFormatError, ResumeError
 from laminar.io.read.plan import Plan
-from laminar.io.target import RESTART_REMEDY
 from laminar.support.redaction import without_secrets
 
 OPTIONS: Final = {
+    "--resume-name": "resume_name",
     "INPUT": "inputs",
     "--by": "by",
     "--partitions": "partitions",
@@ -60,6 +60,7 @@ OPTIONS: Final = {
     "--table": "writing.table",
     "--replace-rows": "writing.replace_rows",
     "--replace-partitions": "writing.replace_partitions",
+    "--replace-only": "writing.named_partition",
 }
 """Options that must not change on resume, and their attributes in a ``JobSpec``.
 
@@ -82,7 +83,7 @@ def checked_json(text: bytes, path: str) -> Iterator[Any]:
     Raises :class:`~laminar.errors.ResumeError` if the checksum is wrong, or if the ``with`` block
     fails to convert the JSON. The error names ``path``.
     """
-    damaged = ResumeError(f"cannot resume: {path} is damaged: {RESTART_REMEDY}")
+    damaged = ResumeError(f"{path} is damaged")
     digest, _, body = text.partition(b"\n")
     if digest != _digest(body):
         raise damaged
@@ -108,8 +109,8 @@ def check_same(before: Mapping[str, Any], now: Mapping[str, Any], owner: str = "
     for option, value in now.items():
         if before.get(option) != value:
             raise ResumeError(
-                f"cannot resume: {option}{owner} was {_format_value(before.get(option))} and is "
-                f"{_format_value(value)}: use the same value, or {RESTART_REMEDY}"
+                f"{option}{owner} was {_format_value(before.get(option))} and is "
+                f"{_format_value(value)}"
             )
 
 
@@ -131,6 +132,11 @@ def without_credentials(options: dict[str, Any]) -> dict[str, Any]:
             redacted[option] = without_secrets(options[option])
     redacted["INPUT"] = list(map(without_secrets, options["INPUT"]))
     return redacted
+
+
+def starting_over(error: ResumeError) -> str:
+    """The note of a run that has discarded the earlier work."""
+    return f"starting over instead of resuming: {error}"
 
 
 def fingerprints_of(plan: Plan) -> dict[str, str]:

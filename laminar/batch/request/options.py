@@ -18,6 +18,8 @@ import re
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
+from datetime import date, time
+from decimal import Decimal
 from numbers import Integral, Real
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -121,14 +123,14 @@ class WriteOptions:
     append: bool = False
     table: str | None = None
     replace_rows: bool = False
-    replace_partitions: bool = False
+    replace_partitions: bool | Mapping[str, object] = False
     output_format: OutputFormat = "parquet"
     compression: str | None = None
     overwrite: bool = False
 
-    def spec_fields(self, *, split_hot_keys: bool = False) -> dict[str, Any]:
-        """Convert the options to keyword arguments of ``JobSpec``, or raise ``ConfigError``."""
-        writing = OutputOptions(
+    def output_options(self, *, split_hot_keys: bool = False) -> OutputOptions:
+        """The options for the layout and the table. Raises ``ConfigError``."""
+        return OutputOptions(
             sort_by=column_names(self.sort_by),
             partition_by=column_names(self.partition_by),
             row_group_rows=self.row_group_rows,
@@ -137,10 +139,14 @@ class WriteOptions:
             append=self.append,
             table=self.table,
             replace_rows=self.replace_rows,
-            replace_partitions=self.replace_partitions,
+            replace_partitions=bool(self.replace_partitions),
+            named_partition=_named_partition(self.replace_partitions),
         )
+
+    def spec_fields(self, *, split_hot_keys: bool = False) -> dict[str, Any]:
+        """Convert the options to keyword arguments of ``JobSpec``, or raise ``ConfigError``."""
         return {
-            "writing": writing,
+            "writing": self.output_options(split_hot_keys=split_hot_keys),
             "output_format": self.output_format,
             "compression": self.compression,
             "overwrite": self.overwrite,
@@ -187,6 +193,30 @@ class ReportOptions:
         dashboard: object = self.dashboard
         if not isinstance(dashboard, bool | str | None):
             raise ConfigError(f'dashboard must be True or "HOST:PORT", got {dashboard!r}')
+
+
+def _named_partition(replace_partitions: object) -> tuple[tuple[str, str | None], ...]:
+    """The values of a mapping as text, which is parsed once the columns' types are known."""
+    usage = 'replace_partitions takes True, or one value per column, as in {"day": "2026-03-01"}'
+    if not isinstance(replace_partitions, Mapping):
+        if "=" in str(replace_partitions) or isinstance(replace_partitions, list | tuple):
+            raise ConfigError(f"{usage}, got {replace_partitions!r}")
+        return ()
+    if not replace_partitions:
+        raise ConfigError(f"{usage}, got an empty mapping")
+    keys: list[tuple[str, str | None]] = []
+    for column, value in replace_partitions.items():
+        if value is None:
+            keys.append((column, None))
+        elif isinstance(value, bool):
+            keys.append((column, str(value).lower()))
+        elif isinstance(value, str):
+            keys.append((column, str.__str__(value)))  # the value of an enum, not its name
+        elif isinstance(value, Integral | Decimal | date | time):
+            keys.append((column, str(value)))
+        else:
+            raise ConfigError(f"{usage}, got {value!r} for {column!r}")
+    return tuple(keys)
 
 
 def _is_number(value: object, number_type: type) -> bool:

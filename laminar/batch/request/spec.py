@@ -100,8 +100,8 @@ class JobSpec:
     output_format: OutputFormat = "parquet"
     compression: str | None = None
     overwrite: bool = False
-    resume: bool = False
-    """Resume from the checkpoint of an interrupted run, if there is one."""
+    resume: bool | str = False
+    """Resume from the checkpoint of an interrupted run, if there is one. Text names the run."""
     save_every_s: float = 120.0
     """Minimum interval between resume checkpoints."""
     hash: HashName = "laminar"
@@ -116,6 +116,7 @@ class JobSpec:
     def __post_init__(self) -> None:
         self._check_inputs()
         self._normalize_out()
+        object.__setattr__(self, "resume", normalized_resume(self.resume))
         self._select_derived_columns()
         self._resolve_key()
         check_hash(self.hash, self.by)
@@ -229,9 +230,14 @@ class JobSpec:
             writing=self.writing,
             columns=self.reading.select,
             overwrite=self.overwrite,
-            resume=self.resume,
+            resume=bool(self.resume),
             is_shuffle=self.compute is None,
         )
+
+    @property
+    def resume_name(self) -> str | None:
+        """The name of the run, if it has one."""
+        return self.resume if isinstance(self.resume, str) else None
 
     @property
     def sort_columns(self) -> tuple[str, ...]:
@@ -341,8 +347,8 @@ class JobSpec:
             raise ConfigError("--table requires Parquet files: omit --format")
         if self.writing.append or self.overwrite:
             raise ConfigError(
-                "a --table may still refer to files of an earlier output: use a new folder, "
-                "without --append and --overwrite"
+                "a --table may still refer to files of an earlier output: omit --append and "
+                "--overwrite; a table is appended to, unless you pass --replace-rows"
             )
 
     def _check_memory(self) -> None:
@@ -365,6 +371,13 @@ class JobSpec:
                 f"--compression for {self.output_format} must be one of {', '.join(codecs)}, got "
                 f"{self.compression!r}"
             )
+
+
+def normalized_resume(resume: object) -> bool | str:
+    """A flag, or the name of a run. A date or a number is a name too, not merely true."""
+    if not resume or resume == 1:
+        return bool(resume)
+    return str(resume)
 
 
 def _has_iceberg_buckets(writing: OutputOptions, key: tuple[str, ...]) -> bool:

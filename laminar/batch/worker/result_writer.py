@@ -17,6 +17,7 @@ import pyarrow as pa
 from laminar.arrow.codec import size_of
 from laminar.arrow.unifying import combine_chunks
 from laminar.batch.output.results import TaskFiles
+from laminar.batch.planner.output.replacing import replaced_partition
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import FunctionError, JobError, OutputError
@@ -86,6 +87,8 @@ class ResultWriter:
         del first_batch
         file_name = part_name(partition, attempt_id, self._spec.output_format)
         written_files = self._write_row_groups(file_name, row_groups, layout)
+        if self._spec.writing.named_partition and written_files:  # before a manifest has them
+            replaced_partition(self._spec, [file.name for file in written_files], layout.schema)
 
         def flush() -> TaskFiles:
             files = durable_files(self._files, {partition: written_files})

@@ -22,6 +22,7 @@ from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError
 from laminar.io.memory_budget import Budget
+from laminar.io.naming import STAGED
 from laminar.io.target import File
 from laminar.support.task_clock import in_phase, timed
 
@@ -73,7 +74,7 @@ def write_stream(
     with in_phase("writing"), _writable_folder(attempt, destination) as folder:
         try:
             with (
-                pa.OSFile(f"{folder}/{name}", "wb") as file,
+                pa.OSFile(f"{folder}/{name}{STAGED}", "wb") as file,
                 pa.ipc.new_stream(file, schema) as writer,
             ):
                 for batch in attempt.cancellable(timed("computing", batches)):

@@ -43,6 +43,10 @@ def run(arguments: argparse.Namespace) -> int:
     ports = network_options(job).ports
     volumes = [_volume(text) for text in arguments.volume]
     shared = job.store if arguments.job == "run" else job.out
+    if arguments.job != "run" and job.table and not job.out:
+        table_format, _, place = job.table.partition(":")
+        shared = place if table_format == "delta" else None
+        job.out = place  # the pods choose the folder: this machine may not reach the catalog
     if (
         shared is not None
         and "://" not in shared

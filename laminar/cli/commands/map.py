@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.hosts import open_cluster
 from laminar.batch.request.inputs import check_table_names, make_named_inputs
 from laminar.batch.request.sizing import Sizing
@@ -19,7 +20,7 @@ from laminar.cli.batch_run import run_monitored, run_with_display
 from laminar.cli.commands import shuffle
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
-from laminar.compute.function import WORKER_MODULES, PackedFunction, Query
+from laminar.compute.function import WORKER_MODULES, PackedFunction, Query, identity_of
 from laminar.compute.keys import with_keys
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
@@ -49,7 +50,11 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
 
         async with open_pool(host, spec.size, WORKER_MODULES, options.capacity_timeout_s) as pool:
             program = FunctionProgram.of(
-                spec, function, writes_files=True, is_remote=bool(cluster), is_resumable=True
+                spec,
+                function,
+                writes_files=True,
+                is_remote=bool(cluster),
+                identity=identity_of(query),
             )
             return await run_program(program, pool, show, monitor=monitor)
 
@@ -64,23 +69,26 @@ def sizing_of(arguments: argparse.Namespace) -> Sizing:
 
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     """The job that the arguments describe."""
-    utf8(arguments.out, "--out")
+    utf8(arguments.out or "", "--out")
     sources, reading, options = input_arguments(arguments)
     check_table_names(sources)
     keys = _columns(arguments.named_by, "--by")
     broadcast = [utf8(name, "--broadcast") for name in arguments.named_broadcast]
+    inputs = with_keys(make_named_inputs(sources, reading, **options), keys, broadcast)
+    writing = output_options(arguments)
+    resume = arguments.resume_name or arguments.resume
     return JobSpec.of_named(
-        with_keys(make_named_inputs(sources, reading, **options), keys, broadcast),
+        inputs,
         arguments.partitions,
         size,
         sizing=sizing_of(arguments),
         spill_dirs=shuffle.worker_options(arguments).spill_dirs,
-        out=arguments.out,
-        writing=output_options(arguments),
+        out=out_or_default(arguments.out, writing, inputs, resume=resume),
+        writing=writing,
         output_format=arguments.format,
         compression=arguments.compression,
         overwrite=arguments.overwrite,
-        resume=arguments.resume,
+        resume=resume,
     )
 
 

@@ -12,10 +12,11 @@ from functools import partial
 from typing import Any, Final
 
 from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.hosts import open_cluster
 from laminar.batch.request.options import WorkerOptions
 from laminar.batch.request.sizing import Sizing
-from laminar.batch.request.spec import JobSpec
+from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.summary import Summary
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.batch_run import EXIT_FAILURE, EXIT_OK, run_monitored, run_with_display
@@ -74,13 +75,17 @@ def sizing_of(arguments: argparse.Namespace) -> Sizing:
 
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     """The job that the arguments describe."""
-    utf8(arguments.out, "--out")
+    utf8(arguments.out or "", "--out")
+    sources = tuple(utf8(given, "INPUT") for given in arguments.inputs)
+    reading, writing = input_options(arguments), output_options(arguments)
+    resume = arguments.resume_name or arguments.resume
+    inputs = [NamedInput("", sources, (), reading)]
     return JobSpec(
-        inputs=tuple(utf8(given, "INPUT") for given in arguments.inputs),
+        inputs=sources,
         by=tuple(column for by in arguments.by for column in columns(utf8(by, "--by"))),
-        out=arguments.out,
-        reading=input_options(arguments),
-        writing=output_options(arguments),
+        out=out_or_default(arguments.out, writing, inputs, resume=resume),
+        reading=reading,
+        writing=writing,
         partitions=arguments.partitions,
         hash=arguments.hash,
         sizing=sizing_of(arguments),
@@ -88,7 +93,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
         output_format=arguments.format,
         compression=arguments.compression,
         overwrite=arguments.overwrite,
-        resume=arguments.resume,
+        resume=resume,
         save_every_s=arguments.save_every,
         spill_dirs=worker_options(arguments).spill_dirs,
     )

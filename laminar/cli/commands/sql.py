@@ -17,6 +17,7 @@ from laminar.batch.driver.running import run_program
 from laminar.batch.output.results import read_result
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.hosts import open_cluster, serve_if_agent
 from laminar.batch.request.inputs import make_named_inputs
 from laminar.batch.request.sizing import Sizing
@@ -99,23 +100,28 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
 
 def _job(arguments: argparse.Namespace, size: WorkerSize, kept: ExitStack) -> SqlJob:
     sources, reading, options = input_arguments(arguments)
+    inputs, writing = make_named_inputs(sources, reading, **options), output_options(arguments)
+    writes_files = bool(arguments.out or writing.table)
+    if writes_files:
+        query = (arguments.query, arguments.param)
+        out = utf8(out_or_default(arguments.out, writing, inputs, query=query), "--out")
+    else:
+        out = str(kept.enter_context(temporary_folder()))
     spec = JobSpec.of_named(
-        make_named_inputs(sources, reading, **options),
+        inputs,
         arguments.partitions,
         size,
-        out=utf8(arguments.out, "--out")
-        if arguments.out
-        else kept.enter_context(temporary_folder()),
+        out=out,
         sizing=sizing_of(arguments),
         spill_dirs=shuffle.worker_options(arguments).spill_dirs,
-        writing=output_options(arguments),
+        writing=writing,
         output_format=arguments.format,
         compression=arguments.compression,
         overwrite=arguments.overwrite,
     )
     session = Session.of(_parameters(arguments.param), arguments.time_zone)
     return SqlJob.of(
-        utf8(arguments.query, "QUERY"), spec, writes_files=bool(arguments.out), session=session
+        utf8(arguments.query, "QUERY"), spec, writes_files=writes_files, session=session
     )
 
 

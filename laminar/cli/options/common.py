@@ -160,6 +160,13 @@ def size(text: str) -> int:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
+def run_name(text: str) -> str:
+    """Parse the name of a run. An empty one is usually from an unset variable."""
+    if not text.strip():
+        raise argparse.ArgumentTypeError("the name must not be empty")
+    return text
+
+
 def folder(text: str) -> str:
     """Parse a path. An empty one, as from an unset variable, would mean the current folder."""
     if not text.strip():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from laminar.cli.options.common import Adder, size
+from laminar.cli.options.common import Adder, run_name, size
 from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
 from laminar.cli.options.shuffle import add_execution_options, add_job_options
@@ -54,6 +54,12 @@ def register(add_parser: Adder) -> None:
         "--resume",
         action="store_true",
         help="keep the partitions that an interrupted run into --out has finished",
+    )
+    add(
+        "--resume-name",
+        type=run_name,
+        metavar="NAME",
+        help="name this run, and resume only a run with the same name, even if its query differed",
     )
     add_output_options(parser, size)
     add_execution_options(parser)

@@ -6,6 +6,7 @@ import argparse
 from collections.abc import Callable, Sequence
 
 from laminar.cli.arguments import columns, utf8
+from laminar.errors import ConfigError
 from laminar.io.output_options import OutputOptions
 
 
@@ -62,6 +63,14 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
         help="replace only the partitions that this run writes: those of --table, or the "
         "--partition-by folders of an existing output",
     )
+    add(
+        "--replace-only",
+        action="append",
+        default=[],
+        metavar="COL=VALUE",
+        help="replace this partition, even if the run has no rows; rows of other partitions fail "
+        "the run. Repeat it for further partition columns",
+    )
 
 
 def output_options(arguments: argparse.Namespace) -> OutputOptions:
@@ -79,7 +88,15 @@ def output_options(arguments: argparse.Namespace) -> OutputOptions:
         table=arguments.table,
         replace_rows=arguments.replace_rows,
         replace_partitions=arguments.replace_partitions,
+        named_partition=tuple(map(_partition_key, arguments.replace_only)),
     )
+
+
+def _partition_key(text: str) -> tuple[str, str]:
+    column, _, value = utf8(text, "--replace-only").partition("=")
+    if not (column and value):
+        raise ConfigError(f"--replace-only takes COL=VALUE, got {text!r}")
+    return column, value
 
 
 def _columns(given: Sequence[str], option: str) -> tuple[str, ...]:

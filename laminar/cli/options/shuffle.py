@@ -10,6 +10,7 @@ from laminar.cli.options.common import (
     Adder,
     add_hosting,
     folder,
+    run_name,
     size,
 )
 from laminar.cli.options.inputs import add_input_options
@@ -93,6 +94,12 @@ def register(add_parser: Adder) -> None:
         help="resume an interrupted run of the same command",
     )
     add(
+        "--resume-name",
+        type=run_name,
+        metavar="NAME",
+        help="name this run, and resume only an interrupted run with the same name",
+    )
+    add(
         "--save-every",
         type=float,
         default=120.0,
@@ -105,16 +112,15 @@ def register(add_parser: Adder) -> None:
     add_execution_options(shuffle)
 
 
-def add_job_options(parser: argparse.ArgumentParser, *, requires_out: bool = True) -> None:
+def add_job_options(parser: argparse.ArgumentParser) -> None:
     """Add the main options that all batch jobs share."""
     add = parser.add_argument
     add(
         "--out",
-        required=requires_out,
         type=folder,
         metavar="DIR",
         help="output folder or object storage URI (s3://, gs://, az://); must be empty or not "
-        "exist",
+        "exist. Optional with --table",
     )
     add("--overwrite", action="store_true", help="replace an earlier output of this command")
     add("--format", default="parquet", choices=["parquet", "arrow"], help="output format")

@@ -54,7 +54,7 @@ def register(add_parser: Adder) -> None:
         metavar="ZONE",
         help="the zone of all timestamps that have one, like Europe/Berlin (default: their own)",
     )
-    add_job_options(parser, requires_out=False)
+    add_job_options(parser)
     parser.add_argument("--explain", action="store_true", help="print the stages; run nothing")
     add_output_options(parser, size)
     add_execution_options(parser, json_help="print JSON: the summary, or without --out each row")

@@ -15,27 +15,33 @@ from laminar.batch.output.results import TaskFiles
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.plan import ComputePlan
 from laminar.compute.results import Agreement
+from laminar.compute.resume.identity import Identity
 from laminar.compute.resume.manifest import MapManifest
 from laminar.compute.resume.saver import Saver
-from laminar.errors import FunctionError
-from laminar.io.commit.outputs import MISLED
+from laminar.errors import FunctionError, ResumeError
+from laminar.io.commit.outputs import STARTS_OVER
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
-from laminar.io.target import RESTART_REMEDY
 from laminar.support.units import plural
 
 FLUSH_WAIT_S: Final = 5.0
 
 
 class FinishedPartitions:
-    """``digest`` is that of the function. Methods raise the errors of a job."""
+    """Methods raise the errors of a job, and ``ResumeError`` if the job must start over.
 
-    def __init__(self, job: Job, output: TaskOutput, spec: JobSpec, digest: str) -> None:
+    ``identity`` is None if the job cannot be resumed.
+    """
+
+    def __init__(
+        self, job: Job, output: TaskOutput, spec: JobSpec, identity: Identity | None
+    ) -> None:
         self.earlier: MapManifest | None = None
         self.resumed: dict[int, TaskFiles] = {}
         self.numbers: set[int] = set()
         """The partitions that have a result, from either run."""
-        self._job, self._output, self._spec, self._digest = job, output, spec, digest
+        self._job, self._output, self._spec, self._identity = job, output, spec, identity
+        self._mismatch: ResumeError | None = None
         self._agreement = Agreement()
         self._saver: Saver | None = None
 
@@ -46,21 +52,35 @@ class FinishedPartitions:
 
     async def load(self) -> None:
         """Read the manifest of the earlier run, if this one resumes it."""
-        if (text := await anyio.to_thread.run_sync(self._output.saved)) is not None:
-            self.earlier = MapManifest.decode(
-                text, f"{display_name(self._output.place)}/{MANIFEST}"
-            )
-            self.earlier.check_options(self._spec)
+        text = await anyio.to_thread.run_sync(self._output.saved)
+        if text is None or self._identity is None:
+            return
+        try:
+            earlier = MapManifest.decode(text, f"{display_name(self._output.place)}/{MANIFEST}")
+            earlier.check_options(self._spec)
+        except ResumeError as error:
+            self._mismatch = error
+            return
+        change = earlier.function_change(self._identity)
+        if change and self._spec.resume_name is None:
+            self._mismatch = ResumeError(change)
+        else:
+            self.earlier = earlier
 
     @asynccontextmanager
     async def saving(self, plan: ComputePlan, *, cautious: bool) -> AsyncIterator[None]:
         """Take over the earlier results, and store those that are added within the block."""
-        manifest = MapManifest.of(self._spec, plan, cautious=cautious)
+        if self._identity is None:
+            yield
+            return
+        if self._mismatch is not None:
+            raise self._mismatch  # only now: a job that cannot be planned must not discard work
+        manifest = MapManifest.of(self._spec, plan, self._identity, cautious=cautious)
         if self.earlier is not None:
             self.earlier.check_inputs(manifest)
-            manifest.functions = self.earlier.functions
-            await self._take_over(self.earlier)
-        saver = self._saver = Saver(self._output, manifest, self.resumed, self._digest)
+            manifest.identity = self.earlier.identity or self._identity
+            await self._take_over(self.earlier, self._identity)
+        saver = self._saver = Saver(self._output, manifest, self.resumed)
         failure: BaseException | None = None
         try:
             yield
@@ -74,10 +94,12 @@ class FinishedPartitions:
                     await self._job.wait_for_flushes()
             with anyio.CancelScope(shield=True):
                 await anyio.to_thread.run_sync(partial(saver.close, is_interrupted=is_interrupted))
-            if failure is not None and saver.partitions and not isinstance(failure, MISLED):
+            if failure is not None and saver.partitions and not isinstance(failure, STARTS_OVER):
+                is_named = self._spec.resume_name is not None
+                option = "a run with the same name" if is_named else "resume=True or --resume"
                 self._job.announce(
                     f"{saver.partitions:,} of {plan.partitions:,} partitions are kept: "
-                    "resume=True or --resume continues from there"
+                    f"{option} continues from there"
                 )
 
     def add(self, partition: int, result: TaskFiles) -> None:
@@ -85,14 +107,14 @@ class FinishedPartitions:
         try:
             self._agreement.add(partition, result)
         except FunctionError as error:
-            if not self.resumed:
+            if not any(resumed.rows for resumed in self.resumed.values()):
                 raise
-            raise FunctionError(f"{error}; to change them, {RESTART_REMEDY}") from None
+            raise ResumeError("the function now returns other columns or types") from error
         self.numbers.add(partition)
         if self._saver is not None:
             self._saver.add(partition, result)
 
-    async def _take_over(self, earlier: MapManifest) -> None:
+    async def _take_over(self, earlier: MapManifest, identity: Identity) -> None:
         results = earlier.results
         files = [file for result in results.values() for file in result.files]
         lost = await anyio.to_thread.run_sync(self._output.take_over, files)
@@ -108,8 +130,13 @@ class FinishedPartitions:
                 f"warning: computing {plural(len(again), 'partition')} again, because files such "
                 f"as {lost[0].name} are missing or were modified"
             )
-        if self.resumed and earlier.functions != [self._digest]:
+        if self.resumed and (change := earlier.function_change(identity)):
             self._job.warn(
-                "warning: the function has changed, and the finished partitions keep the results "
-                f"of its earlier version; to compute all with this one, {RESTART_REMEDY}"
+                f"{change}, but the run has the same name, so the finished partitions keep their "
+                "results; a new name computes all partitions"
+            )
+        elif self.resumed and earlier.identity is None and identity.sent:
+            self._job.warn(
+                "warning: the finished partitions are from Laminar 0.5, which did not record the "
+                "program's arguments; if those differed, run the job again"
             )

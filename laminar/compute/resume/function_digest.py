@@ -2,6 +2,7 @@
 
 A pickle cannot serve: it has only the name of an importable function, and differs from run to run
 for others. The digest covers the code, and the plain values and the user's code that it names.
+Manifests store it, so it must not change.
 """
 
 from __future__ import annotations
@@ -28,16 +29,23 @@ _STANDARD_LIBRARY: Final = ("<frozen ", sysconfig.get_path("stdlib"))
 
 def digest_of(function: object) -> str:
     """Equal in every run of one program; comments and line numbers do not count."""
-    digest, seen, values = hashlib.blake2b(digest_size=16), set[int](), [function]
+    digest = hashlib.blake2b(digest_size=16)
+    for value in values_of(function):
+        digest.update(f"{hex(value) if isinstance(value, int) else value!a},".encode())
+    return digest.hexdigest()
+
+
+def values_of(function: object) -> Iterator[object]:
+    """The bytecode, names and plain values that ``function`` reaches."""
+    seen, values = set[int](), [function]
     for value in values:  # grows, which also keeps each id in use
         if isinstance(value, _PLAIN):
-            digest.update(f"{hex(value) if isinstance(value, int) else value!a},".encode())
+            yield value
         elif id(value) not in seen or isinstance(value, tuple):
             seen.add(id(value))
             room = range(VALUES_MAX - len(values))
             parts = _parts(value, is_root=value is function)
             values += (part for _, part in zip(room, parts, strict=False))
-    return digest.hexdigest()
 
 
 def _parts(value: Any, *, is_root: bool) -> Iterator[object]:

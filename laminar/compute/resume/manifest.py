@@ -15,21 +15,22 @@ from laminar.batch.output import resume_checks
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.plan import ComputePlan, EarlierPlan
+from laminar.compute.resume.identity import Identity
 from laminar.errors import ResumeError
 from laminar.io.naming import MAP_MANIFEST_START
 from laminar.io.schema import selected, unpack_schema
-from laminar.io.target import RESTART_REMEDY, File
+from laminar.io.target import File
 from laminar.partition.hash_names import HashName
 from laminar.support.format_versions import check_header
 
-FORMAT: Final = 1
+FORMAT: Final = 2
 
 _INPUT_OPTIONS: Final = [
     *("INPUT", "--by"),
     *(option for option, name in resume_checks.OPTIONS.items() if name.startswith("reading.")),
 ]
 _OUTPUT_OPTIONS: Final = [
-    *("--format", "--compression"),
+    *("--resume-name", "--format", "--compression"),
     *(option for option, name in resume_checks.OPTIONS.items() if name.startswith("writing.")),
 ]
 
@@ -39,6 +40,8 @@ class _Input(msgspec.Struct):
     fingerprints: dict[str, str]
     key_types: list[str]
     shuffled: bool
+    columns: list[str] | None = None
+    """Their names and types; version 1 lacks them."""
 
 
 class _Layout(msgspec.Struct, frozen=True):
@@ -57,14 +60,18 @@ class MapManifest(msgspec.Struct):
     hash: HashName
     partitions: int
     cautious: bool
-    functions: list[str]
-    """The digests of all versions of the function that may have results."""
+    identity: Identity | None = None
+    """That of the run which began the work; version 1 has ``functions`` instead."""
+    functions: list[str] = []
+    """The ``Identity.code`` of each version of the function that may have results."""
     layouts: list[_Layout] = []
     finished: dict[int, tuple[int, list[tuple[str, int, int, str]]]] = {}
     """By partition: its position in ``layouts``; each file's name, rows, bytes and receipt."""
 
     @classmethod
-    def of(cls, spec: JobSpec, plan: ComputePlan, *, cautious: bool) -> MapManifest:
+    def of(
+        cls, spec: JobSpec, plan: ComputePlan, identity: Identity, *, cautious: bool
+    ) -> MapManifest:
         """The manifest of a run that has finished nothing."""
         specs = spec.input_specs
         inputs = {
@@ -73,11 +80,12 @@ class MapManifest(msgspec.Struct):
                 resume_checks.fingerprints_of(given.plan),
                 list(map(str, selected(unpack_schema(given.schema), specs[given.name].by).types)),
                 given.shuffled,
+                [f"{field.name} {field.type}" for field in unpack_schema(given.schema)],
             )
             for given in plan.inputs
         }
         options = resume_checks.option_values(spec, _OUTPUT_OPTIONS)
-        return cls(options, inputs, plan.hash, plan.partitions, cautious, [])
+        return cls(options, inputs, plan.hash, plan.partitions, cautious, identity)
 
     @classmethod
     def decode(cls, text: bytes, path: str) -> MapManifest:
@@ -124,20 +132,27 @@ class MapManifest(msgspec.Struct):
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
         specs = spec.input_specs
+        options = {"--replace-only": [], **self.options}  # version 1 lacks that option
+        resume_checks.check_same(options, resume_checks.option_values(spec, _OUTPUT_OPTIONS))
         resume_checks.check_same({"--input": sorted(self.inputs)}, {"--input": sorted(specs)})
         for name, given in self.inputs.items():
             now = resume_checks.option_values(specs[name], _INPUT_OPTIONS)
             resume_checks.check_same(given.options, now, f" of input {name!r}")
-        resume_checks.check_same(self.options, resume_checks.option_values(spec, _OUTPUT_OPTIONS))
         if spec.compute and not spec.compute.choose_partitions:
             resume_checks.check_same(
                 {"--partitions": self.partitions}, {"--partitions": spec.partitions}
             )
 
+    def function_change(self, now: Identity) -> str | None:
+        """How the function differs from the one that has computed the results, if it does."""
+        if self.identity is not None:
+            return next(now.changes_since(self.identity), None)
+        return None if self.functions == [now.code] else "the function has changed"
+
     def check_inputs(self, now: MapManifest) -> None:
         """Raise :class:`~laminar.errors.ResumeError` if the files of an input have changed."""
         for change in self._changes(now):
-            raise ResumeError(f"cannot resume: {change}: {RESTART_REMEDY}")
+            raise ResumeError(change)
 
     def _changes(self, now: MapManifest) -> Iterator[str]:
         for name, before in self.inputs.items():
@@ -146,3 +161,9 @@ class MapManifest(msgspec.Struct):
             )
             if before.key_types != now.inputs[name].key_types:
                 yield f"the key of input {name!r} has other types"
+            # A corrected query may read other columns.
+            is_same_function = (
+                self.identity and now.identity and self.identity.code == now.identity.code
+            )
+            if is_same_function and before.columns not in (None, now.inputs[name].columns):
+                yield f"the columns of input {name!r} have changed"

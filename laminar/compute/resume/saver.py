@@ -33,11 +33,9 @@ class Saver:
         output: TaskOutput,
         manifest: MapManifest,
         results: Mapping[int, TaskFiles],
-        digest: str,
     ) -> None:
         self._count(results)
         self._output, self._manifest, self._results = output, manifest, dict(results)
-        manifest.functions = sorted({*manifest.functions, digest})
         self._is_asked = output.destination.spec.resume
         self._is_stale = self._is_hurried = False
         self._error: OutputError | None = None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
@@ -14,7 +14,6 @@ from laminar.errors import OutputError
 from laminar.io.commit.delta_schema import partition_value
 from laminar.io.commit.replacement import LiveFile, Partition
 from laminar.io.dialects.delta import arrow_schema
-from laminar.io.hive import keys_of
 from laminar.io.location import below, is_uri
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.parquet.footer import footer_of, parsed
@@ -53,7 +52,7 @@ def live_files(table: Any, folder: str) -> Iterator[LiveFile]:
         }
         yield LiveFile(
             name,
-            _partition(zip(columns, values, strict=True)),
+            partition_of(zip(columns, values, strict=True)),
             stored - (deleted or 0),
             deletion_vector=None if deleted is None else tuple(row[key] for key in vector),
             refusal="" if quote(path, safe=_UNESCAPED) == row["path"] else _RESPELLED,
@@ -61,9 +60,9 @@ def live_files(table: Any, folder: str) -> Iterator[LiveFile]:
         )
 
 
-def partition_of(path: str) -> Partition:
-    """The partition of an output file."""
-    return _partition(keys_of(path))
+def partition_of(keys: Iterable[tuple[str, str | None]]) -> Partition:
+    """The partition with these folder values. An empty string is null in Delta."""
+    return frozenset((name, text or None) for name, text in keys)
 
 
 def removal_arguments(table: Any, files: Sequence[LiveFile]) -> tuple[list[Any], Any]:
@@ -89,10 +88,6 @@ def removal_arguments(table: Any, files: Sequence[LiveFile]) -> tuple[list[Any],
 def _term(name: Any, values: Collection[Any]) -> tuple[str, str, Any]:
     texts = [value or "" for value in values]  # the empty string selects null, but not in a list
     return (name, "=", texts[0]) if len(texts) == 1 else (name, "in", texts)
-
-
-def _partition(keys: Any) -> Partition:
-    return frozenset((name, text or None) for name, text in keys)
 
 
 def _stored_rows(name: str) -> int:

@@ -18,10 +18,12 @@ from deltalake.transaction import AddAction, create_table_with_add_actions
 from laminar.errors import LaminarError, OutputError
 from laminar.io.commit import delta_schema
 from laminar.io.commit.delta_files import live_files, partition_of, removal_arguments
+from laminar.io.commit.named_partition import spelled
 from laminar.io.commit.replacement import EMPTY, LiveFile, Removal, check_removable, replaced_files
 from laminar.io.commit.statistics import read_statistics
 from laminar.io.commit.table_schema import is_same_type
 from laminar.io.dialects.delta import arrow_schema
+from laminar.io.hive import keys_of
 from laminar.io.naming import DELTA_LOG
 from laminar.io.nested import walk
 from laminar.io.output_options import OutputOptions
@@ -52,6 +54,13 @@ class DeltaTable:
         if writing.replaces and writing.base_version is None:
             self.writing = replace(self.writing, base_version=self._version())
 
+    @property
+    def state(self) -> str:
+        """See :attr:`.tables.Table.state`."""
+        if self._table is None:
+            return f"absent {_address(self.folder)[1]!r}"
+        return f"{self._table.metadata().id} {self._version()}"
+
     def check_folder(self, folder: Path | str) -> None:
         """See :meth:`.tables.Table.check_folder`."""
         self._prefix(str(folder))
@@ -71,16 +80,26 @@ class DeltaTable:
         """See :meth:`.tables.Table.live_files`."""
         return [] if self._table is None else list(live_files(self._table, self.folder))
 
-    def add(self, folder: str, files: Sequence[File], schema: pa.Schema) -> bool:
+    def add(
+        self,
+        folder: str,
+        files: Sequence[File],
+        schema: pa.Schema | None,
+        confirm: Callable[[], None],
+    ) -> bool:
         """See :meth:`.tables.Table.add`."""
         self._refresh()
         once = _properties(deltalake.Transaction(self._run, 1))
         if self._table is None:
+            if schema is None:
+                return True
+            confirm()
             actions = self._actions(folder, files, self._schema(schema))
             return self._attempt(lambda: self._create(schema, actions, once))
         if self._table.transaction_version(self._run):
             return True
         self.may_have_committed = False
+        confirm()
         removed = self._replaced(files)
         return self._attempt(lambda: self._commit(folder, files, once, removed))
 
@@ -139,7 +158,10 @@ class DeltaTable:
             elif base != self._version():
                 earlier = deltalake.DeltaTable(**self._options, version=base)
                 before = list(live_files(earlier, self.folder))
-            removed = replaced_files(before, removed, {partition_of(file.name) for file in files})
+            partitions = {partition_of(keys_of(file.name)) for file in files}
+            if named := self.writing.named_partition:
+                partitions = {partition_of(spelled(named, arrow_schema(self._table.schema())))}
+            removed = replaced_files(before, removed, partitions)
         check_removable(removed)
         self.removal = Removal.of(removed, self._version())
         return removed

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -23,7 +23,12 @@ from pyiceberg.types import DoubleType, FloatType
 from laminar.errors import OutputError
 from laminar.io.commit import iceberg_retention
 from laminar.io.commit.iceberg_catalog import VerifyingCatalog, has_any
-from laminar.io.commit.iceberg_partitions import partition_reader
+from laminar.io.commit.iceberg_partitions import (
+    folder_name,
+    named_folders,
+    named_partition,
+    partition_reader,
+)
 from laminar.io.commit.replacement import EMPTY, LiveFile, Removal, replaced_files
 from laminar.io.commit.statistics import Column, read_statistics
 from laminar.io.dialects.metadata import FIELD_ID
@@ -80,9 +85,8 @@ class IcebergTable:
         """``writing`` with a folder for each field of the partition spec."""
         paths = {number: path for path, number in self._ids().items()}
         hidden = [
-            # The id tells the spec of a file, even if the table's has evolved before the commit.
             iceberg_transforms.column(
-                str(field.transform), paths[field.source_id], f"{field.name}_{field.field_id}"
+                str(field.transform), paths[field.source_id], folder_name(field)
             )
             for field in _effective(self._table.spec())
         ]
@@ -93,7 +97,15 @@ class IcebergTable:
         }
         if not set(writing.partition_by) <= implied or not set(writing.derived) <= set(hidden):
             raise OutputError(f"{name} is partitioned by its own spec: omit --partition-by")
-        return replace(writing, partition_by=names, derived=tuple(hidden))
+        fields = _effective(self._table.spec())
+        named = named_folders(writing.named_partition, fields, self._table.schema())
+        return replace(writing, partition_by=names, derived=tuple(hidden), named_partition=named)
+
+    @property
+    def state(self) -> str:
+        """See :attr:`.tables.Table.state`. A rollback repeats a snapshot, but not a file."""
+        metadata_file = self._table.metadata_location.rpartition("/")[2]
+        return f"{self._table.metadata.table_uuid} {self._version()} {metadata_file}"
 
     def check_folder(self, folder: Path | str) -> None:
         """See :meth:`.tables.Table.check_folder`. Manifests have absolute locations."""
@@ -111,14 +123,21 @@ class IcebergTable:
         """See :meth:`.tables.Table.live_files`."""
         return list(self._live_files(self._table.current_snapshot(), self._table.spec()))
 
-    def add(self, folder: str, files: Sequence[File], schema: pa.Schema) -> bool:
+    def add(
+        self,
+        folder: str,
+        files: Sequence[File],
+        schema: pa.Schema | None,
+        confirm: Callable[[], None],
+    ) -> bool:
         """See :meth:`.tables.Table.add`."""
-        for path, field in walk(schema):  # release 0.1 wrote the ids of the input
+        for path, field in walk(schema or ()):  # release 0.1 wrote the ids of the input
             if (number := tag(field, FIELD_ID)) and int(number) != self._planned_ids.get(path):
                 raise OutputError(f"column {'.'.join(path)!r} has a field id of another table")
         self._load()
         if self._undecided and has_any(self._table, self._undecided, self._table.io):
             return True
+        confirm()
         return self._commit(folder, files, {}, {})
 
     def committed_version(self, writer: str) -> int:
@@ -205,6 +224,8 @@ class IcebergTable:
         if self.writing.replace_partitions:
             partition = partition_reader(spec, spec, self._table.schema())
             partitions = {partition(data_file.partition) for data_file in added}
+            if named := self.writing.named_partition:
+                partitions = {named_partition(named, spec, self._table.schema())}
             before = self._live_files(earlier, spec) if is_changed else removed
             removed = replaced_files(before, removed, partitions)
         self.removal = None if self._version() == EMPTY else Removal.of(removed, self._version())

@@ -6,15 +6,18 @@ through :mod:`.part_files`. Cheap to import, like every module that the driver n
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 from pathlib import Path
 from types import TracebackType
-from typing import Protocol, Self
+from typing import TYPE_CHECKING, Protocol, Self
 
 from laminar.io.commit.output_bucket import BucketOutput
 from laminar.io.commit.output_folder import Staging
 from laminar.io.commit.replacement import Removal
 from laminar.io.target import File, Target
+
+if TYPE_CHECKING:
+    from laminar.io.hive import Keys
 
 
 class Output(Protocol):
@@ -24,6 +27,7 @@ class Output(Protocol):
     :class:`~laminar.errors.OutputError`.
     """
 
+    run_id: str
     resumed: bool
     """Whether this run resumes the staged output of an earlier run."""
     removal: Removal | None
@@ -56,21 +60,38 @@ class Output(Protocol):
     def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
         """Delete the files of ``partitions`` that are not ``finished``; they cannot be resumed."""
 
-    def publish(self, files: Iterable[File]) -> tuple[str, ...]:
-        """Publish these files, replacing any earlier output; returns notes on its leftovers."""
+    def publish(self, files: Collection[File], partition: Keys = ()) -> tuple[str, ...]:
+        """Publish these files, replacing any earlier output; returns notes on its leftovers.
+
+        ``partition`` is the one that a job into a folder replaces, if the job names it.
+        """
+
+    def add(self, files: Collection[File], record: bytes) -> dict[str, bytes]:
+        """Store a pending record, and put files for a table beside those of earlier runs.
+
+        No run can resume from them afterwards. Returns the pending records of the runs that can no
+        longer pass :meth:`check_owner`, by name; see :mod:`.table_commit`.
+        """
+
+    def check_owner(self) -> None:
+        """Raise if another run has taken over."""
+
+    def delete(self, names: Iterable[str]) -> None:
+        """Delete files that :meth:`add` has put in the output."""
 
 
 def open_output(target: Target, run_id: str) -> Output:
     """Open the output that ``target`` describes."""
-    if isinstance(target.out, Path):
-        options = {
-            "overwrite": target.overwrite,
-            "resume": target.resume,
-            "is_shuffle": target.is_shuffle,
-            "append": target.writing.append,
-            "replace_partitions": target.writing.replace_partitions,
-        }
-        return Staging(target.out, run_id, **options)
-    return BucketOutput(
-        target.out, overwrite=target.overwrite, resume=target.resume, is_shuffle=target.is_shuffle
+    writing = target.writing
+    options = {
+        "overwrite": target.overwrite,
+        "resume": target.resume,
+        "is_shuffle": target.is_shuffle,
+        "for_table": writing.table is not None,
+    }
+    if not isinstance(target.out, Path):
+        return BucketOutput(target.out, run_id, **options)
+    replaces_folders = writing.replace_partitions and writing.table is None
+    return Staging(
+        target.out, run_id, append=writing.append, replace_partitions=replaces_folders, **options
     )

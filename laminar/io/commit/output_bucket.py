@@ -1,63 +1,97 @@
 """An output in a bucket: uploaded while the job runs, and published at its end.
 
 Workers start a multipart upload for each file, which is invisible until it is completed. When all
-rows are accounted for, the driver completes the uploads, each atomically. As for a folder that
-cannot be renamed, an unreadable marker object flags the output as unfinished meanwhile; see
-:mod:`.naming`. An earlier output is deleted once the new one is complete. ``_SUCCESS`` is written
-last, as in Hadoop and Spark. A run that finds the files of a concurrent one withdraws its own.
+rows are accounted for, the driver completes the uploads, each atomically. An unreadable marker
+object flags the output as unfinished meanwhile; see :mod:`.naming`. An earlier output is deleted
+once the new one is complete. ``_SUCCESS`` is written last, as in Hadoop and Spark.
+
+A run can pause before any request while another takes over; see :mod:`.bucket_claim`. Three rules
+keep it from harming the later run:
+
+- A run deletes or aborts only what it had listed before it last confirmed its claim.
+- A run writes its marker before that confirmation, so a later run sees the commit in progress.
+- A run withdraws its files only if no other run can have them too. Otherwise the marker stays.
 """
 
 from __future__ import annotations
 
-import secrets
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from pathlib import PurePath
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
-from laminar.errors import OutputError, StoreError
-from laminar.io.commit.outputs import MISLED, UNFINISHED_TEXT, check_replaceable, resumes
+from laminar.errors import NotFoundError, OutputError, StoreError
+from laminar.io.commit import outputs
+from laminar.io.commit.bucket_claim import Claim, is_run_state
 from laminar.io.commit.replacement import Removal
 from laminar.io.location import display_name
-from laminar.io.naming import MANIFEST, SUCCESS, UNFINISHED, is_part, partition_of
+from laminar.io.naming import (
+    IN_A_TABLE,
+    MANIFEST,
+    PENDING,
+    SUCCESS,
+    is_marker,
+    is_part,
+    marker_names,
+    partition_of,
+)
 from laminar.io.target import File, upload_of
-from laminar.storage.cloud.bucket import Bucket
+from laminar.storage.cloud.bucket import Bucket, Upload
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.cloud.retries import no_retries_once
+
+if TYPE_CHECKING:
+    from laminar.io.hive import Keys
 
 
 class BucketOutput:
     """See :class:`~laminar.io.commit.output.Output`."""
 
-    def __init__(self, out: str, *, overwrite: bool, resume: bool, is_shuffle: bool = True) -> None:
+    def __init__(
+        self,
+        out: str,
+        run_id: str,
+        *,
+        overwrite: bool,
+        resume: bool,
+        is_shuffle: bool = True,
+        for_table: bool = False,
+    ) -> None:
         self.place: str = out
+        self.run_id = run_id
         self.resumed = False
         self.removal: Removal | None = None
         self._display_name = display_name(out)
         self._overwrite = overwrite
         self._resume, self._is_shuffle = resume, is_shuffle
-        self._published = self._saved = False
+        self._for_table = for_table
+        self._published = False
+        self._manifest: bytes | None = None
+        """The manifest that the bucket may have under this run's name."""
+        self._found_commit = False
+        """Whether an earlier run was publishing at the takeover. That run may still finish."""
 
     def check(self) -> None:
         """See :meth:`.output.Output.check`."""
         with self._failing("write to"):
             self._bucket: Bucket = open_bucket(self.place)
-            self._saved = MANIFEST in self._earlier()
+            self._list_replaceable()
 
     def __enter__(self) -> Self:
-        self.check()
+        self.check()  # a run that is refused must not fence another
+        self._claim = Claim(self._bucket, self.run_id)
         with self._failing("write to"):
-            self.resumed = self._saved and resumes(
-                self._bucket.read(MANIFEST),
-                self._display_name,
-                resume=self._resume,
-                overwrite=self._overwrite,
-                is_shuffle=self._is_shuffle,
-            )
+            names, manifest = self._claim.take()
+            self._found_commit = any(map(is_marker, names))
+            if manifest is not None and outputs.resumes(
+                manifest, self._display_name, resume=self._resume, is_shuffle=self._is_shuffle
+            ):
+                self.resumed = True
+                self.save(manifest)
+            self._bucket.delete([name for name in names if name.startswith(MANIFEST)])
             if not self.resumed:
-                self._clear()
+                self._abort(lambda name: True)
         return self
 
     def __exit__(
@@ -66,57 +100,114 @@ class BucketOutput:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if self._published or (self._saved and not isinstance(error, MISLED)):
-            return
         is_interrupted = error is not None and not isinstance(error, Exception)
         # After an error here, the next run cleans up instead.
         with suppress(StoreError), no_retries_once(lambda: is_interrupted):
-            self._clear()
+            if not self._published:
+                self._give_up(keeps_work=not isinstance(error, outputs.STARTS_OVER))
+            elif self._for_table:
+                self._bucket.delete([self._claim.name])
 
     def save(self, manifest: bytes) -> None:
         """See :meth:`.output.Output.save`."""
-        self._saved = True  # also if only the response is lost
+        self._manifest = manifest  # also if only the response is lost
         with self._failing("write to"):
-            self._bucket.write(MANIFEST, manifest)
+            self._bucket.write(self._claim.manifest_name, manifest)
 
     def saved(self) -> bytes:
         """See :meth:`.output.Output.saved`."""
-        with self._failing("read"):
-            return self._bucket.read(MANIFEST)
+        return self._manifest or b""
 
     def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
         """See :meth:`.output.Output.delete_begun`."""
         with self._failing("clean up"):
             self._abort(lambda name: partition_of(name) in partitions and name not in finished)
 
-    def publish(self, files: Iterable[File]) -> tuple[str, ...]:
+    def publish(self, files: Collection[File], partition: Keys = ()) -> tuple[str, ...]:
         """See :meth:`.output.Output.publish`."""
-        done = [upload_of(file) for file in files]
-        names = [upload.name for upload, _ in done]
+        names = {file.name for file in files}
+        markers = marker_names(names, self.run_id)
         with self._failing("publish"):
-            earlier = self._earlier()
-            suffix = min({PurePath(name).suffix for name in names}, default=".parquet")
-            marker = f"{UNFINISHED}{suffix}"
-            if marker in earlier:  # it stands for the files of another run, also if this one fails
-                marker = f"{UNFINISHED}-{secrets.token_hex(4)}{suffix}"
+            # In this order, each file of an earlier commit is in one of the two listings.
+            unused = self._unused_uploads(files)
+            earlier = set(self._list_replaceable(is_owner=True))
+            replaced = earlier.union(upload.name for upload in unused) - names
+            self._begin_commit(markers)
             try:
-                self._bucket.write(marker, UNFINISHED_TEXT)
-                self._bucket.delete({SUCCESS}.intersection(earlier))
-                all_results(lambda upload: self._bucket.complete(*upload), done)
-                self._check_no_other_run({*earlier, *names})
+                self._bucket.delete(earlier & {SUCCESS})
+                self._complete(files)
+                self._check_no_other_run(names | replaced)
             except StoreError:
-                with suppress(StoreError):
-                    self._roll_back(names, marker)
+                with suppress(StoreError):  # the marker stays
+                    self._roll_back(names - earlier, markers)
                 raise
             self._published = True
-            self._bucket.delete(set(earlier).difference(names, [MANIFEST]))
-            self._abort(lambda name: partition_of(name) is not None)
-            self._bucket.delete([marker, MANIFEST])
+            all_results(self._bucket.abort, unused)
+            earlier_markers = set(filter(is_marker, earlier))
+            self._bucket.delete(replaced - earlier_markers - {SUCCESS, self._claim.name})
+            self._bucket.delete([*earlier_markers, *markers, self._claim.name])
             self._bucket.write(SUCCESS, b"")
         return ()
 
-    def _check_no_other_run(self, known: set[str]) -> None:
-        """Each run lists after completing its files, so at least one of two sees the other."""
+    def add(self, files: Collection[File], record: bytes) -> dict[str, bytes]:
+        """See :meth:`.output.Output.add`."""
+        records = {}
+        with self._failing("publish"):
+            unused = self._unused_uploads(files)
+            earlier = self._list_replaceable(is_owner=True)
+            if IN_A_TABLE not in earlier:
+                self._bucket.write(IN_A_TABLE, b"")
+            self._bucket.write(f"{PENDING}{self.run_id}", record)
+            self._complete(files)
+            self._published = True
+            all_results(self._bucket.abort, unused)
+            self._bucket.delete([name for name in earlier if name.startswith(MANIFEST)])
+            # Up to release 0.5, a table's files were published under a marker too.
+            self._bucket.delete(filter(is_marker, earlier))
+            self._bucket.write(SUCCESS, b"")
+            for name in earlier:
+                if name.startswith(PENDING):
+                    with suppress(NotFoundError):  # its run has just committed
+                        records[name] = self._bucket.read(name)
+        return records
+
+    def check_owner(self) -> None:
+        """See :meth:`.output.Output.check_owner`."""
+        with self._failing("publish"):
+            self._claim.check()
+
+    def delete(self, names: Iterable[str]) -> None:
+        """See :meth:`.output.Output.delete`."""
+        with self._failing("clean up"):
+            self._bucket.delete(names)
+
+    def _begin_commit(self, markers: Collection[str]) -> None:
+        try:
+            for marker in markers:
+                self._bucket.write(marker, outputs.UNFINISHED_TEXT)
+            self._claim.check()
+        except StoreError:
+            with suppress(StoreError):  # the marker stays
+                self._bucket.delete(markers)
+            raise
+
+    def _complete(self, files: Iterable[File]) -> None:
+        """Complete all uploads. After a failure too, no request is still running."""
+
+        def complete(file: File) -> None:
+            try:
+                if not errors:
+                    self._bucket.complete(*upload_of(file))
+            except StoreError as error:
+                errors.append(error)
+
+        errors: list[StoreError] = []
+        all_results(complete, files)
+        if errors:
+            raise errors[0]
+
+    def _check_no_other_run(self, known: Container[str]) -> None:
+        """Notice a later run, or the run of a release without claims, that has published."""
         for name in self._bucket.names():
             if partition_of(name) is not None and name not in known:
                 raise StoreError(
@@ -124,49 +215,88 @@ class BucketOutput:
                     "run one job at a time for each location"
                 )
 
-    def _roll_back(self, names: Iterable[str], marker: str) -> None:
-        self._bucket.delete(names)
-        self._bucket.delete([marker])  # it must outlive the new objects
+    def _roll_back(self, names: Collection[str], markers: Collection[str]) -> None:
+        if self._may_withdraw():
+            self._bucket.delete(names)
+            self._bucket.delete(markers)  # they must outlive the new objects
+            if self._manifest is not None:
+                self._bucket.write(self._claim.manifest_name, self._manifest)
         left = [name for name in self._bucket.names() if name != MANIFEST and is_part(name)]
-        if left and not any(name.startswith(UNFINISHED) for name in left):
+        if left and not any(map(is_marker, left)):
             self._bucket.write(SUCCESS, b"")
 
-    def _earlier(self) -> list[str]:
-        """List the existing objects, which must all be from earlier runs.
+    def _may_withdraw(self) -> bool:
+        """Whether no other run has this run's files, or can take them over from now on."""
+        if self.resumed and self._found_commit:
+            return False
+        if self._manifest is None:
+            return True
+        self._bucket.delete([self._claim.manifest_name])
+        return self._claim.holders() == {self._claim.name}
 
-        Raises :class:`~laminar.errors.OutputError` if they may not be replaced.
+    def _give_up(self, *, keeps_work: bool) -> None:
+        """Remove the uploads and the claim, unless another run can continue from them."""
+        if self._manifest is not None:
+            if keeps_work and self._claim.name in self._claim.holders():
+                return
+            self._bucket.delete([self._claim.manifest_name])
+        uploads = self._abortable_uploads()
+        # A later owner aborts the uploads that it has not taken over.
+        if uploads and self._claim.holders() <= {self._claim.name}:
+            all_results(self._bucket.abort, uploads)
+        self._bucket.delete([self._claim.name])
+
+    def _list_replaceable(self, *, is_owner: bool = False) -> list[str]:
+        """List the existing objects; with ``is_owner``, check that this run still is.
+
+        Raises :class:`~laminar.errors.OutputError` if they may not be replaced or added to.
         """
         names = []
         foreign = None
         for name in self._bucket.names():
             if not name or name.endswith("/"):  # folder placeholders, which some tools create
                 continue
-            if not (is_part(name) or name == SUCCESS):
+            if not (self._for_table or is_part(name) or name == SUCCESS or is_run_state(name)):
                 foreign = name
                 break
             names.append(name)
-        is_unfinished = any(name.startswith(UNFINISHED) for name in names)
+        if is_owner and foreign is None:
+            self._claim.check(names)
+        contents = [name for name in names if not is_run_state(name)]
+        has_marker = any(map(is_marker, contents))
         # The killed run had begun to publish, so it was allowed to replace these objects.
-        continues = is_unfinished and MANIFEST in names and self._resume and not self._is_shuffle
-        if foreign or names not in ([], [MANIFEST]):
-            check_replaceable(
+        continues = self._resume and has_marker and SUCCESS not in contents
+        if self._for_table:
+            if not continues:
+                outputs.check_table_folder(self._display_name, contents)
+        elif foreign or contents:
+            outputs.check_replaceable(
                 self._display_name,
                 foreign,
-                is_unfinished,
+                has_marker,
                 overwrite=self._overwrite or continues,
                 resume=self._resume,
             )
         return names
 
-    def _clear(self) -> None:
-        """Remove the pending uploads and the manifest of unfinished runs."""
-        self._abort(lambda name: partition_of(name) is not None)
-        self._bucket.delete([MANIFEST] * self._saved)
-        self._saved = False
+    def _uploads(self) -> list[Upload]:
+        return [upload for upload in self._bucket.uploads() if is_part(upload.name)]
+
+    def _unused_uploads(self, files: Iterable[File]) -> list[Upload]:
+        used = {upload_of(file)[0] for file in files}
+        return [upload for upload in self._uploads() if upload not in used]
+
+    def _abortable_uploads(self) -> list[Upload]:
+        """The uploads, except those that the commit of an earlier run may still complete."""
+        if self._found_commit:
+            return [upload for upload in self._uploads() if f"-{self.run_id}" in upload.name]
+        return self._uploads()
 
     def _abort(self, unwanted: Callable[[str], bool]) -> None:
-        uploads = [upload for upload in self._bucket.uploads() if unwanted(upload.name)]
-        all_results(self._bucket.abort, uploads)
+        uploads = [upload for upload in self._abortable_uploads() if unwanted(upload.name)]
+        if uploads:
+            self._claim.check()
+            all_results(self._bucket.abort, uploads)
 
     @contextmanager
     def _failing(self, action: str) -> Iterator[None]:

@@ -10,26 +10,46 @@ marker file flags the output as unfinished; see :mod:`.naming`.
 
 A staging folder with a manifest is kept if its run does not finish, so that it can be resumed.
 
-Runs into one output publish one at a time, under a file lock.
+Runs into one output, or into its partition folders, publish one at a time, under a file lock.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import takewhile
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from laminar.errors import OutputError
 from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import file_lock, link, rename
+from laminar.io.commit.hidden_folders import (
+    SUPERSEDED,
+    HiddenFolders,
+    adopt_files,
+    hide_files,
+    reveal_files,
+)
 from laminar.io.commit.replacement import Removal
-from laminar.io.naming import LOCK, MANIFEST, UNFINISHED, hidden_name
+from laminar.io.naming import (
+    IN_A_TABLE,
+    LOCK,
+    MANIFEST,
+    PENDING,
+    STAGED,
+    UNFINISHED,
+    is_values,
+    marker_names,
+)
 from laminar.io.target import File
 from laminar.support.durable import replace_file, sync_folder
+
+if TYPE_CHECKING:
+    from laminar.io.hive import Keys
 
 
 class Staging:
@@ -48,23 +68,25 @@ class Staging:
         is_shuffle: bool = True,
         append: bool = False,
         replace_partitions: bool = False,
+        for_table: bool = False,
     ) -> None:
         try:
             self._out = Path(os.path.realpath(out))
         except OSError as error:
             raise OutputError(f"cannot access {out}: {error.strerror}") from error
         self._display_name = out
-        self._run_id = run_id
+        self.run_id = run_id
         self._overwrite = overwrite
         self._resume, self._is_shuffle = resume, is_shuffle
         self._append = append
         self._replace_partitions = replace_partitions
-        self._replaceable: set[str] = set()
+        self._for_table = for_table
+        self._initial_files: set[str] = set()
         """The files that the output had before the inputs were listed."""
         self.resumed = False
         """Whether the staging folder was taken over from an earlier run."""
         self.removal: Removal | None = None
-        self._inside = False
+        self._folders = HiddenFolders(self._out)
         self._created: list[Path] = []
         self._published = False
         self._in_use = ExitStack()
@@ -75,19 +97,21 @@ class Staging:
         return self._hidden("staging")
 
     def __enter__(self) -> Self:
-        self.check()
+        self._check_place()
         try:
-            self._inside = self._out.exists() and outputs.is_fixed(self._out)
-            self._make_parents()
+            is_inside = self._out.exists() and outputs.is_fixed(self._out)
+            self._folders = HiddenFolders(self._out, is_inside)
+            if is_inside and not os.access(self._out, os.W_OK):
+                self._check_output()  # it has a better message than the lock
             with self._locked():
+                self._check_output()
                 self._make_folder()
-                self._in_use.enter_context(outputs.in_use(self.place))
-                if self._replace_partitions:
-                    self._replaceable = outputs.parts_in(self._out)
+                if self._append:
+                    self._initial_files = outputs.parts_in(self._out)
         except OSError as error:
             self._in_use.close()
             self._remove_parents()
-            where = self._display_name if self._inside else self._out.parent
+            where = self._display_name if self._folders.is_inside else self._out.parent
             raise OutputError(f"cannot write to {where}: {error.strerror}") from error
         return self
 
@@ -103,9 +127,10 @@ class Staging:
         traceback: TracebackType | None,
     ) -> None:
         self._in_use.close()
-        if self._published:
+        if self._published or self._hidden("commit").exists():  # the next run repairs a commit
             return
-        if isinstance(error, outputs.MISLED) or not (self.place / MANIFEST).exists():
+        is_resumable = (self.place / MANIFEST).exists() and not (self.place / SUPERSEDED).exists()
+        if isinstance(error, outputs.STARTS_OVER) or not is_resumable:
             shutil.rmtree(self.place, ignore_errors=True)
         self._remove_parents()
 
@@ -130,38 +155,111 @@ class Staging:
         """See :meth:`.output.Output.delete_begun`."""
         outputs.delete_begun(self.place, partitions, finished)
 
-    def publish(self, files: Iterable[File] = ()) -> tuple[str, ...]:
-        """Replace the output with the staged files; returns notes on leftovers of the old one."""
+    def publish(self, files: Collection[File] = (), partition: Keys = ()) -> tuple[str, ...]:
+        """See :meth:`.output.Output.publish`."""
+        names = [file.name for file in files]
         try:
             with self._locked():
                 self._in_use.close()
-                self._check_output()
-                if missing := {file.name for file in files} - set(outputs.files_in(self.place)):
-                    raise OutputError(
-                        f"cannot publish {self._display_name}: {min(missing)} was deleted from "
-                        f"{self.place}, possibly by a run on another machine: run the job again"
-                    )
-                old = self._move_up() if self._inside else self._move_over()
+                self._check_publishable(names)
+                with self._marked_unfinished(names):
+                    reveal_files(self.place, names, self.place)
+                    old = self._move_up() if self._folders.is_inside else self._move_over(partition)
+                    notes = _delete_old_output(old)
+                self._folders.recover()
+                self._discard_older_work()
         except OSError as error:
-            if self._published and not self._inside:  # a repeated run would append the rows again
-                return (
-                    f"warning: {self._display_name} is published, but not synced: {error.strerror}",
-                )
+            # If the run failed now, a retry would append the rows again.
+            if self._published and not self._folders.is_inside:
+                problem = f"not synced or cleaned up: {error.strerror}"
+                return (f"warning: {self._display_name} is published, but {problem}",)
             raise OutputError(f"cannot publish {self._display_name}: {error.strerror}") from error
-        if old is None:
-            return ()
-        try:
-            outputs.delete_output(old)
-        except OSError as error:
-            return (f"cannot delete the previous output, which is left in {old}: {error.strerror}",)
-        return ()
+        return notes
 
-    def _move_over(self) -> Path | None:
+    def add(self, files: Collection[File], record: bytes) -> dict[str, bytes]:
+        """See :meth:`.output.Output.add`."""
+        names = [file.name for file in files]
+        try:
+            with self._locked():
+                self._check_publishable(names)
+                self._out.mkdir(exist_ok=True)
+                if not (self._out / IN_A_TABLE).exists():
+                    (self._out / IN_A_TABLE).touch()
+                replace_file(self._out / f"{PENDING}{self.run_id}", record)
+                reveal_files(self.place, names, self._out)
+                sync_folder(self._out)
+                sync_folder(self._folders.parent)
+                self._discard_older_work()  # this includes the manifest of this run
+                return self._records_of_ended_runs()
+        except OSError as error:
+            raise OutputError(f"cannot publish {self._display_name}: {error.strerror}") from error
+
+    def check_owner(self) -> None:
+        """See :meth:`.output.Output.check_owner`."""
+        if not self.place.exists():
+            raise OutputError(f"another run has removed {self.place}: run the job again")
+
+    def delete(self, names: Iterable[str]) -> None:
+        """See :meth:`.output.Output.delete`."""
+        try:
+            for name in names:
+                (self._out / name).unlink(missing_ok=True)
+        except OSError as error:
+            raise OutputError(f"cannot clean up {self._display_name}: {error.strerror}") from error
+
+    def _records_of_ended_runs(self) -> dict[str, bytes]:
+        records = {}
+        paths = list(self._out.glob(f"{PENDING}*"))
+        running = self._folders.staging_runs()
+        for path in paths:
+            if path.name.removeprefix(PENDING) not in running:
+                with suppress(FileNotFoundError):  # its run has just committed
+                    records[path.name] = path.read_bytes()
+        return records
+
+    def _discard_older_work(self) -> None:
+        self._folders.remove_abandoned(resume=self._resume)
+        self._folders.supersede()
+
+    def _check_publishable(self, names: Collection[str]) -> None:
+        self._check_output()
+        staged = set(outputs.files_in(self.place))
+        for name in names:
+            if f"{name}{STAGED}" not in staged:
+                raise OutputError(
+                    f"cannot publish {self._display_name}: {name} was deleted from "
+                    f"{self.place}, possibly by a run on another machine: run the job again"
+                )
+        if SUPERSEDED in staged:
+            (self.place / MANIFEST).unlink(missing_ok=True)
+            (self.place / SUPERSEDED).unlink(missing_ok=True)
+
+    @contextmanager
+    def _marked_unfinished(self, names: Collection[str]) -> Iterator[None]:
+        """Make the readers that enter hidden folders fail; see :mod:`.hidden_folders`."""
+        commit = self._hidden("commit")
+        commit.mkdir()
+        with outputs.in_use(commit):
+            try:
+                for marker in marker_names(names or outputs.parts_in(self._out), self.run_id):
+                    (commit / marker).parent.mkdir(parents=True, exist_ok=True)
+                    (commit / marker).write_bytes(outputs.UNFINISHED_TEXT)
+                yield
+            except (OSError, OutputError):
+                if not (self._published or self._hidden("old").exists()):
+                    hide_files(self.place)
+                    shutil.rmtree(commit, ignore_errors=True)
+                raise
+            shutil.rmtree(commit, ignore_errors=True)
+
+    def _move_over(self, partition: Keys) -> Path | None:
         """Rename the staged folder to the output; returns where the old output is, if any."""
         old = self._hidden("old")
-        replaced, dropped = self._out.exists(), self._replaced_files()
+        replaced, dropped = self._out.exists(), self._replaced_files(partition)
+        if self._append:
+            self._check_concurrent_files()
         if replaced and self._replace_partitions:
-            from laminar.io.commit.row_counts import removal_of  # loads Arrow
+            from laminar.io.commit.file_metadata import removal_of  # loads Arrow
 
             self.removal = removal_of(self._out / name for name in dropped)
         if replaced and self._append:
@@ -182,15 +280,35 @@ class Staging:
         (self._out / MANIFEST).unlink(missing_ok=True)
         return old if replaced else None
 
-    def _replaced_files(self) -> set[str]:
+    def _check_concurrent_files(self) -> None:
+        """Compare the new files with those that others have published since the planning."""
+        theirs = outputs.parts_in(self._out) - self._initial_files
+        ours = outputs.parts_in(self.place)
+        if not (theirs and ours):
+            return
+        from laminar.io.commit.file_metadata import layout_of  # loads Arrow
+
+        if layout_of(self._out, min(theirs)) != layout_of(self.place, min(ours)):
+            raise OutputError(
+                f"cannot publish {self._display_name}: during the run, another writer added "
+                f"{min(theirs)}, which has other columns or types: run the job again"
+            )
+
+    def _replaced_files(self, partition: Keys) -> set[str]:
         """The files of the output in the partition folders that this run replaces."""
         if not self._replace_partitions:
             return set()
-        folders = set(map(os.path.dirname, outputs.parts_in(self.place)))
-        before, now = (
-            {name for name in names if os.path.dirname(name) in folders}
-            for names in (self._replaceable, outputs.parts_in(self._out))
-        )
+        from laminar.io.commit.named_partition import is_within  # loads Arrow
+
+        written_folders = set(map(os.path.dirname, outputs.parts_in(self.place)))
+
+        def is_replaced(name: str) -> bool:
+            if partition:
+                return is_within(name, partition)
+            return os.path.dirname(name) in written_folders
+
+        before = set(filter(is_replaced, self._initial_files))
+        now = set(filter(is_replaced, outputs.parts_in(self._out)))
         if before != now:
             raise OutputError(
                 f"cannot publish {self._display_name}: another writer changed a replaced "
@@ -220,6 +338,7 @@ class Staging:
         names = sorted(name for name in os.listdir(self.place) if name != MANIFEST)
         suffixes = {Path(name).suffix for name in outputs.files_in(self.place)} - {""}
         marker = self._out / f"{UNFINISHED}{min(suffixes, default='.parquet')}"
+        was_unfinished = marker.exists()
         _write_durably(marker, outputs.UNFINISHED_TEXT)
         moves = [(Path(entry.path), old / entry.name) for entry in outputs.entries(self._out)]
         moves = [move for move in moves if move[0] != marker]
@@ -237,7 +356,8 @@ class Staging:
                 rename(target, source)
             with suppress(OSError):  # it may not have been created
                 old.rmdir()
-            marker.unlink(missing_ok=True)
+            if not was_unfinished:
+                marker.unlink(missing_ok=True)
             raise
         self._published = True
         marker.unlink(missing_ok=True)
@@ -249,19 +369,33 @@ class Staging:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        beside = self._out.with_name(f".{self._out.name}{LOCK}")
-        with file_lock(self._out / LOCK if self._inside else beside):
-            if self._append:
-                outputs.restore_interrupted(self._out)
+        """Exclude the commits of other runs, and repair those of killed runs.
+
+        ``lake/day=1`` may be a partition of the output ``lake``, whose commit moves it.
+        """
+        partitions = takewhile(lambda path: is_values(path.name), (self._out, *self._out.parents))
+        enclosing = [HiddenFolders(path.parent) for path in partitions]
+        with ExitStack() as locks:
+            for folders in (*reversed(enclosing), self._folders):
+                out = folders.out
+                if out != self._out and out.exists() and outputs.is_fixed(out):
+                    continue
+                self._make_parents(out)
+                beside = out.parent / f".{out.name}{LOCK}"
+                locks.enter_context(file_lock(out / LOCK if folders.is_inside else beside))
+                folders.recover()
+            if self._out.exists() and (self._overwrite or self._append):
+                for partition in outputs.interrupted_partitions(self._out):
+                    HiddenFolders(partition).recover()
             yield
 
     def _hidden(self, role: str) -> Path:
-        if self._inside:
-            return self._out / hidden_name(None, role, os.getpid(), self._run_id)
-        return self._out.with_name(hidden_name(self._out.name, role, os.getpid(), self._run_id))
+        return self._folders.own(role, self.run_id)
 
     def _check_place(self) -> None:
-        """Refuse to replace the working directory or one of its ancestors."""
+        """Refuse to replace a file, the working directory or one of its ancestors."""
+        if os.path.exists(self._out) and not os.path.isdir(self._out):
+            raise OutputError(f"{self._display_name} exists and is not a folder")
         try:
             here = Path(os.path.realpath(Path.cwd()))
         except OSError:  # it was deleted, so the output cannot contain it
@@ -275,19 +409,23 @@ class Staging:
         try:
             if not self._out.exists():
                 return
-            if not self._out.is_dir():
-                raise OutputError(f"{self._display_name} exists and is not a folder")
-            if next(outputs.entries(self._out), None) is not None:
+            names = [entry.name for entry in outputs.entries(self._out)]
+            if self._for_table:
+                outputs.check_table_folder(self._display_name, names)
+            elif names:
                 self._check_replaceable()
         except OSError as error:
             raise OutputError(f"cannot access {self._display_name}: {error.strerror}") from error
 
     def _check_replaceable(self) -> None:
+        is_unfinished = outputs.is_unfinished(self._out)
+        # The killed run had begun to publish, so it was allowed to replace these files.
+        continues = is_unfinished and self._resume and not self._append
         outputs.check_replaceable(
             self._display_name,
             outputs.foreign(self._out),
-            outputs.is_unfinished(self._out),
-            overwrite=self._overwrite,
+            is_unfinished,
+            overwrite=self._overwrite or continues,
             resume=self._resume,
             append=self._append,
         )
@@ -301,9 +439,9 @@ class Staging:
             why = "it is mounted read-only" if is_read_only else "no permission to delete its files"
             raise OutputError(f"cannot replace {self._display_name}: {why}")
 
-    def _make_parents(self) -> None:
+    def _make_parents(self, out: Path) -> None:
         missing = []
-        parent = self._out.parent
+        parent = out.parent
         while not parent.exists():
             missing.append(parent)
             parent = parent.parent
@@ -320,21 +458,33 @@ class Staging:
 
     def _make_folder(self) -> None:
         """Create the staging folder or take over a resumable one; remove other leftovers."""
-        place = (self._out, None) if self._inside else (self._out.parent, self._out.name)
-        left = outputs.resumable(*place, resume=self._resume)
-        self.resumed = left is not None and outputs.resumes(
+        left = self._folders.resumable(resume=self._resume)
+        if left is not None and outputs.resumes(
             (left / MANIFEST).read_bytes(),
             self._display_name,
             resume=self._resume,
-            overwrite=self._overwrite,
             is_shuffle=self._is_shuffle,
-            remedy=f"delete {left} to start over" if self._append else "--overwrite starts over",
-        )
-        outputs.remove_leftovers(*place, but=left if self.resumed else None)
-        if left is not None and self.resumed:
-            rename(left, self.place)
+        ):
+            self.resumed = True
+            rename(left, self.place)  # this fences the earlier run
+            adopt_files(self.place)
         else:
             self.place.mkdir()
+        self._in_use.enter_context(outputs.in_use(self.place))
+        self._folders.remove_abandoned(resume=self._resume)
+
+
+def _delete_old_output(old: Path | None) -> tuple[str, ...]:
+    """Returns a note if that fails."""
+    if old is None:
+        return ()
+    try:
+        outputs.delete_output(old)
+    except OSError as error:
+        if old.exists():
+            hide_files(old)
+        return (f"cannot delete the previous output, which is left in {old}: {error.strerror}",)
+    return ()
 
 
 def _write_durably(path: Path, content: bytes) -> None:

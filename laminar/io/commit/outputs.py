@@ -12,20 +12,28 @@ import re
 import shutil
 import stat
 import sys
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Container, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from laminar.errors import ColumnTypeError, ExtremeValueError, OutputError, PartitioningError
-from laminar.io.commit.file_operations import folder_lock, is_locked, rename
+from laminar.errors import (
+    ColumnTypeError,
+    ExtremeValueError,
+    OutputError,
+    PartitioningError,
+    ResumeError,
+)
+from laminar.io.commit.file_operations import folder_lock, is_locked
 from laminar.io.naming import (
+    DELTA_LOG,
+    IN_A_TABLE,
     LOCK,
-    MANIFEST,
     MAP_MANIFEST_START,
+    STAGED,
     UNFINISHED,
-    hidden_name,
     hidden_pid,
+    hidden_role,
     is_part,
     is_values,
     partition_of,
@@ -39,12 +47,15 @@ LOST_AND_FOUND: Final = "lost+found"
 MISLED: Final = (ColumnTypeError, ExtremeValueError, PartitioningError)
 """After these errors a job starts over, because the files that it has finished may be wrong."""
 
+STARTS_OVER: Final = (*MISLED, ResumeError)
+"""These errors discard the unfinished work of a run."""
+
 _IN_USE: Final[set[Path]] = set()
 """The staging folders of this process's runs, for file systems without locks."""
 
 UNFINISHED_TEXT: Final = b"""\
-laminar shuffle was killed while it published its files here: some are missing, and files of
-an earlier output may remain. Run it again with --overwrite.
+A Laminar job is publishing its files here, or was killed while it did: some may be missing, and
+files of an earlier output may remain. If the job has ended, run it again.
 """
 
 
@@ -75,31 +86,22 @@ def check_replaceable(
         raise OutputError(f"{place} exists and {what} (see --overwrite)")
 
 
-def resumes(
-    manifest: bytes,
-    place: object,
-    *,
-    resume: bool,
-    overwrite: bool,
-    is_shuffle: bool,
-    remedy: str = "--overwrite starts over",
-) -> bool:
-    """Whether a run continues the stopped one that has left ``manifest``, or starts over.
-
-    Raises :class:`~laminar.errors.OutputError` if the user must choose. Programs rely on running a
-    failed ``map`` again as it is, so its work is no reason to refuse.
-    """
-    is_from_map = manifest.startswith(MAP_MANIFEST_START)
-    if resume and is_shuffle != is_from_map:
-        return True
-    if not (overwrite or is_from_map):
-        command = "--resume" if is_shuffle else "laminar shuffle --resume"
+def check_table_folder(place: object, names: Collection[str]) -> None:
+    """Raise :class:`~laminar.errors.OutputError` unless a table may add files beside ``names``."""
+    top_level = {name.partition("/")[0] for name in names}
+    if top_level and top_level.isdisjoint([IN_A_TABLE, DELTA_LOG]):
         raise OutputError(
-            f"a run into {place} was stopped after a checkpoint: {command} continues from there, "
-            f"{remedy}"
+            f"{place} exists and is not empty, and no table refers to it: change or omit --out"
         )
-    if not overwrite:
-        _log.warning("starting over: the finished partitions of a run into %s are deleted", place)
+
+
+def resumes(manifest: bytes, place: object, *, resume: bool, is_shuffle: bool) -> bool:
+    """Whether a run takes over the work that ``manifest`` lists. If not, logs the reason."""
+    is_same_kind = is_shuffle != manifest.startswith(MAP_MANIFEST_START)
+    if resume and is_same_kind:
+        return True
+    reason = "it is from another kind of job" if resume else "this run does not resume"
+    _log.warning("starting over: unfinished work for %s is deleted, because %s", place, reason)
     return False
 
 
@@ -112,7 +114,8 @@ def entries(out: Path) -> Iterator[os.DirEntry[str]]:
         for entry in found:
             if entry.name == LOST_AND_FOUND and os.path.ismount(out):
                 continue
-            if entry.name != LOCK and hidden_pid(entry.name, None, "staging") is None:
+            pids = {hidden_pid(entry.name, None, role) for role in ("staging", "commit")}
+            if entry.name != LOCK and pids == {None}:
                 yield entry
 
 
@@ -160,17 +163,7 @@ def files_in(folder: Path) -> Iterator[str]:
 def parts_in(folder: Path) -> set[str]:
     """The paths of the data files of an output, which need not exist."""
     names = files_in(folder) if folder.exists() else ()
-    return {name for name in names if partition_of(name) is not None}
-
-
-def restore_interrupted(out: Path) -> None:
-    """Bring back an output that a killed run had moved aside, but not replaced yet."""
-    for name in () if out.exists() else os.listdir(out.parent):
-        if (pid := hidden_pid(name, out.name, "old")) is not None:
-            staging = hidden_name(out.name, "staging", pid, name.rpartition("-")[2])
-            if out.with_name(staging).exists():
-                rename(out.with_name(name), out)
-                return
+    return {name for name in names if partition_of(name) is not None and is_part(name)}
 
 
 def delete_begun(folder: Path, partitions: Container[int], finished: Container[str]) -> None:
@@ -179,9 +172,10 @@ def delete_begun(folder: Path, partitions: Container[int], finished: Container[s
     Raises :class:`~laminar.errors.OutputError`.
     """
     try:
-        for name in files_in(folder):
+        for staged_name in files_in(folder):
+            name = staged_name.removesuffix(STAGED)
             if partition_of(name) in partitions and name not in finished:
-                os.unlink(folder / name)
+                os.unlink(folder / staged_name)
     except OSError as error:
         raise OutputError(f"cannot clean up {folder}: {error.strerror}") from error
 
@@ -197,31 +191,27 @@ def in_use(staging: Path) -> Iterator[None]:
             _IN_USE.discard(staging)
 
 
-def resumable(folder: Path, out: str | None, *, resume: bool) -> Path | None:
-    """The newest staging folder of a killed run that has a manifest, if any."""
-    found = [path for path in _abandoned(folder, out, resume) if (path / MANIFEST).exists()]
-    return max(found, key=lambda path: (path / MANIFEST).stat().st_mtime_ns, default=None)
-
-
-def remove_leftovers(folder: Path, out: str | None, *, but: Path | None = None) -> None:
-    """Remove the staging folders of killed runs. An old output is kept: it may be the only copy."""
-    for path in _abandoned(folder, out):
-        if path != but:
-            shutil.rmtree(path, ignore_errors=True)
-
-
-def _abandoned(folder: Path, out: str | None, resume: bool = False) -> Iterator[Path]:
-    """The staging folders whose runs have ended.
+def is_abandoned(path: Path, *, trusts_lock: bool) -> bool:
+    """Whether the run of a hidden folder has ended.
 
     A pid alone cannot tell: it is reused after a reboot, and means nothing in another container.
-    Not every release locks its folder, so only a request to resume overrules a live pid.
+    Not every release locks its folder, so a free lock overrules a live pid only on request.
     """
-    for name in os.listdir(folder):
-        pid, path = hidden_pid(name, out, "staging"), folder / name
-        if pid is None or path in _IN_USE or (locked := is_locked(path)):
-            continue
-        if (resume and locked is not None) or not _is_alive(pid):
-            yield path
+    if path in _IN_USE or (locked := is_locked(path)):
+        return False
+    pid = int(path.name.split("-")[-2])
+    return (trusts_lock and locked is not None) or not _is_alive(pid)
+
+
+def interrupted_partitions(out: Path) -> Iterator[Path]:
+    """The partition folders in ``out`` that are outputs of their own, and have an open commit."""
+    for entry in list(entries(out)):
+        if hidden_role(entry.name) == "commit":
+            name = entry.name[1:].rpartition(".")[0]
+            if is_values(name):
+                yield out / name
+        elif _holds_values(entry) and os.path.exists(entry.path):
+            yield from interrupted_partitions(Path(entry.path))
 
 
 def is_fixed(folder: Path) -> bool:
@@ -248,10 +238,15 @@ def _holds_values(entry: os.DirEntry[str]) -> bool:
 
 
 def _is_ours(entry: os.DirEntry[str]) -> bool:
+    """Besides data files, that covers what ended runs into a partition folder have left."""
     if entry.is_dir(follow_symlinks=False):
+        if hidden_role(entry.name) == "staging":
+            return is_abandoned(Path(entry.path), trusts_lock=False)
         pid = hidden_pid(entry.name, None, "old")
         return pid is not None and not _is_alive(pid)
-    return entry.is_file(follow_symlinks=False) and is_part(entry.name)
+    if not entry.is_file(follow_symlinks=False):
+        return False
+    return is_part(entry.name) or entry.name.endswith(LOCK)
 
 
 def _is_alive(pid: int) -> bool:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -22,10 +22,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 from laminar.errors import LaminarError, OutputError
 from laminar.io.commit.replacement import LiveFile, Removal
 from laminar.io.library_errors import library_reason
-from laminar.io.naming import IN_A_TABLE
 from laminar.io.output_options import ICEBERG, OutputOptions
 from laminar.io.target import File, Target
-from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.retries import with_retries
 from laminar.support.backoff import backoff_s
 from laminar.support.extras import missing_extra
@@ -49,6 +47,10 @@ class Table(Protocol):
     may_have_committed: bool
     """After :meth:`add` has failed: whether a commit was sent whose outcome is unknown."""
 
+    @property
+    def state(self) -> str:
+        """One line that identifies the table, and the version that was loaded last."""
+
     def check_folder(self, folder: Path | str) -> None:
         """Raise :class:`~laminar.errors.OutputError` unless the table can refer to files there."""
 
@@ -61,8 +63,18 @@ class Table(Protocol):
     def live_files(self) -> list[LiveFile]:
         """The files of the version that was loaded last."""
 
-    def add(self, folder: str, files: Sequence[File], schema: pa.Schema) -> bool:
-        """Append the files in ``folder``, or replace rows with theirs; see :meth:`add_once`."""
+    def add(
+        self,
+        folder: str,
+        files: Sequence[File],
+        schema: pa.Schema | None,
+        confirm: Callable[[], None],
+    ) -> bool:
+        """Append the files in ``folder``, or replace rows with theirs; see :meth:`add_once`.
+
+        ``confirm`` is called after the latest version is loaded, and may refuse the commit.
+        ``schema`` is None if the job had no result.
+        """
 
     def committed_version(self, writer: str) -> int:
         """The last version that ``writer`` had committed when the table was loaded; 0 if none."""
@@ -120,6 +132,7 @@ def open_table(target: Target) -> Table | None:
             f"{target.writing.table} is not partitioned, so --replace-partitions would replace all "
             "of its rows: use --replace-rows for that"
         )
+    table.writing.check_named_partition()
     return table
 
 
@@ -131,41 +144,6 @@ def commit_with_retries(attempt: Callable[[], bool]) -> bool:
             return True
         time.sleep(backoff_s(number, 0.02, 2.0, rng))
     return False
-
-
-def add_output(table: Table, target: Target, files: Iterable[File], schema: str) -> Removal | None:
-    """Add the files of a published output; returns what they replace.
-
-    Raises :class:`~laminar.errors.OutputError` if that fails; the files stay.
-    """
-    from laminar.io.location import display_name
-    from laminar.io.schema import selected, unpack_schema
-
-    columns = selected(unpack_schema(schema), target.columns)
-    added = [file for file in files if file.rows]
-    try:
-        _mark(target.out)
-        add = partial(table.add, str(target.out), added, columns)
-        if not commit_with_retries(partial(with_retries, table.folder, add)):
-            raise OutputError(f"{COMMIT_ATTEMPTS_MAX} conflicts with other writers")
-    except Exception as error:  # the table libraries have no common base class
-        out = display_name(target.out)
-        start = f"{out} is complete, but adding it to {target.writing.table} failed"
-        if not table.may_have_committed:
-            raise OutputError(f"{start} and committed nothing: {library_reason(error)}") from error
-        raise OutputError(
-            f"{start}: {library_reason(error)}: check whether the table refers to it before you "
-            "delete it"
-        ) from error
-    return table.removal
-
-
-def _mark(out: Path | str) -> None:
-    """Protect the files from ``--overwrite``."""
-    if isinstance(out, Path):
-        (out / IN_A_TABLE).touch()
-    else:
-        open_bucket(out, known=True).write(IN_A_TABLE, b"")
 
 
 def as_stored(schema: pa.Schema, table: Table, target: Target) -> pa.Schema:

@@ -15,12 +15,13 @@ from typing import IO, Any, Final, Protocol, TypeVar
 
 import pyarrow as pa
 
-from laminar.errors import OutputError, ResumeError, StoreError
+from laminar.errors import OutputError, StoreError
 from laminar.io.location import display_name
+from laminar.io.naming import STAGED
 from laminar.io.read.access.input_file import fingerprint
 from laminar.io.read.plan import Rules, without_inode
 from laminar.io.read.sources import reason
-from laminar.io.target import RESTART_REMEDY, File, receipt_of, upload_of
+from laminar.io.target import File, receipt_of, upload_of
 from laminar.storage.cloud.bucket import Bucket, Upload, part_sizes
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.support.durable import start_writeback, sync_file, sync_folder
@@ -69,26 +70,24 @@ class PartFiles(Protocol):
         Raises :class:`~laminar.errors.OutputError`.
         """
 
-    def check(self, files: Sequence[File]) -> None:
-        """Raise :class:`~laminar.errors.ResumeError` unless an earlier run's files are intact."""
-
     def lost(self, files: Sequence[File]) -> list[File]:
         """The files of an earlier run that can no longer be published."""
 
 
 def part_files(place: Path | str, spill_dirs: Sequence[Path] = ()) -> PartFiles:
     """The files in a folder or a bucket. Their writers use the first of ``spill_dirs``, if any."""
-    files = FolderFiles(place) if isinstance(place, Path) else BucketFiles(place)
+    files = FolderFiles(place, STAGED) if isinstance(place, Path) else BucketFiles(place)
     if spill_dirs:
         files.scratch = spill_dirs[0]
     return files
 
 
 class FolderFiles:
-    """Files in a local folder."""
+    """Files in a local folder, where ``suffix`` follows each name."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, suffix: str = "") -> None:
         self._folder = folder
+        self._suffix = suffix
         self.scratch: Path | None = folder
         self._threads = ThreadPoolExecutor(SYNC_THREADS)
         self._synced: dict[str, Future[str]] = {}
@@ -98,15 +97,17 @@ class FolderFiles:
 
     def create(self, name: str) -> PartFile:
         """See :meth:`PartFiles.create`."""
-        path = self._folder / name
         # Not the folder itself: a late writer must fail once the driver has removed that.
         for parent in reversed(Path(name).parents[:-1]):
             (self._folder / parent).mkdir(exist_ok=True)
-        return FolderFile(path, partial(self._sync, name))
+        return FolderFile(self._path(name), partial(self._sync, name))
+
+    def _path(self, name: str) -> Path:
+        return self._folder / f"{name}{self._suffix}"
 
     def _sync(self, name: str) -> None:
         """Sync a file in the background, while other files are being written."""
-        self._synced[name] = self._threads.submit(_durable_receipt, self._folder / name)
+        self._synced[name] = self._threads.submit(_durable_receipt, self._path(name))
 
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
         """See :meth:`PartFiles.receipts`."""
@@ -126,21 +127,13 @@ class FolderFiles:
             sync_folder(folder)
         return receipts
 
-    def check(self, files: Sequence[File]) -> None:
-        """See :meth:`PartFiles.check`."""
-        for file in files:
-            path = self._folder / file.name
-            try:
-                same = _receipt(path) == without_inode(file.receipt)
-            except OSError as error:
-                raise ResumeError(f"cannot resume: {path}: {reason(error)}") from error
-            if not same:
-                raise ResumeError(f"cannot resume: {path} was modified: {RESTART_REMEDY}")
-
     def lost(self, files: Sequence[File]) -> list[File]:
         """See :meth:`PartFiles.lost`."""
-        paths = ((file, self._folder / file.name) for file in files)
-        return [file for file, path in paths if not path.exists() or _receipt(path) != file.receipt]
+        return [file for file in files if not self._is_intact(file)]
+
+    def _is_intact(self, file: File) -> bool:
+        path = self._path(file.name)
+        return path.exists() and _receipt(path) == without_inode(file.receipt)
 
 
 def _durable_receipt(path: Path) -> str:
@@ -214,18 +207,6 @@ class BucketFiles:
                 return {name: self._files.pop(name).receipt() for name in names}
         except (StoreError, OSError) as error:
             raise OutputError(f"cannot write {error}") from error
-
-    def check(self, files: Sequence[File]) -> None:
-        """See :meth:`PartFiles.check`."""
-        try:
-            gone = next(self.bucket.missing(upload_of(file)[0] for file in files), None)
-        except StoreError as error:
-            raise ResumeError(f"cannot resume: {error}") from error
-        if gone is not None:
-            raise ResumeError(
-                f"cannot resume: the upload of {self}/{gone.name} no longer exists: "
-                f"{RESTART_REMEDY}"
-            )
 
     def lost(self, files: Sequence[File]) -> list[File]:
         """See :meth:`PartFiles.lost`. A run that was killed may have completed some uploads."""

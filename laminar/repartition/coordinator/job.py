@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import secrets
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import cache, partial
@@ -16,11 +17,12 @@ from pathlib import Path
 import anyio.to_thread
 
 from laminar.batch.output.publisher import publish
+from laminar.batch.output.resume_checks import starting_over
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
-from laminar.errors import ColumnTypeError
+from laminar.errors import ColumnTypeError, ResumeError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.io.commit.output import Output, open_output
@@ -49,8 +51,13 @@ async def run_job(
         monitor.begin(spec)
     try:
         async with host or LocalHost(spec.workers) as host:
-            attempt = partial(_attempt, spec, on_progress, monitor, host, started)
+            warnings: list[str] = []
+            attempt = partial(_attempt, spec, on_progress, monitor, host, started, warnings)
             try:
+                try:
+                    return await attempt(whole_csv=False)
+                except ResumeError as error:  # the output has discarded that work
+                    warnings.append(starting_over(error))
                 return await attempt(whole_csv=False)
             except ColumnTypeError as misled:  # misled by a sample
                 summary = await attempt(whole_csv=True)
@@ -65,6 +72,7 @@ async def _attempt(
     monitor: Monitor | None,
     host: Host,
     started: float,
+    warnings: Sequence[str],
     *,
     whole_csv: bool,
 ) -> Summary:
@@ -76,19 +84,28 @@ async def _attempt(
         opened = cache(partial(stack.enter_context, output))
 
         @cache
-        def requested() -> tuple[PlanRequest, Manifest | None]:
+        def requested() -> tuple[PlanRequest, Manifest | None, ResumeError | None]:
             if spec.resume or isinstance(spec.out, Path):  # a bucket is opened during planning
                 opened()
-            return _request(spec, output, whole_csv=whole_csv)
+            try:
+                before = Manifest.decode(output.saved(), output.place) if output.resumed else None
+                return _request(spec, output, before, whole_csv=whole_csv), before, None
+            except ResumeError as error:
+                return _request(spec, output, None, whole_csv=whole_csv), None, error
 
         workers, _, limit = (requested()[0].spec if spec.resume else spec).size
         try:
             async with start_workers(host, workers, limit, run_id) as pool:
                 # Opened while the workers load, and cleaned up after all have stopped writing.
-                request, before = requested()
+                request, before, mismatch = requested()
                 run = Run(request, output, run_id, started, pool, on_progress, before, monitor)
+                for warning in warnings:
+                    run.warn(warning)
                 try:
-                    await run.through(opened)
+                    plan = await run.plan(opened)
+                    if mismatch is not None:
+                        raise mismatch  # only now: a job that cannot be planned discards no work
+                    await run.through(plan)
                 finally:
                     run.show()  # report the checkpointed rows even if the run fails
                 await pool.stop()
@@ -103,17 +120,16 @@ async def _attempt(
 
 
 def _request(
-    spec: JobSpec, output: Output, *, whole_csv: bool
-) -> tuple[PlanRequest, Manifest | None]:
-    """The plan request, and the manifest of the resumed run, if any."""
-    before = Manifest.decode(output.saved(), output.place) if output.resumed else None
+    spec: JobSpec, output: Output, before: Manifest | None, *, whole_csv: bool
+) -> PlanRequest:
+    """The plan request. Raises ``ResumeError`` if the run ``before`` had other options."""
     if spec.is_spark_table and spec.writing.append and (before is None or before.is_sorted):
         from laminar.batch.planner.output.appending import with_existing_order  # loads Arrow
 
         spec = with_existing_order(spec)
     if before is None:
-        return PlanRequest(spec, whole_csv, output.place), None
+        return PlanRequest(spec, whole_csv, output.place)
     if spec.sizing is not None:
         spec = spec.resized(spec.sizing.resumed(spec.size, before.workers))
     before.check_options(spec)
-    return before.request(spec, output.place), before
+    return before.request(spec, output.place)

@@ -102,12 +102,16 @@ class Run:
         self._stages = ShuffleStages(request.spec)
         self._written: dict[int, list[File]] = defaultdict(list)
         """By worker."""
-        pool.supervisor.on_warning = self._warn
+        pool.supervisor.on_warning = self.warn
 
-    async def through(self, open_output: Callable[[], object]) -> None:
-        """Plan the job and run it until every worker has finished its files."""
+    async def plan(self, open_output: Callable[[], object]) -> Plan:
+        """Plan the job, while the output is opened."""
         self.show("starting")
-        self._plan = plan = (await self._prepare_beside(open_output)).plan
+        return (await self._prepare_beside(open_output)).plan
+
+    async def through(self, plan: Plan) -> None:
+        """Run the job until every worker has finished its files."""
+        self._plan = plan
         self._packs = list(pack(plan.splits, self._request.readers))
         self._stragglers = Stragglers(
             [sum(split.size_bytes for split in pack) for pack in self._packs]
@@ -200,7 +204,7 @@ class Run:
             case LinkFailing() | Unreachable():
                 self._pool.link_failed(member, message)
             case Notice(text):
-                self._warn(text)
+                self.warn(text)
             case Unresponsive():
                 self.show()
             case Exited(reason=reason):
@@ -289,7 +293,7 @@ class Run:
                 case Failure():
                     raise error_of(message, member.name)
                 case Notice(text):
-                    self._warn(text)
+                    self.warn(text)
                 case Planned():
                     plan = message
                 case Ready():
@@ -320,7 +324,8 @@ class Run:
                 f"{written:,} written; nothing was published"
             )
 
-    def _warn(self, text: str) -> None:
+    def warn(self, text: str) -> None:
+        """Show a warning now, and in the summary."""
         self._losses.warn(text)
         self.show()
 

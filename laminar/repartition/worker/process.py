@@ -28,11 +28,12 @@ from laminar.batch.worker.environment import (
     check_shared,
 )
 from laminar.config import ShuffleConfig
-from laminar.errors import InputError, LaminarError, WorkerError
+from laminar.errors import InputError, LaminarError, ResumeError, WorkerError
 from laminar.hosting.host import raise_file_limit
 from laminar.hosting.links.reports import report_links
 from laminar.hosting.pipes import DriverPipes, exit_now
 from laminar.io.memory_budget import Budget, divide
+from laminar.io.read.plan import Plan
 from laminar.io.read.sources import reason
 from laminar.io.write.part_files import part_files
 from laminar.model import NodeId
@@ -141,19 +142,28 @@ async def work(
     async for message in messages:
         if isinstance(message, PlanRequest):
             mark_reached(str(message.place))  # if it cannot be reached, the driver ends the job
-            if message.files:
-                await anyio.to_thread.run_sync(part_files(message.place).check, message.files)
-            resumed = message if message.schema else None
-            planning = partial(
-                make_plan, message.spec, whole_csv=message.whole_csv, resumed=resumed
-            )
-            write_message(pipes, Planned(await anyio.to_thread.run_sync(planning)))
+            write_message(pipes, Planned(await anyio.to_thread.run_sync(plan_for, message)))
         elif isinstance(message, Assignment):
             if isinstance(message.place, Path):
                 check_shared(message.place)
             await ShuffleWorker(number, message, partial(write_message, pipes)).run(
                 sender, receiver, messages
             )
+
+
+def plan_for(request: PlanRequest) -> Plan:
+    """Plan the job. Raises ``ResumeError`` if it can be planned, but not as the resumed run was."""
+    plan_afresh = partial(make_plan, request.spec, whole_csv=request.whole_csv)
+    if not request.schema:
+        return plan_afresh()
+    try:
+        plan = make_plan(request.spec, resumed=request)
+    except LaminarError as error:
+        plan_afresh()
+        raise ResumeError(f"the earlier plan no longer fits: {error}") from error
+    if lost := part_files(request.place).lost(request.files):
+        raise ResumeError(f"the finished file {lost[0].name} is missing or was modified")
+    return plan
 
 
 def fail(error: BaseException, pipes: DriverPipes) -> NoReturn:

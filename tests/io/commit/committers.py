@@ -21,7 +21,8 @@ from laminar import flow
 from laminar.errors import OutputError
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.io.commit.output import open_output
-from laminar.io.commit.tables import add_output, open_table
+from laminar.io.commit.table_commit import commit_to_table
+from laminar.io.commit.tables import open_table
 from laminar.io.location import location
 from laminar.io.output_options import OutputOptions
 from laminar.io.schema import pack_schema
@@ -193,12 +194,12 @@ def batch_commit(store, ids, *, overwrite=False, **writing):
 
     def publish():
         with stack:
-            output.publish(files)
+            if table is None:
+                output.publish(files)
+            else:
+                commit_to_table(table, target, output, files, pack_schema(SCHEMA))
 
-    if table is None:
-        return publish
-    publish()
-    return partial(add_output, table, target, files, pack_schema(SCHEMA))
+    return publish
 
 
 def stream_commit(store, ids, state):

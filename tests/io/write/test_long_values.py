@@ -6,7 +6,7 @@ import pytest
 
 from laminar.io.memory_budget import MIB
 from laminar.io.write.long_values import exceeds
-from laminar.io.write.part_files import part_files
+from laminar.io.write.part_files import FolderFiles
 from laminar.io.write.writers import Encoding, WriterBudget, open_partition
 from tests.arrow_memory import reachable_bytes
 
@@ -23,7 +23,7 @@ def test_open_files_retain_no_more_than_their_budget(tmp_path, seed, nested):
         Encoding(schema, schema, "parquet", "snappy", ()),
     )
     files = [
-        open_partition(part_files(tmp_path).create(name), encoding, writer_budget)
+        open_partition(FolderFiles(tmp_path).create(name), encoding, writer_budget)
         for name in "abcd"
     ]
     before, written = reachable_bytes(), {file: [] for file in files}

@@ -6,7 +6,7 @@ import pytest
 
 from laminar.errors import OutputError
 from laminar.io.write import part_files as module
-from laminar.io.write.part_files import part_files
+from laminar.io.write.part_files import FolderFiles
 
 NAMES = ["part-0", "day=3/hour=2/part-1"]
 
@@ -24,7 +24,7 @@ def test_a_receipt_means_that_the_file_and_its_folders_are_synced(tmp_path, monk
     synced = []
     monkeypatch.setattr(module, "sync_file", synced.append)
     monkeypatch.setattr(module, "sync_folder", synced.append)
-    files = part_files(tmp_path)
+    files = FolderFiles(tmp_path)
     written(files)
     assert list(files.receipts(NAMES)) == NAMES
     folders = {tmp_path, tmp_path / "day=3", tmp_path / "day=3" / "hour=2"}
@@ -35,7 +35,7 @@ def test_a_receipt_means_that_the_file_and_its_folders_are_synced(tmp_path, monk
 def test_writeback_covers_each_byte_once_in_large_ranges(tmp_path, monkeypatch):
     ranges, step = [], module.WRITEBACK_BYTES * 2 // 3
     monkeypatch.setattr(module, "start_writeback", lambda _, *bounds: ranges.append(bounds))
-    file = part_files(tmp_path).create("part-0")
+    file = FolderFiles(tmp_path).create("part-0")
     with file.open() as sink:
         for _ in range(5):
             sink.write(bytes(step))
@@ -48,7 +48,7 @@ def test_a_failed_fsync_gives_no_receipt(tmp_path, monkeypatch):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(module, "sync_file", fail)
-    files = part_files(tmp_path)
+    files = FolderFiles(tmp_path)
     written(files)
     with pytest.raises(OutputError, match=r"part-0: No space left on device"):
         files.receipts(NAMES)

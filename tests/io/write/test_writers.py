@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from laminar.errors import OutputError
 from laminar.io.schema import conform, physical_schema
-from laminar.io.write.part_files import FolderFile, part_files
+from laminar.io.write.part_files import FolderFile, FolderFiles
 from laminar.io.write.writers import (
     FOOTER_BYTES_PER_COLUMN,
     Encoding,
@@ -61,7 +61,7 @@ def test_the_schema_round_trips(field, output_format, tmp_path):
     notes = check_writable(logical, [], output_format, "none")
     rows = conform(pa.record_batch([column.cast(logical.field(0).type)], schema=logical), physical)
     file = open_partition(
-        part_files(tmp_path).create("part"),
+        FolderFiles(tmp_path).create("part"),
         Encoding(logical, physical, output_format, "none"),
         BUDGET,
     )
@@ -80,7 +80,7 @@ def test_dictionary_encoded_text_is_read_back_as_text(tmp_path):
     physical = physical_schema(logical, ["s", "t"])
     encoding = Encoding(logical, physical, "parquet", "snappy")
     file = open_partition(
-        part_files(tmp_path).create("part"), encoding, WriterBudget(1 << 20, row_group_bytes=1)
+        FolderFiles(tmp_path).create("part"), encoding, WriterBudget(1 << 20, row_group_bytes=1)
     )
     for values in (["a", None, "b"], ["c", "a", "c"]):
         text = pa.array(values)
@@ -99,7 +99,7 @@ def test_dictionaries_of_an_arrow_file_grow(tmp_path):
     logical = pa.schema([("d", pa.dictionary(pa.int8(), pa.string()))])
     physical = physical_schema(logical, [])
     file = open_partition(
-        part_files(tmp_path).create("part"),
+        FolderFiles(tmp_path).create("part"),
         Encoding(logical, physical, "arrow", "lz4"),
         BUDGET,
     )
@@ -116,7 +116,7 @@ def test_dictionaries_of_an_arrow_file_grow(tmp_path):
 def test_a_partition_without_rows_is_a_file_with_the_schema(output_format, tmp_path):
     logical = pa.schema([("s", pa.string_view())])
     encoding = Encoding(logical, physical_schema(logical, ["s"]), output_format, "none")
-    open_partition(part_files(tmp_path).create("part"), encoding, BUDGET).close()
+    open_partition(FolderFiles(tmp_path).create("part"), encoding, BUDGET).close()
     schema, table = read_back(tmp_path / "part", output_format)
     assert schema == logical
     assert table.num_rows == 0
@@ -149,7 +149,7 @@ def test_integers_without_a_dictionary_are_delta_encoded(tmp_path):
         }
     )
     encoding = Encoding(rows.schema, rows.schema, "parquet", "snappy", dictionaries=("few",))
-    file = open_partition(part_files(tmp_path).create("part"), encoding, BUDGET)
+    file = open_partition(FolderFiles(tmp_path).create("part"), encoding, BUDGET)
     file.write(rows, last=True)
     file.close()
     assert pq.read_table(tmp_path / "part").equals(rows)
@@ -164,7 +164,7 @@ def test_columns_that_share_a_name_or_path_round_trip(tmp_path):
     columns = [pa.array([1, 2]), pa.array(["x", "y"]), pa.array([3, 4]), pa.array([{"b": "z"}] * 2)]
     rows = pa.Table.from_arrays(columns, ["a", "a", "s.b", "s"])
     encoding = Encoding(rows.schema, rows.schema, "parquet", "snappy", dictionaries=())
-    file = open_partition(part_files(tmp_path).create("part"), encoding, BUDGET)
+    file = open_partition(FolderFiles(tmp_path).create("part"), encoding, BUDGET)
     file.write(rows, last=True)
     file.close()
     group = pq.ParquetFile(tmp_path / "part").read()
@@ -212,7 +212,7 @@ def test_spilling_keeps_row_order_and_bounds_the_row_group_count(
     schema = pa.schema([("x", pa.int64()), ("s", pa.dictionary(pa.int32(), pa.string()))])
     budget = WriterBudget(footers_bytes=footers, row_group_bytes=group_bytes)
     encoding = Encoding(schema, schema, "parquet", "snappy", ("s",))
-    file = open_partition(part_files(tmp_path).create("part"), encoding, budget, tmp_path)
+    file = open_partition(FolderFiles(tmp_path).create("part"), encoding, budget, tmp_path)
     start = 0
     for i, rows in enumerate(sizes):
         numbers = pa.array(range(start, start + rows))

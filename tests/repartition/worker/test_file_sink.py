@@ -15,7 +15,7 @@ from laminar.batch.request.spec import JobSpec
 from laminar.io.memory_budget import divide
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.parquet.parquet_input import ParquetInput
-from laminar.io.write.part_files import part_files
+from laminar.io.write.part_files import FolderFiles
 from laminar.repartition.protocol import Assignment
 from laminar.repartition.worker.file_sink import FileSink
 
@@ -48,7 +48,7 @@ async def copy(folder, limit=1 << 30, partitions=1, **options):
     )
     plan = make_plan(spec)
     job = Assignment(spec, plan.layout, out, "00ff00ff", ("",), (1,), 0, {})
-    sink = FileSink(0, job, divide(limit, 1), part_files(out), {})
+    sink = FileSink(0, job, divide(limit, 1), FolderFiles(out), {})
     async with anyio.create_task_group() as tasks:
         sink.start(tasks)
         with closing(SplitReader(spec, plan.layout)) as reader:

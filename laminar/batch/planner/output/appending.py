@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 from laminar.batch.planner.sampling import evenly_spaced
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, OutputError
-from laminar.io.commit.outputs import files_in, parts_in
+from laminar.io.commit.outputs import parts_in
 from laminar.io.dialects import metadata
 from laminar.io.hive import column, is_spelled_as, keys_of, recorded_types
 from laminar.io.naming import EXTENSION, hash_of, partition_of
@@ -170,9 +170,7 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
     A missing or empty output accepts any schema.
     """
     out = Path(spec.out)
-    if not out.exists():
-        return
-    file_names = [name for name in files_in(out) if partition_of(name) is not None]
+    file_names = sorted(parts_in(out))
     if not file_names:
         return
     for name in file_names:

@@ -23,12 +23,14 @@ def check_no_overlap(spec: JobSpec, input_files: Sequence[str]) -> None:
     if report is not None and _is_inside(canonical_path(report), out):
         raise OutputError(f"--bad-rows {report} is inside the output folder: use another path")
 
-    if spec.writing.replace_partitions and spec.writing.table is None:
+    if spec.writing.table is not None:  # the job only adds files to its output folder
+        _check_output_outside_inputs(spec, out, exempt_input=_readable_target_table(spec))
+    elif spec.writing.replace_partitions:
         # The job may read its own output folder: old files stay until the new ones are published.
         _check_output_outside_inputs(spec, out, exempt_input=out)
     else:
         _check_files_outside_output(spec, out, input_files)
-        _check_output_outside_inputs(spec, out, exempt_input=_readable_target_table(spec))
+        _check_output_outside_inputs(spec, out, exempt_input=None)
 
 
 def _readable_target_table(spec: JobSpec) -> str | None:

@@ -6,17 +6,21 @@ partition, would drop the rows of the third file.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 from pathlib import Path
 from urllib.parse import unquote
 
 from laminar.batch.planner.output.overlap import canonical_path
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
+from laminar.io.commit.file_metadata import folder_schema
+from laminar.io.commit.named_partition import check_within, spelled
 from laminar.io.commit.outputs import parts_in
 from laminar.io.commit.replacement import check_removable, in_partitions
 from laminar.io.commit.tables import load_table, table_errors
+from laminar.io.hive import Keys, keys_of
 from laminar.io.location import is_uri
+from laminar.io.schema import unpack_schema
 
 
 def replacement_notes(spec: JobSpec, inputs: Iterable[str]) -> tuple[str, ...]:
@@ -44,6 +48,30 @@ def replacement_notes(spec: JobSpec, inputs: Iterable[str]) -> tuple[str, ...]:
     if read_files and unread_rows:
         return (_unread_rows_warning(spec, unread_rows),)
     return ()
+
+
+def replaced_partition(spec: JobSpec, file_names: Collection[str], schema: str) -> Keys:
+    """The partition that the job names, as folders spell it. ``schema`` is that of the files.
+
+    Raises :class:`~laminar.errors.OutputError` if a file is outside the partition.
+    """
+    named = spec.writing.named_partition
+    if file_names:
+        partition = spelled(named, unpack_schema(schema))
+        check_within(file_names, partition)
+        return partition
+    if spec.writing.table is not None:
+        return named  # the table knows its types
+    # The types of an empty result may be guesses.
+    out = Path(spec.out)
+    existing = sorted(parts_in(out))
+    for name in existing:
+        if tuple(dict(keys_of(name))) != spec.writing.partition_by:
+            raise OutputError(
+                f"cannot replace a partition of {out}: {name} does not match the --partition-by "
+                "layout: use the original options"
+            )
+    return spelled(named, folder_schema(out / name for name in existing))
 
 
 def _unread_rows_warning(spec: JobSpec, unread_rows: int) -> str:

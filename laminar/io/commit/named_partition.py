@@ -1,0 +1,49 @@
+"""The partition that a job names as the one that it replaces.
+
+Invariant: the job writes no row outside that partition. The user's values are compared with folder
+names in the type of their column, so ``month=03`` names the folder ``month=3`` of an integer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import pyarrow as pa
+
+from laminar.errors import OutputError
+from laminar.io.hive import Keys, keys_of, spelling
+
+
+def spelled(named: Keys, schema: pa.Schema) -> Keys:
+    """``named`` as the folders of ``schema`` spell it. Raises ``OutputError`` for a bad value."""
+    keys = []
+    for name, text in named:
+        if name not in schema.names:
+            keys.append((name, text))
+            continue
+        kind = schema.field(name).type
+        try:
+            keys.append((name, spelling(kind, text)))
+        except pa.ArrowException as error:
+            raise OutputError(
+                f"cannot replace the partition {name}={text}: column {name!r} is {kind}, so pass "
+                "a value of that type"
+            ) from error
+    return tuple(keys)
+
+
+def is_within(file_name: str, partition: Keys) -> bool:
+    """Whether an output file is in a partition that :func:`spelled` has returned."""
+    return set(partition) <= set(keys_of(file_name))
+
+
+def check_within(file_names: Iterable[str], partition: Keys) -> None:
+    """Raise :class:`~laminar.errors.OutputError` if a file is outside ``partition``."""
+    for file_name in file_names:
+        if not is_within(file_name, partition):
+            replaced = "/".join(f"{name}={text}" for name, text in partition)
+            raise OutputError(
+                f"the job replaces the partition {replaced}, but also has rows for "
+                f"{file_name.rpartition('/')[0]}: filter them out, or replace all partitions that "
+                "get rows, with --replace-partitions"
+            )
