@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import sys
 from base64 import b64decode
 from collections import Counter
 from dataclasses import replace
@@ -15,6 +16,7 @@ import pytest
 from laminar import LaminarError, Node, NodeConfig, flow
 from laminar.batch.output import resume_checks
 from laminar.cluster.etcd.layout import Layout
+from laminar.compute.resume import identity
 from laminar.metadata.backup import decode_backup, restore
 from laminar.metadata.etcd_requests import MetadataLayout
 from laminar.node.settings import read_config
@@ -95,20 +97,36 @@ async def test_an_unaligned_checkpoint_resumes(tmp_path, unpack):
 
 def test_a_shuffle_resumes(tmp_path, unpack):
     summary = programs.shuffle(unpack("shuffle", tmp_path), resume=True)
-    assert any(note.startswith("resumed") for note in summary.notes)
+    assert any(note.startswith("resumed") for note in summary.notes), summary.notes
     found = Counter(pq.read_table(tmp_path / "out")["n"].to_pylist())
     assert found == dict.fromkeys(range(10), programs.SHUFFLED_ROWS // 10)
 
 
 @pytest.mark.parametrize("commit", MERGING_RELEASES)
-def test_map_partitions_resumes(tmp_path, commit):
+@pytest.mark.parametrize("is_same_function", [True, False])
+def test_map_partitions_resumes(tmp_path, commit, is_same_function, monkeypatch):
     finished = map(pq.read_table, archives.unpack(commit, "map", tmp_path).rglob("part-*"))
     kept = sorted(n for table in finished for n in table["n"].to_pylist())
     assert 0 < len(kept) < ROWS
+    if is_same_function:  # the second run labels its rows differently, to show which were kept
+        monkeypatch.setattr(identity, "digest_of", lambda _: stored_digest(tmp_path))
     programs.mapped(tmp_path)
     rows = pq.read_table(tmp_path / "out").sort_by("n")
     assert rows.drop_columns("run").to_pylist() == EVENTS.to_pylist()
-    assert [row["n"] for row in rows.to_pylist() if row["run"] == "first"] == kept
+    reused = [row["n"] for row in rows.to_pylist() if row["run"] == "first"]
+    assert reused == (kept if is_same_function else [])
+
+
+def stored_digest(folder):
+    (manifest,) = folder.rglob(".laminar-manifest")
+    return json.loads(manifest.read_text().splitlines()[-1])["functions"][0]
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="the fixture has a digest of 3.11 bytecode")
+def test_an_unchanged_function_keeps_its_stored_digest(tmp_path, monkeypatch):
+    archives.unpack(MERGING_RELEASES[0], "map", tmp_path)
+    monkeypatch.setattr("laminar.map_partitions", lambda function, *_, **__: function)
+    assert identity.digest_of(programs.mapped(tmp_path, calls_max=3)) == stored_digest(tmp_path)
 
 
 async def continue_metadata(node, revision=0, token=0):
@@ -212,7 +230,7 @@ def test_a_planted_manifest_key_fails_its_guard(tmp_path, monkeypatch):
     options["--renamed"] = options.pop("--partitions")
     monkeypatch.setattr(resume_checks, "OPTIONS", options)
     monkeypatch.setattr("laminar.repartition.manifest.OPTIONS", options)
-    with pytest.raises(LaminarError, match="cannot resume: --renamed"):
+    with pytest.raises(AssertionError, match="--renamed was"):
         test_a_shuffle_resumes(tmp_path, OLDEST)
 
 

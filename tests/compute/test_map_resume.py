@@ -1,10 +1,12 @@
 """Invariant: however often a map is stopped and resumed, it publishes each row once, at its end."""
 
 import json
+import os
 import random
 import signal
 import subprocess
 import sys
+from datetime import date
 from functools import partial
 from types import ModuleType
 
@@ -19,7 +21,7 @@ from laminar.batch.output.resume_checks import with_checksum
 from laminar.cli.main import main
 from laminar.compute.resume.function_digest import digest_of
 from laminar.compute.resume.manifest import MapManifest
-from laminar.errors import FunctionError, NewerFormatError, OutputError, ResumeError
+from laminar.errors import FunctionError, InputError, NewerFormatError
 from laminar.io.commit.output_bucket import BucketOutput
 from laminar.io.naming import MANIFEST
 from tests.storage import moto_server
@@ -117,7 +119,7 @@ def test_no_finished_call_is_repeated(job, seed, service, caplog):
     assert summary.notes == (f"resumed: {limit} of 32 partitions were finished",)
     assert not list(job.folder.rglob(".*"))
     assert not service.uploads(job.folder.name)
-    assert f"/{MANIFEST}" not in service.objects(job.folder.name)
+    assert not service.objects(f"{job.folder.name}/.")
 
 
 @everywhere
@@ -159,37 +161,76 @@ def test_a_partition_whose_file_is_gone_is_computed_again(job, service):
     assert (job.ids, job.calls) == (IDS, 9)
 
 
+CHANGES = {
+    "--by of input 't' was id": lambda job: {"by": ["id", "odd"]},
+    "--partitions was 8": lambda job: {"partitions": 4},
+    "--where of input 't' was not": lambda job: {"where": "id >= 0"},
+    "--compression was snappy": lambda job: {"compression": "zstd"},
+    "a.parquet has changed": lambda job: job.write("a", IDS[::-1]),
+    "is damaged": lambda job: os.truncate(job.manifest, 100),
+    "and is tue": lambda job: {"resume": "tue"},
+}
+
+
 @pytest.mark.slow
-def test_other_inputs_keys_and_options_are_refused_and_lose_nothing(job):
+@pytest.mark.parametrize("resume", [True, "mon"])
+@pytest.mark.parametrize("reason", CHANGES)
+def test_work_that_does_not_fit_is_discarded(job, resume, reason):
+    job.stop(resume=resume)
+    summary = job.run(**{"resume": resume} | (CHANGES[reason](job) or {}))
+    (note,) = summary.notes
+    assert note.startswith("starting over")
+    assert reason in note
+    assert (job.ids, job.calls) == (IDS, 3 + summary.partitions)
+    assert not list(job.folder.rglob(".*"))
+
+
+def test_a_run_that_cannot_be_planned_loses_nothing(job):
     job.stop()
-    for option, value in {
-        "by": "odd",
-        "partitions": 4,
-        "where": "id > 5",
-        "compression": "zstd",
-    }.items():
-        with pytest.raises(ResumeError, match=f"--{option} .*was"):
-            job.run(**{option: value})
-    job.write("b", [5000])
-    with pytest.raises(ResumeError, match=r"b\.parquet was added"):
-        job.run()
-    (job.source / "a.parquet").rename(job.folder / "kept")
-    (job.source / "b.parquet").rename(job.source / "a.parquet")
-    with pytest.raises(ResumeError, match=r"a\.parquet has changed"):
-        job.run()
-    (job.folder / "kept").rename(job.source / "a.parquet")
+    with pytest.raises(InputError, match="misspelled"):
+        job.run(by="misspelled")
     job.run()
     assert (job.ids, job.calls) == (IDS, 8)
 
 
-def test_a_changed_function_gets_a_warning_and_must_keep_its_columns(job):
-    job.stop()
+def negated(t):
+    rows = t.read_all()
+    return rows.set_column(0, "id", pa.array([-1 - id_ for id_ in rows["id"].to_pylist()]))
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "is_reused"),
+    [
+        (True, True, False),
+        ("mon", True, False),
+        (date(2026, 3, 1), date(2026, 3, 2), False),
+        (date(2026, 3, 1), "2026-03-01", True),
+    ],
+)
+def test_only_the_same_name_keeps_the_results_of_another_function(job, before, now, is_reused):
+    job.stop(resume=before)
+    finished_rows = sum(len(pq.read_table(path)) for path in job.folder.rglob("part-*"))
+    job.function = negated
+    job.run(resume=now)
+    assert sum(number >= 0 for number in job.ids) == finished_rows * is_reused
+    assert sorted(max(number, -1 - number) for number in job.ids) == IDS
+
+
+def test_a_named_run_starts_over_if_the_function_returns_other_columns(job):
+    job.stop(resume="mon")
     job.function = lambda t: t.read_all().select(["id"])
-    with pytest.raises(FunctionError, match=r"different schemas.*start over"):
-        job.run()
-    job.function = lambda t: t
-    assert "the function has changed" in job.run().notes[1]
+    assert "other columns" in job.run(resume="mon").notes[0]
     assert job.ids == IDS
+    assert {len(pq.read_schema(path)) for path in job.out.iterdir()} == {1}
+
+
+@everywhere
+def test_other_arguments_of_the_program_start_over(job, monkeypatch):
+    job.stop()
+    monkeypatch.setattr(sys, "argv", ["job.py", "--password=secret"])
+    reason = "starting over instead of resuming: the program's arguments have changed"
+    assert job.run().notes == (reason,)
+    assert (job.ids, job.calls) == (IDS, 3 + 8)
 
 
 def test_an_input_that_was_read_in_place_is_verified_by_the_resumed_run(job):
@@ -202,30 +243,24 @@ def test_an_input_that_was_read_in_place_is_verified_by_the_resumed_run(job):
     assert job.ids == sorted(pq.read_table(job.source)["id"].to_pylist())
 
 
-def test_a_damaged_or_newer_manifest_is_refused(job):
+def test_a_newer_manifest_is_refused(job):
     job.stop()
     text = job.manifest.read_bytes()
-    for changed, error in (
-        (text[:-1], ResumeError),
-        (text.replace(b"map 1", b"map 2"), NewerFormatError),
-    ):
-        job.manifest.write_bytes(changed)
-        with pytest.raises(error, match=r"is damaged|format version 2"):
-            job.run()
-    job.manifest.write_bytes(text.partition(b"\n")[2])  # as a shuffle's starts
-    with pytest.raises(OutputError, match="laminar shuffle --resume continues"):
+    job.manifest.write_bytes(text.replace(b"map 2", b"map 3"))
+    with pytest.raises(NewerFormatError, match="format version 3"):
         job.run()
     job.manifest.write_bytes(text)
     job.run()
     assert job.calls == 8
 
 
-def test_the_stored_form_of_version_1():
+def test_the_stored_form_of_version_2():
     source = {
         "options": {"--by": ["k"]},
         "fingerprints": {"a": "1"},
         "key_types": ["int64"],
         "shuffled": True,
+        "columns": ["k int64"],
     }
     stored = {
         "options": {},
@@ -233,11 +268,18 @@ def test_the_stored_form_of_version_1():
         "hash": "laminar",
         "partitions": 4,
         "cautious": False,
-        "functions": ["f"],
+        "identity": {
+            "code": "c",
+            "sent": "s",
+            "arguments": "a",
+            "environment": "e",
+            "modules": {"m": 1},
+        },
+        "functions": [],
         "layouts": [{"schema": "s", "columns": ["c"], "notes": []}],
         "finished": {"3": [0, [["part-00003-a.parquet", 5, 600, "receipt"]]]},
     }
-    text = b"laminar map 1\n" + with_checksum(stored)
+    text = b"laminar map 2\n" + with_checksum(stored)
     manifest = MapManifest.decode(text, "path")
     assert manifest.results[3].rows == 5
     assert manifest.encode(manifest.results) == text
@@ -255,11 +297,12 @@ def copy(t):
     return t.read_all()[:1]
 
 def stop(snapshot):
-    if snapshot.rows_saved == 5 and sys.argv[1:]:
-        os.kill(os.getpid(), int(sys.argv.pop()))
+    if snapshot.rows_saved == 5 and signals:
+        os.kill(os.getpid(), int(signals.pop()))
 
+signals = sys.stdin.read().split()
 signal.signal(signal.SIGINT, signal.default_int_handler)
-options = {"workers": 1} if sys.argv[1:] else {"workers": 2, "resume": True}
+options = {"workers": 1} if signals else {"workers": 2, "resume": True}
 options |= {"by": "id", "out": "out", "partitions": 64}
 laminar.map_partitions(copy, {"t": "in"}, on_progress=stop, **options)
 """
@@ -269,16 +312,23 @@ laminar.map_partitions(copy, {"t": "in"}, on_progress=stop, **options)
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_a_killed_or_interrupted_driver_is_resumed(job, number):
     run = partial(subprocess.run, cwd=job.folder, capture_output=True, text=True, check=False)
-    assert run([sys.executable, "-c", DRIVER, str(int(number))]).returncode == -number
+    assert run([sys.executable, "-c", DRIVER], input=str(int(number))).returncode == -number
     assert job.ids == []
     assert (
-        run([sys.executable, "-c", DRIVER]).stderr == "resumed: 5 of 64 partitions were finished\n"
+        run([sys.executable, "-c", DRIVER], input="").stderr
+        == "resumed: 5 of 64 partitions were finished\n"
     )
     assert (len(set(job.ids)), job.calls) == (64, 65)
 
 
 def test_the_command_describes_its_failure_and_resumes(job, capfd):
-    command = ["map", f"--input=t={job.source}", "--by=t=odd", f"--out={job.out}", "--resume"]
+    command = [
+        "map",
+        f"--input=t={job.source}",
+        "--by=t=odd",
+        f"--out={job.out}",
+        "--resume-name=mon",
+    ]
     command += ["--workers=1", "--partitions=8", "--json", "--sql"]
     job.write("b", [5000])  # the larger partition runs first
     assert main([*command, "select if(odd = 1, error('odd'), id) as id from t"]) == 1
@@ -332,10 +382,8 @@ def test_the_digest_follows_the_users_modules_and_classes(body, monkeypatch):
     assert digest(1, unused=1) == digest(1, unused=2) != digest(100, unused=1)
 
 
-def test_the_remedy_for_a_refused_append_keeps_the_earlier_rows(job):
+def test_an_append_that_starts_over_keeps_the_earlier_rows(job):
     job.run()
     job.stop(11, append=True)
-    with pytest.raises(ResumeError, match=r"start over without --resume$"):
-        job.run(append=True, partitions=4)
-    job.run(append=True, partitions=4, resume=False)
+    job.run(append=True, partitions=4)
     assert job.ids == sorted(2 * IDS)

@@ -15,7 +15,7 @@ from deltalake import DeltaTable
 import laminar
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, OutputError
-from laminar.io.naming import MANIFEST, SUCCESS
+from laminar.io.naming import CLAIM, MANIFEST, SUCCESS
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.sources import locate
@@ -158,7 +158,7 @@ async def test_a_killed_run_leaves_no_output_and_the_next_run_cleans_up(
     service.release()
     assert SUCCESS not in outputs(service, lake)
     if "partNumber" in moment:
-        assert outputs(service, lake) == []
+        assert [name[:-8] for name in outputs(service, lake)] == [CLAIM]
         assert uploads(service, lake)
     else:
         with pytest.raises(pa.ArrowInvalid):
@@ -190,7 +190,7 @@ async def test_a_worker_lost_during_an_upload_is_replaced(service, lake, orders,
 @pytest.mark.nightly
 async def test_a_stopped_run_is_resumed(service, lake, orders, multiset):
     await stop_at_first_checkpoint(spec(lake, save_every_s=0.01))
-    assert outputs(service, lake) == [MANIFEST]
+    assert [name[:-8] for name in outputs(service, lake)] == [f"{MANIFEST}-", CLAIM]
     with anyio.fail_after(TEST_LIMIT_S):
         summary = await run_job(spec(lake, save_every_s=0.01, resume=True))
     assert any(note.startswith("resumed: ") for note in summary.notes)

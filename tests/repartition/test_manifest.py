@@ -103,14 +103,12 @@ def test_changed_inputs_are_refused(splits, reason):
         SAMPLE.check_plan(dataclasses.replace(PLAN, splits=splits))
 
 
-def test_modified_or_missing_finished_files_are_refused(tmp_path):
+def test_modified_or_missing_finished_files_are_lost(tmp_path):
     path = tmp_path / FILES[0].name
     path.write_text("some rows")
     files = [dataclasses.replace(FILES[0], receipt=fingerprint(str(path), Rules.RELEASE_0_3))]
-    FolderFiles(tmp_path).check(files)
+    assert FolderFiles(tmp_path).lost(files) == []
     path.write_text("some rowz")
-    with pytest.raises(OutputError, match="was modified"):
-        FolderFiles(tmp_path).check(files)
+    assert FolderFiles(tmp_path).lost(files) == files
     path.unlink()
-    with pytest.raises(OutputError, match="No such file"):
-        FolderFiles(tmp_path).check(files)
+    assert FolderFiles(tmp_path).lost(files) == files

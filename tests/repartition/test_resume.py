@@ -11,8 +11,7 @@ import pytest
 
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec
-from laminar.errors import NewerFormatError, OutputError, ResumeError
-from laminar.io.input_options import InputOptions
+from laminar.errors import InputError, NewerFormatError
 from laminar.io.naming import MANIFEST
 from laminar.io.output_options import OutputOptions
 from laminar.repartition.coordinator.job import run_job
@@ -92,36 +91,45 @@ async def test_sorted_files_in_folders_are_resumed(rows, write, multiset, tmp_pa
         assert days == sorted(days)
 
 
-async def test_a_checkpoint_is_discarded_only_with_overwrite(stopped, rows, multiset):
-    with pytest.raises(OutputError, match="--resume continues from there, --overwrite starts over"):
-        await run_job(spec(stopped))
+async def test_a_run_without_resume_starts_over(stopped, rows, multiset, caplog):
     with anyio.fail_after(TEST_LIMIT_S):
-        await run_job(spec(stopped, overwrite=True))
+        await run_job(spec(stopped))
+    assert "starting over" in caplog.text
     assert sorted(os.listdir(stopped)) == ["in", "out"]
     assert multiset((stopped / "out").iterdir()) == multiset(rows)
 
 
-async def test_an_incompatible_resume_is_refused_and_keeps_the_checkpoint(stopped):
-    with pytest.raises(ResumeError, match="--partitions was 5 and is 4"):
-        await run_job(spec(stopped, resume=True, partitions=4))
-    with pytest.raises(ResumeError, match="--where was not given and is id > 3"):
-        await run_job(spec(stopped, resume=True, reading=InputOptions(where="id > 3")))
-    os.utime(stopped / "in" / "b.parquet")
-    with (
-        anyio.fail_after(TEST_LIMIT_S),
-        pytest.raises(ResumeError, match=r"b\.parquet has changed: start over without --resume"),
-    ):
-        await run_job(spec(stopped, resume=True))
-    os.truncate(checkpointed_file(stopped), 1_000)
-    with anyio.fail_after(TEST_LIMIT_S), pytest.raises(ResumeError, match="was modified"):
-        await run_job(spec(stopped, resume=True))
-    assert len(list(stopped.glob(f".out*/{MANIFEST}"))) == 1
+CHANGES = {
+    "--partitions was 5 and is 4": lambda folder: {"partitions": 4},
+    "--resume-name was not given and is tue": lambda folder: {"resume": "tue"},
+    "b.parquet has changed": lambda folder: os.utime(folder / "in" / "b.parquet"),
+    "is missing or was modified": lambda folder: os.truncate(checkpointed_file(folder), 1_000),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reason", CHANGES)
+async def test_a_checkpoint_that_does_not_fit_is_discarded(stopped, rows, multiset, reason):
+    options = {"resume": True} | (CHANGES[reason](stopped) or {})
+    with anyio.fail_after(TEST_LIMIT_S):
+        summary = await run_job(spec(stopped, **options))
+    (note,) = summary.notes
+    assert note.startswith("starting over")
+    assert note.endswith(reason)
+    assert sorted(os.listdir(stopped)) == ["in", "out"]
+    assert multiset((stopped / "out").iterdir()) == multiset(rows)
+
+
+async def test_a_run_that_cannot_be_planned_keeps_the_checkpoint(stopped):
+    with anyio.fail_after(TEST_LIMIT_S), pytest.raises(InputError, match="misspelled"):
+        await run_job(spec(stopped, resume=True, by=("misspelled",)))
+    assert checkpointed_file(stopped).exists()
 
 
 async def test_a_newer_manifest_is_refused_and_left_untouched(tmp_path):
     body = b'{"format": 99}'
     checksum = hashlib.blake2b(body, digest_size=16).hexdigest().encode()
-    files = {MANIFEST: checksum + b"\n" + body, "part-00000-ab.parquet": b"rows"}
+    files = {MANIFEST: checksum + b"\n" + body, "part-00000-ab.parquet.staged": b"rows"}
     left = tmp_path / f".out.laminar-staging-{os.getpid()}-ab"
     left.mkdir()
     for name, content in files.items():

@@ -15,7 +15,7 @@ import re
 import sys
 from collections.abc import Iterable, Iterator
 from types import CodeType, SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -89,6 +89,8 @@ def _pickle_digest(function: object) -> str:
         def reducer_override(self, value: object) -> object:
             if isinstance(value, CodeType):
                 return tuple, (_code_fields(value),)
+            if isinstance(value, TypeVar):
+                return str, (value.__name__,)
             reduced = super().reducer_override(value)
             if reduced is NotImplemented or not isinstance(value, type):
                 return reduced

@@ -108,9 +108,11 @@ class Staging:
                 self._make_folder()
                 if self._append:
                     self._initial_files = outputs.parts_in(self._out)
-        except OSError as error:
+        except BaseException as error:
             self._in_use.close()
             self._remove_parents()
+            if not isinstance(error, OSError):
+                raise
             where = self._display_name if self._folders.is_inside else self._out.parent
             raise OutputError(f"cannot write to {where}: {error.strerror}") from error
         return self

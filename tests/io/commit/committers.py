@@ -174,10 +174,10 @@ class IcebergWithoutResend(Iceberg):
         raise ConnectionResetError
 
 
-def batch_commit(store, ids, *, overwrite=False, **writing):
+def batch_commit(store, ids, *, folder=None, overwrite=False, **writing):
     """Write ``ids`` as the workers of a batch job do; returns the function that commits them."""
     run_id, stack = secrets.token_hex(4), ExitStack()
-    out = f"{store.place}/{run_id}" if store.table else store.place
+    out = f"{store.place}/{folder or run_id}" if store.table else store.place
     options = OutputOptions(partition_by=("p",), table=store.table, **writing)
     target = Target(out=location(out), writing=options, overwrite=overwrite)
     table = open_table(target)

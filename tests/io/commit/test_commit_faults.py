@@ -111,10 +111,12 @@ def run_with_fault(store, steps, number, mode, fault, state):
         concurrent = partial(store.append, theirs)
         ours = prepare(store, mode, OURS, state)
     else:
-        with pytest.MonkeyPatch.context() as patch:  # both begin before either has uploads
-            patch.setattr("laminar.io.commit.output_bucket.BucketOutput._clear", lambda _: None)
-            ours = prepare(store, mode, OURS, state)
-            concurrent = theirs and prepare(store, concurrent_mode(store, mode), theirs, state)
+        ours = prepare(store, mode, OURS, state)
+        prepare_theirs = partial(prepare, store, concurrent_mode(store, mode), theirs, state)
+        if isinstance(store, Bucket) and mode != "stream":  # an earlier start would fence ours
+            concurrent = partial(prepare_and_commit, prepare_theirs)
+        else:
+            concurrent = theirs and prepare_theirs()
     with ThreadPoolExecutor(1) as thread:
         futures = []
 
@@ -141,6 +143,11 @@ def run_with_fault(store, steps, number, mode, fault, state):
         is_hit = steps.is_hit
         steps.arm(-1, None)
         return (is_ours_done, any(it.result() for it in futures)) if is_hit else None
+
+
+def prepare_and_commit(prepare_commit):
+    commit = prepare_commit()
+    commit()
 
 
 def concurrent_mode(store, mode):

@@ -1,13 +1,15 @@
 """Staging and publishing of outputs in a bucket."""
 
+import secrets
+
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
 from laminar.batch.worker.process_memory import rss_bytes
-from laminar.errors import OutputError, ResumeError
+from laminar.errors import OutputError
 from laminar.io.commit.output_bucket import BucketOutput
-from laminar.io.naming import MANIFEST, SUCCESS
+from laminar.io.naming import CLAIM, MANIFEST, SUCCESS
 from laminar.io.target import File
 from laminar.io.write import part_files as part_files_module
 from laminar.io.write.part_files import part_files
@@ -34,7 +36,9 @@ def out(service, monkeypatch, request):
 
 
 def output(out, *, overwrite=False, resume=False):
-    return BucketOutput(f"s3://lake/{out}", overwrite=overwrite, resume=resume)
+    return BucketOutput(
+        f"s3://lake/{out}", secrets.token_hex(4), overwrite=overwrite, resume=resume
+    )
 
 
 def written(output, *names, content=b"rows"):
@@ -54,7 +58,7 @@ def test_files_become_visible_when_published(service, out):
     content = bytes(range(256)) * (PART_BYTES // 256 + 1)
     with output(out) as new:
         files = written(new, NEW, content=content)
-        assert service.objects(out) == []
+        assert service.objects(out) == [CLAIM + new.run_id]
         assert new.publish(files) == ()
     assert service.objects(out) == [SUCCESS, NEW]
     got = service.client.get_object(Bucket="lake", Key=out + NEW)["Body"].read()
@@ -86,7 +90,7 @@ def test_overwrite_removes_the_old_output_only_on_publish(service, out):
         pass
     with output(out, overwrite=True) as new:
         files = written(new, NEW)
-        assert service.objects(out) == [SUCCESS, OLD]
+        assert service.objects(out) == [CLAIM + new.run_id, SUCCESS, OLD]
         new.publish(files)
     assert service.objects(out) == [SUCCESS, NEW]
 
@@ -115,12 +119,12 @@ def test_a_failure_to_publish_one_file_rolls_back_all(service, out):
 def test_a_run_killed_while_publishing_leaves_an_unreadable_output(service, out, monkeypatch):
     with output(out) as new:
         files = written(new, NEW)
-        monkeypatch.setattr(new, "_abort", lambda _: 1 / 0)
+        monkeypatch.setattr(new, "_check_no_other_run", lambda _: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             new.publish(files)
-    assert service.objects(out) == [NEW, "part-unfinished.parquet"]
+    assert service.objects(out) == [NEW, f"part-unfinished-{new.run_id}.parquet"]
     with pytest.raises(pa.ArrowInvalid):
-        pq.read_schema(f"s3://lake/{out}part-unfinished.parquet")
+        pq.read_schema(f"s3://lake/{out}part-unfinished-{new.run_id}.parquet")
     with pytest.raises(OutputError, match="incomplete output of a killed run"):
         output(out).__enter__()
     with output(out, overwrite=True) as new:
@@ -145,17 +149,34 @@ def test_a_checkpointed_run_is_resumed(service, out):
     with output(out) as new:
         files = written(new, OLD)
         new.save(b"manifest")
-    assert service.objects(out) == [MANIFEST]
-    with pytest.raises(OutputError, match="--resume continues from there"):
-        output(out).__enter__()
+    assert service.objects(out) == [f"{MANIFEST}-{new.run_id}", CLAIM + new.run_id]
     with output(out, resume=True) as again:
         assert again.resumed
         assert again.saved() == b"manifest"
-        part_files(again.place).check(files)
+        assert not part_files(again.place).lost(files)
         again.publish([*files, *written(again, NEW)])
     assert service.objects(out) == [SUCCESS, OLD, NEW]
-    with pytest.raises(ResumeError, match=r"the upload of .* no longer exists"):
-        part_files(again.place).check(files)
+
+
+def test_the_work_of_a_release_without_claims_is_resumed(service, out):
+    files = written(output(out), OLD)
+    service.client.put_object(Bucket="lake", Key=out + MANIFEST, Body=b"manifest")
+    with output(out, resume=True) as again:
+        assert again.saved() == b"manifest"
+        again.publish(files)
+    assert service.objects(out) == [SUCCESS, OLD]
+
+
+def test_a_takeover_fences_the_earlier_run(service, out):
+    with output(out, overwrite=True) as first:
+        shared = written(first, OLD)
+        first.save(b"manifest")
+        with output(out, resume=True) as second:
+            second.publish(shared)
+        first.save(b"late")
+        with pytest.raises(OutputError, match="a later run has taken over"):
+            first.publish([*shared, *written(first, NEW)])
+    assert (service.objects(out), service.uploads(out)) == ([SUCCESS, OLD], [])
 
 
 @pytest.mark.slow

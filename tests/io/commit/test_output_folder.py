@@ -12,7 +12,7 @@ import pytest
 from laminar.errors import OutputError
 from laminar.io.commit import outputs
 from laminar.io.commit.output_folder import Staging
-from laminar.io.naming import MANIFEST
+from laminar.io.naming import MANIFEST, STAGED
 from laminar.io.target import File
 
 OLD = "part-00000-00ff.parquet"
@@ -119,12 +119,12 @@ def test_leftovers_of_dead_runs_are_removed_and_those_of_live_ones_are_not(tmp_p
     dead.wait()
     for pid in (dead.pid, os.getppid()):
         (tmp_path / f".out.laminar-staging-{pid}-00ff").mkdir()
-    (tmp_path / f".out.laminar-old-{dead.pid}-00ff").mkdir()
+    (tmp_path / f".out.laminar-old-{dead.pid}-77").mkdir()
     with staged(tmp_path / "out"):
         pass
     assert set(listing(tmp_path)) == {
         f".out.laminar-staging-{os.getppid()}-00ff",
-        f".out.laminar-old-{dead.pid}-00ff",
+        f".out.laminar-old-{dead.pid}-77",
     }
 
 
@@ -316,7 +316,7 @@ def test_a_killed_in_place_publish_leaves_an_unreadable_output(mount_point, monk
 
 
 @pytest.mark.parametrize("place", ["beside", "inside"])
-def test_a_stopped_run_requires_resume_and_keeps_its_finished_files(request, place):
+def test_a_stopped_run_keeps_its_finished_files(request, place):
     out = request.getfixturevalue("tmp_path") / "out"
     if place == "inside":
         request.getfixturevalue("mount_point")
@@ -325,13 +325,12 @@ def test_a_stopped_run_requires_resume_and_keeps_its_finished_files(request, pla
         (staging.place / MANIFEST).write_text("x")
         left = staging.place
     assert listing(left) == [MANIFEST, NEW]
-    with pytest.raises(OutputError, match="--resume continues from there"), staged(out):
-        pass
     with staged(out, run_id="34cd", resume=True) as staging:
         assert staging.resumed
         assert not left.exists()
+        assert listing(staging.place) == [MANIFEST, NEW + STAGED]
         (staging.place / "part-00001-34cd.parquet").write_text("x")
-        staging.publish()
+        staging.publish([File(NEW, 0, 1, 1, "")])
     assert listing(out) == [NEW, "part-00001-34cd.parquet"]
 
 

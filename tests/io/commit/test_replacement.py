@@ -239,7 +239,7 @@ def test_a_commit_without_a_response_may_have_been_applied(lake, monkeypatch):
         raise TimeoutError
 
     monkeypatch.setattr(DeltaTable, "create_write_transaction", time_out)
-    with pytest.raises(OutputError, match="failed: TimeoutError: check whether the table refers"):
+    with pytest.raises(OutputError, match="failed: TimeoutError: check whether the table has"):
         replace_days(lake, [1], replace_partitions=True)
 
 

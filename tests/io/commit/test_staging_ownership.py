@@ -14,6 +14,7 @@ import pytest
 
 from laminar.io.commit.output_folder import Staging
 from laminar.io.naming import MANIFEST
+from laminar.io.target import File
 
 PART = "part-00000-00ff.parquet"
 NO_SUCH_PID = 2**22 + 1
@@ -51,7 +52,7 @@ def test_a_killed_run_is_resumed(tmp_path, pid):
     with Staging(out, "12ab", overwrite=False, resume=True) as staging:
         assert staging.resumed
         assert staging.saved() == b"checkpoint"
-        staging.publish()
+        staging.publish([File(PART, 0, 1, 1, "")])
     assert (os.listdir(tmp_path), os.listdir(out)) == (["out"], [PART])
 
 

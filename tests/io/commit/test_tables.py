@@ -9,7 +9,10 @@ import laminar
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, OutputError
-from laminar.io.commit.tables import add_output, as_stored, open_table
+from laminar.io.commit.output import open_output
+from laminar.io.commit.table_commit import commit_to_table
+from laminar.io.commit.tables import as_stored, open_table
+from laminar.io.naming import STAGED
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.discovery import find_sources
 from laminar.io.schema import pack_schema, unpack_schema
@@ -32,10 +35,12 @@ def job(out, table, data="x.parquet", by="id", **options):
 
 def add(rows, spec, table=None):
     """Commit one file to the table, as a run does at its end."""
-    spec.out.mkdir()
-    pq.write_table(rows, spec.out / "a b%.parquet")
-    file = File("a b%.parquet", 0, len(rows), (spec.out / "a b%.parquet").stat().st_size, "")
-    add_output(table or open_table(spec.target), spec.target, [file], pack_schema(rows.schema))
+    table = table or open_table(spec.target)
+    with open_output(spec.target, "0") as output:
+        path = output.place / f"a b%.parquet{STAGED}"
+        pq.write_table(rows, path)
+        file = File("a b%.parquet", 0, len(rows), path.stat().st_size, "")
+        commit_to_table(table, spec.target, output, [file], pack_schema(rows.schema))
 
 
 def test_a_delta_table_is_created_and_rewritten(orders, lake, multiset):

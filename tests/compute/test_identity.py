@@ -1,0 +1,99 @@
+"""Invariant: the identity of a function is equal in all processes, and changes with any value."""
+
+import os
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from laminar.compute.resume.identity import Identity
+
+VALUES = [
+    "argparse.Namespace(day=n)",
+    "np.arange(100_000) * n",
+    "np.asfortranarray(np.ones((300, 300)) * n)",
+    "pa.table({'x': [n]})",
+    "pc.field('day') == n",
+    "pl.col('day') == n",
+    "pl.DataFrame({'x': [n]})",
+    "pd.DataFrame({'x': [n], 'y': ['a']})",
+    "[0] * 30_000 + [n]",
+    "{('a', n), ('b', 0), ('c', 0), ('d', 0)}",
+    "{frozenset('abc'): n}",
+    "re.compile(str(n))",
+    "operator.itemgetter(n)",
+    "Settings(n, {'a', 'b', 'c'})",
+    "Colour(n)",
+    "collections.namedtuple('Point', 'x')(n)",
+    "Model(n).predict",
+    "functools.partial(max, n)",
+]
+
+PROGRAM = f"""
+import abc, argparse, collections, dataclasses, enum, functools, operator, re, typing
+import numpy as np, pandas as pd, polars as pl, pyarrow as pa, pyarrow.compute as pc
+from laminar.compute.resume.identity import Identity
+
+@dataclasses.dataclass
+class Settings:
+    day: int
+    tags: set
+
+class Colour(enum.Enum):
+    RED, BLUE = 1, 2
+
+class Model(abc.ABC, typing.Generic[typing.TypeVar("T")]):
+    def __init__(self, n): self.n = n
+    def predict(self, x): return x in {{"a", "b", "c"}}
+
+for text in {VALUES!r}:
+    for n in (1, 2):
+        value = eval(text)
+        identity = Identity.of_function(lambda rows: value)
+        print(text, identity.code, identity.sent)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.fresh_processes
+def test_each_value_counts_and_the_process_does_not():
+    def identities(hash_seed, comment):
+        environment = os.environ | {"PYTHONHASHSEED": hash_seed}
+        command = [sys.executable, "-c", comment + PROGRAM]
+        return subprocess.check_output(command, env=environment, text=True).splitlines()
+
+    first = identities("1", "")
+    assert first == identities("2", "# a comment\n")
+    assert len(set(first)) == 2 * len(VALUES)
+
+
+def test_only_the_variables_that_the_function_names_count(monkeypatch):
+    def function(rows):
+        return os.environ["DAY"]
+
+    monkeypatch.setenv("DAY", "monday")
+    first = Identity.of_function(function)
+    monkeypatch.setenv("TRY_NUMBER", "2")
+    assert not list(Identity.of_function(function).changes_since(first))
+    monkeypatch.setenv("DAY", "tuesday")
+    (change,) = Identity.of_function(function).changes_since(first)
+    assert "environment variable" in change
+
+
+def test_an_edited_module_counts(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "daily_rates.py").write_text("RATE = 1")
+    monkeypatch.setitem(sys.modules, "daily_rates", __import__("daily_rates"))
+    first = Identity.of_function(len)
+    (tmp_path / "daily_rates.py").write_text("RATE = 2")
+    assert list(Identity.of_function(len).changes_since(first)) == [
+        "the module daily_rates has changed"
+    ]
+
+
+def test_no_argument_or_value_is_stored(monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["job.py", "hunter2"])
+    settings = SimpleNamespace(password="hunter2")
+    assert b"hunter2" not in msgspec.json.encode(Identity.of_function(lambda rows: settings))

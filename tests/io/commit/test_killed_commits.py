@@ -1,0 +1,189 @@
+"""A run is killed at each step of its commit, and another run follows.
+
+Invariant: a glob over the parent folder gives the old rows or the new rows, or has a marker. The
+next run repairs that, and a table's folder then has no file that the table lacks.
+"""
+
+import os
+import secrets
+import shutil
+from contextlib import ExitStack, suppress
+from itertools import count
+
+import deltalake
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from laminar.errors import OutputError
+from laminar.io.commit.output_folder import Staging
+from laminar.io.naming import STAGED
+from laminar.io.target import File
+from tests.iceberg_catalog import catalog
+from tests.io.commit.committers import Delta, Iceberg, Steps, batch_commit
+from tests.storage import moto_server
+
+__all__ = ["catalog"]
+
+
+class Killed(BaseException):
+    pass
+
+
+def begin(stack, out, ids, folder="", **options):
+    """Stage one file for each id. Returns the output and the files."""
+    run_id = secrets.token_hex(4)
+    staging = stack.enter_context(Staging(out, run_id, **{"overwrite": False} | options))
+    (staging.place / folder).mkdir(exist_ok=True)
+    names = [f"{folder}part-{number:05}-{run_id}.parquet" for number in range(len(ids))]
+    for name, value in zip(names, ids, strict=True):
+        pq.write_table(pa.table({"id": [value]}), staging.place / f"{name}{STAGED}")
+    staging.save(b"manifest")
+    return staging, [File(name, 0, 1, 1, "") for name in names]
+
+
+def run(*arguments, **options):
+    with ExitStack() as stack:
+        staging, files = begin(stack, *arguments, **options)
+        staging.publish(files)
+
+
+def is_killed_at(step, *arguments, **options):
+    """From that step on, the run changes no file. Its locks are released, as by its death."""
+    steps = count()
+
+    def stopping(function):
+        def call(*call_arguments, **call_options):
+            if next(steps) >= step:
+                raise Killed
+            return function(*call_arguments, **call_options)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch, suppress(Killed):
+        for name in ("rename", "link", "unlink", "rmdir", "mkdir"):
+            patch.setattr(os, name, stopping(getattr(os, name)))
+        run(*arguments, **options)
+        return False
+    return True
+
+
+def visible(root):
+    paths = list(root.rglob("*.parquet"))
+    if any("unfinished" in path.name for path in paths):
+        return None
+    return sorted(pq.ParquetFile(path).read()["id"][0].as_py() for path in paths)
+
+
+@pytest.fixture(autouse=True)
+def no_syncs(monkeypatch):
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)
+
+
+PLACES = {"outer": ("lake", "day=1/"), "inner": ("lake/day=1", "")}
+
+
+@pytest.mark.parametrize("mode", ["overwrite", "append"])
+@pytest.mark.parametrize("killed", PLACES)
+@pytest.mark.parametrize("following", PLACES)
+def test_the_next_run_repairs_a_folder(tmp_path, mode, killed, following):
+    after = [3, 4] if mode == "overwrite" else [1, 2, 3, 4]
+    for step in count():
+        root = tmp_path / str(step)
+        run(root / "lake/day=1", [1, 2])
+        out, folder = PLACES[killed]
+        if not is_killed_at(step, root / out, [3, 4], folder, **{mode: True}):
+            break
+        seen = visible(root)
+        assert seen in ([1, 2], after, None), step
+        out, folder = PLACES[following]
+        run(root / out, [5], folder, append=True)
+        allowed = [seen] if seen else [[1, 2], after]
+        assert visible(root) in [[*ids, 5] for ids in allowed], step
+    assert step > 10
+
+
+def test_a_killed_repair_is_repaired(tmp_path):
+    for step in count():
+        shutil.rmtree(tmp_path / "first", ignore_errors=True)
+        run(tmp_path / "first/out", [1])
+        assert is_killed_at(step, tmp_path / "first/out", [2], append=True)
+        if not (tmp_path / "first/out").exists():
+            break
+    for step in count():
+        root = shutil.copytree(tmp_path / "first", tmp_path / str(step))
+        if not is_killed_at(step, root / "out", [], append=True):
+            break
+        assert visible(root) in ([1], None), step
+        run(root / "out", [3], append=True)
+        assert (visible(root), os.listdir(root)) == ([1, 3], ["out"]), step
+
+
+def test_success_discards_the_work_of_a_run_that_is_killed_later(tmp_path):
+    out = tmp_path / "live/out"
+    with ExitStack() as stack:
+        begin(stack, out, [1], overwrite=True)
+        run(out, [2], overwrite=True)
+        shutil.copytree(out.parent, tmp_path / "killed")
+    assert os.listdir(out.parent) == ["out"]
+    with Staging(tmp_path / "killed/out", "0", overwrite=True, resume=True) as staging:
+        assert not staging.resumed
+
+
+def test_overlapping_appends_must_have_the_same_types(tmp_path):
+    with ExitStack() as stack:
+        staging, files = begin(stack, tmp_path / "out", [2.75], append=True)
+        run(tmp_path / "out", [1], append=True)
+        with pytest.raises(OutputError, match="other columns or types"):
+            staging.publish(files)
+    assert visible(tmp_path) == [1]
+
+
+@pytest.fixture(scope="module")
+def service():
+    with moto_server.MotoServer() as server:
+        yield server
+
+
+@moto_server.missing
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [Delta, Iceberg])
+@pytest.mark.parametrize("has_committed", [False, True])
+def test_the_next_run_deletes_only_files_that_were_never_committed(
+    kind, has_committed, request, service, tmp_path
+):
+    store = kind(request, Steps())
+    store.new_target()
+    batch_commit(store, [1], folder="out")()
+    with pytest.MonkeyPatch.context() as patch:
+        name = "_orphans_of" if has_committed else "_commit"
+        patch.setattr(f"laminar.io.commit.table_commit.{name}", lambda *_: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            batch_commit(store, [2], folder="out")()
+    batch_commit(store, [3], folder="out")()
+    ids = [1, 2, 3] if has_committed else [1, 3]
+    assert sorted(store.read()["id"].to_pylist()) == ids
+    if kind is Delta:
+        names = service.objects(f"{store.place.removeprefix('s3://lake/')}/out/")
+    else:
+        names = [path.name for path in tmp_path.glob("shop.*/out/**/*") if path.is_file()]
+    assert len(set(names) - {"_IN_A_TABLE", "_SUCCESS"}) == len(ids)
+
+
+@moto_server.missing
+@pytest.mark.slow
+def test_a_paused_run_cannot_commit_files_that_a_later_run_deletes(request, monkeypatch):
+    store = Delta(request, Steps())
+    store.new_target()
+    store.append([1])
+    commit = deltalake.DeltaTable.create_write_transaction
+
+    def commit_late(*arguments, **options):
+        monkeypatch.setattr(deltalake.DeltaTable, "create_write_transaction", commit)
+        batch_commit(store, [3], folder="out")()
+        commit(*arguments, **options)
+
+    monkeypatch.setattr(deltalake.DeltaTable, "create_write_transaction", commit_late)
+    with pytest.raises(OutputError, match=r"committed nothing.*has taken over"):
+        batch_commit(store, [2], folder="out")()
+    assert sorted(store.read()["id"].to_pylist()) == [1, 3]

@@ -1,0 +1,140 @@
+"""Invariant: a job that names its partition replaces exactly that one, with or without rows."""
+
+import random
+from datetime import UTC, date, datetime
+
+import deltalake
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+import laminar
+from laminar.cli.main import main
+from laminar.errors import ConfigError, OutputError
+from tests.iceberg_catalog import catalog
+from tests.io.commit.test_replacement import VALUES
+from tests.seeds import seeds
+
+__all__ = ["catalog"]
+
+KINDS = ["folder", "delta", "iceberg"]
+DAYS = pa.table({"id": [1, 2, 3], "a": [1, 2, 2], "b": ["x", "x", "y"]})
+
+
+class Lake:
+    """A target that is partitioned by ``a`` and ``b``. No job into a table passes ``out``."""
+
+    def __init__(self, kind, rows, tmp_path, catalog):
+        self._kind, self._path = kind, tmp_path / "lake"
+        if kind == "folder":
+            self.options = {"out": self._path, "partition_by": ["a", "b"]}
+            laminar.run_shuffle(rows, by="id", partitions=1, workers=1, **self.options)
+        elif kind == "delta":
+            deltalake.write_deltalake(self._path, rows, partition_by=["a", "b"])
+            self.options = {"table": f"delta:{self._path}"}
+        else:
+            self._table = catalog.create_table("shop.t", rows.schema)
+            self._table.update_spec().add_identity("a").add_identity("b").commit()
+            self._table.append(rows)
+            self.options = {"table": "iceberg:lake.shop.t"}
+
+    def replace(self, rows, partition):
+        options = {"by": "id", "partitions": 1, "workers": 1, **self.options}
+        return laminar.run_shuffle(rows, replace_partitions=partition, **options)
+
+    @property
+    def ids(self):
+        if self._kind == "folder":
+            tables = [pq.ParquetFile(path).read() for path in self._path.rglob("*.parquet")]
+        elif self._kind == "delta":
+            tables = [pa.table(deltalake.DeltaTable(self._path).scan())]
+        else:
+            tables = [self._table.refresh().scan().to_arrow()]
+        return sorted(number for table in tables for number in table["id"].to_pylist())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+@seeds(1, 7)
+def test_exactly_the_named_partition_is_replaced(kind, seed, tmp_path, catalog):
+    rng, types = random.Random(seed), list(VALUES)
+    schema = pa.schema({"id": pa.int64(), "a": types[(seed + 1) % 7], "b": rng.choice(types)})
+
+    def generated(number):
+        values = {name: rng.choice([None, *VALUES[schema.field(name).type]]) for name in "ab"}
+        return {"id": number, **values}
+
+    model = list(map(generated, range(20)))
+    lake = Lake(kind, pa.Table.from_pylist(model, schema), tmp_path, catalog)
+    for run, count in enumerate([0, 3, 0], 1):
+        example = rng.choice(model)
+        partition = {name: example[name] for name in rng.choice(["a", "b", "ba"])}
+        new = [generated(100 * run + number) | partition for number in range(count)]
+        kept = [row for row in model if row | partition != row]
+        summary = lake.replace(pa.Table.from_pylist(new, schema), partition)
+        assert summary.rows_removed == len(model) - len(kept)
+        model = kept + new
+        assert lake.ids == [row["id"] for row in model]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_query_or_function_without_rows_empties_its_partition(kind, tmp_path, catalog):
+    lake = Lake(kind, DAYS, tmp_path, catalog)
+    with laminar.Context({"t": DAYS}, workers=1) as context:
+        for query, partition, message in [
+            ("select * from t", {"a": 1}, "also has rows for a.*=2"),
+            ("select * from t where false", {"a": "one"}, "a=one: .*int64"),
+            ("select * from t", {"id": 1}, "by 'id': .* are a, b"),
+        ]:
+            with pytest.raises((ConfigError, OutputError), match=message):
+                context.sql(query, replace_partitions=partition, **lake.options)
+        assert lake.ids == [1, 2, 3]
+        context.sql("select * from t where id > 9", replace_partitions={"a": "01"}, **lake.options)
+        assert lake.ids == [2, 3]
+        options = {"replace_partitions": {"b": "y"}, **lake.options}
+        context.map_partitions(lambda t: None, by="id", **options)
+        assert lake.ids == [2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("transform", "value", "left"),
+    [
+        ("day", date(2026, 3, 1), [3, 4]),
+        ("month", "2026-03", [4]),
+        ("hour", "2026-03-01-23", [1, 3, 4]),
+    ],
+)
+def test_a_time_partition_of_iceberg_is_named_as_it_is_displayed(catalog, transform, value, left):
+    times = [(3, 1, 0), (3, 1, 23), (3, 2, 0), (4, 1, 0)]
+    rows = pa.table({"id": [1, 2, 3, 4], "ts": [datetime(2026, *at, tzinfo=UTC) for at in times]})
+    table = catalog.create_table("shop.t", rows.schema)
+    table.update_spec().add_field("ts", transform, "period").commit()
+    options = {"table": "iceberg:lake.shop.t", "partitions": 1, "workers": 1}
+    laminar.run_shuffle(rows, **options)
+    with pytest.raises(OutputError, match="pass the value as YYYY-MM"):
+        laminar.run_shuffle(rows[:0], replace_partitions={"period": "2026"}, **options)
+    laminar.run_shuffle(rows[1:2], replace_partitions={"period": value}, **options)
+    assert sorted(table.refresh().scan().to_arrow()["id"].to_pylist()) == sorted([2, *left])
+
+
+@pytest.mark.parametrize("value", [{}, {"a": [1, 2]}, {"a": 1.5}, "a=1", ["a"]])
+def test_anything_but_one_partition_is_refused(tmp_path, value):
+    with pytest.raises(ConfigError, match="one value per column"):
+        laminar.run_shuffle(DAYS, out=tmp_path, partition_by="a", replace_partitions=value)
+
+
+@pytest.mark.slow
+def test_each_command_repeats_without_out(tmp_path, catalog):
+    lake, source = Lake("delta", DAYS, tmp_path, catalog), tmp_path / "new.parquet"
+    common = [f"--table={lake.options['table']}", "--replace-only=a=2", "--workers=1", "--quiet"]
+    commands = {
+        4: ["shuffle", str(source), "--resume-name=mon"],
+        5: ["sql", "select * from t", f"--input=t={source}"],
+        6: ["map", "--sql=from t", f"--input=t={source}", "--by=t=id", "--resume"],
+    }
+    for number, command in commands.items():
+        pq.write_table(pa.table({"id": [number], "a": [2], "b": ["z"]}), source)
+        assert main([*command, *common]) == 0
+        assert lake.ids == [1, number]
