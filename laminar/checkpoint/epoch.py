@@ -156,6 +156,10 @@ class Sink:
         self.name = name
         self._participant = participant
 
+    def remember(self, message: Barrier, positions: Mapping[str, Json]) -> None:
+        """Add entries to :attr:`JobEpoch.positions`, from the checkpoint of ``message`` on."""
+        self._participant.read(message.barrier.checkpoint_id, positions)
+
     def prepare(self, message: Barrier, function: Callable[[], Json]) -> None:
         """Pre-commit: ``function`` makes the output before ``message`` durable but invisible.
 

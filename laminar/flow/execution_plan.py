@@ -165,6 +165,8 @@ class Plan:
     """Whether this run stops when it has read what the sources had at submission."""
     is_committed: bool = False
     """Whether all output of the checkpoint that this run starts from is known to be published."""
+    newest_record: int = 0
+    """The number of the last record that the job's log had when this run was planned."""
 
     @property
     def senders(self) -> list[SourceStage | Stage]:

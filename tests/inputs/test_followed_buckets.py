@@ -1,11 +1,13 @@
 """``flow.folder`` on a prefix or a table in MinIO."""
 
+import math
 import re
 import signal
 import subprocess
 import sys
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 from uuid import uuid4
 
@@ -15,7 +17,8 @@ from deltalake import DeltaTable, write_deltalake
 
 from laminar import flow
 from laminar.errors import InputError
-from laminar.flow.connectors.watching import remote_watcher
+from laminar.flow.connectors.source_context import Outputs
+from laminar.flow.connectors.watching import file_filter, remote_watcher
 from laminar.storage.cloud.clients import delta_options, iceberg_properties
 from laminar.storage.cloud.request_threads import all_results
 from tests.flow.interrupting import output
@@ -219,3 +222,18 @@ def test_the_scheduled_job_of_the_guide_runs_three_times_with_a_kill(bucket, tmp
     version = bucket.delta("sales").version()
     subprocess.run(command, cwd=tmp_path, check=True)
     assert bucket.delta("sales").version() == version
+
+
+def test_objects_are_filtered_and_a_moved_one_is_named(bucket, tmp_path, caplog, monkeypatch):
+    source = flow.folder(f"{bucket.uri}/in", pattern="a*", min_age_s=600)
+    outputs = Outputs(places=(f"{bucket.uri}/in/out",))
+    for number, key in enumerate(["a.csv", "b.csv", "out/a.csv"]):
+        bucket.put(f"in/{key}", f"id\n{number}\n")
+    stream = Stream(source, tmp_path / "state", workers=2, outputs=outputs)
+    assert stream.ids() == []
+    monkeypatch.setattr(file_filter, "time", SimpleNamespace(time=lambda: math.inf))
+    assert stream.ids() == [0]
+    bucket.put("in/done/a.csv", "id\n0\n")
+    bucket.s3.delete_object(Bucket=bucket.name, Key="in/a.csv")
+    assert stream.ids() == [0]
+    assert "done/a.csv is read as a new file. If it was moved from a.csv" in caplog.text

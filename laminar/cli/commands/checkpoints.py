@@ -76,11 +76,12 @@ def _table(checkpoints: list[tuple[str, Checkpoint]]) -> list[str]:
 
 
 def _format_checkpoint(checkpoint: Checkpoint) -> list[str]:
+    splits = sum(not key.startswith("receipt:") for key in checkpoint.positions)
     lines = [
         f"checkpoint {checkpoint.id} of {checkpoint.job}, completed at {_at(checkpoint)} in "
         f"{duration(checkpoint.duration_s)}" + " (final)" * checkpoint.last,
         f"nodes: {', '.join(checkpoint.nodes)}, in epoch {checkpoint.epoch}",
-        f"sources: {plural(len(checkpoint.positions), 'split')}",
+        f"sources: {plural(splits, 'split')}",
     ]
     for operator, by_node in checkpoint.state.items():
         chunks = {chunk for chunks in by_node.values() for chunk in chunks}

@@ -47,6 +47,7 @@ def run(arguments: argparse.Namespace) -> int:
             interface=arguments.interface,
             encryption=arguments.encryption,
             available_now=arguments.available_now,
+            allow_duplicates=arguments.allow_duplicates,
         )
     except ConfigError:
         raise

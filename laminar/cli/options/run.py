@@ -61,6 +61,11 @@ def register(add: Adder) -> None:
         help="read what the sources have now, commit it and exit; the next run continues there",
     )
     run.add_argument(
+        "--allow-duplicates",
+        action="store_true",
+        help="continue although the store is missing or older than the output; rows may repeat",
+    )
+    run.add_argument(
         "--admin",
         metavar="HOST:PORT",
         help="serve a dashboard and /metrics at this address (default: disabled)",

@@ -25,6 +25,7 @@ from laminar.flow.connectors.piece_reader import (
 )
 from laminar.flow.connectors.source_context import FIRST_RUN, Outputs
 from laminar.flow.connectors.sources import FixedSource, Item, Source
+from laminar.flow.connectors.watching.file_filter import FileFilter
 from laminar.flow.connectors.watching.source import Folder
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.location import is_uri
@@ -61,7 +62,8 @@ class Files(FixedSource):
         """See :class:`~laminar.flow.connectors.sources.Source`."""
         options, kinds = self.options, Kinds(self.options.format)
         first, rules, outputs = FIRST_RUN.get()
-        _, table, texts = outputs if rules.since_0_4 else Outputs()
+        outputs = outputs if rules.since_0_4 else Outputs()
+        table, texts = outputs.table, outputs.texts
         earlier = list(first) if rules.legacy and isinstance(first, Mapping) else []
         sources = find_sources(self.inputs, kinds, rules=rules, earlier=earlier)
         by_name = {without_secrets(file.name): file for file in sources}
@@ -133,10 +135,15 @@ def folder(
     json_types: Mapping[str, str] | None = None,
     bad_rows: str | os.PathLike[str] | None = None,
     skip_changes: bool = False,
+    pattern: str | None = None,
+    min_age_s: float = 0.0,
 ) -> Source:
     """Read the files in a folder or below a URI, and keep watching for new ones.
 
-    A local file must appear atomically: write it under a hidden name, and rename it.
+    A local file must appear atomically: write it under a hidden name, and rename it. If its writer
+    does not, ``min_age_s`` waits until a file has been unmodified for so many seconds. ``pattern``,
+    such as ``"orders-*.csv"``, selects files by the last part of their names. Neither applies to
+    the files of a table.
 
     The options are those of :func:`files`, but ``bad_rows`` is a folder, which gets one report for
     each file that has bad rows.
@@ -151,7 +158,8 @@ def folder(
         place = local_path(place) or place
     if not (is_uri(place) or place.startswith("iceberg:")) or os.path.isdir(place):
         place = os.path.abspath(place)
-    return Folder(place, _names(columns), options=options, skip_changes=skip_changes)
+    wanted = FileFilter(pattern, min_age_s)
+    return Folder(place, _names(columns), options=options, skip_changes=skip_changes, wanted=wanted)
 
 
 def _options(

@@ -6,12 +6,14 @@ of a committed checkpoint is in a segment that this checkpoint lists, and a reco
 
 from __future__ import annotations
 
+import json
 import logging
 import math
 import os
 import re
 import secrets
 import time
+import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -22,6 +24,26 @@ import msgspec
 import pyarrow as pa
 
 from laminar.errors import ConfigError, OutputError
+from laminar.flow.connectors.kept_types import KeptTypes
+from laminar.flow.connectors.marks import (
+    MARKS,
+    is_marked,
+    is_settled,
+    lacks_rows,
+    last_marked,
+    number_in_file,
+    read_marks,
+    write_mark,
+)
+from laminar.flow.connectors.output_check import (
+    ALLOW_DUPLICATES_OPTION,
+    NO_COMMIT,
+    OUTPUT_CHECK,
+    CommitId,
+    OutputCheck,
+    Receipt,
+)
+from laminar.flow.connectors.output_types import REMEDY, OutputTypes, published_files
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.io.commit.delta_schema import delta_partition
 from laminar.io.dialects.categories import widened
@@ -45,9 +67,6 @@ _log = logging.getLogger(__name__)
 Codec: TypeAlias = Literal["snappy", "zstd", "lz4", "gzip", "brotli", "none"]
 
 HIDDEN: Final = ".flow-"
-MARKS: Final = "published"
-"""A hidden folder with an empty file for the last transaction that each writer has published.
-Readers of a folder skip empty files; polars would refuse others, even if they are hidden."""
 
 FORMAT: Final = 3
 
@@ -105,6 +124,8 @@ class ParquetFolder:
     kind: str = "parquet"
     writing: OutputOptions = field(default_factory=OutputOptions)
     file_age_s: float = 0.0
+    types: OutputTypes | None = field(default=None, compare=False, repr=False, kw_only=True)
+    """Set if a job has planned the sink; a table has types of its own."""
     _policies: dict[str, RollingPolicy] = field(default_factory=dict, init=False, compare=False)
     _noted: set[str] = field(default_factory=set, init=False, compare=False)
 
@@ -117,15 +138,29 @@ class ParquetFolder:
             raise ConfigError(f"file_age_s must be a number of seconds, got {self.file_age_s!r}")
 
     def planned(self, *, resuming: bool) -> Sink:
-        """Check that the folder is writable, and empty for a new job."""
+        """Check that the folder is writable, matches the store, and is empty for a new job."""
+        sink, check = replace(self, path=absolute(self.path)), OUTPUT_CHECK.get()
         with self.errors():
-            files = self._writable()
-            if not resuming and any(not name.startswith(HIDDEN) for name in files.names()):
+            names = [] if resuming else StagedFolder(self.path).names()
+            is_used = any(not name.startswith(HIDDEN) for name in names)
+            if is_used and not (check and check.run.allow_duplicates):
                 raise OutputError(
                     f"{self} is not empty, and this job has no checkpoint for it: use an empty "
-                    "folder, or the store of the job that wrote it"
+                    "folder, or the store of the job that wrote it. If that store is lost, run "
+                    f"once with {ALLOW_DUPLICATES_OPTION} to write all rows again"
                 )
-        return replace(self, path=absolute(self.path))
+            if check is not None:
+                sink = sink._checked(check, is_new=not (resuming or is_used))
+            self._writable()
+        return sink
+
+    def receipt_for(self, prepared: Sequence[Json]) -> Receipt:
+        """See :class:`~laminar.flow.connectors.output_check.CheckedSink`."""
+        output = f"{zlib.crc32(os.fsencode(str(self).rstrip('/'))):08x}"
+        published = [transaction for transaction in _in_order(prepared) if transaction.files]
+        if not published:
+            return Receipt(NO_COMMIT, output)
+        return Receipt(CommitId.of(published[-1].name), output, published[-1].slot)
 
     def begin(self, epoch: int, name: str) -> Transaction:
         """Begin a transaction; ``name`` ends with its number."""
@@ -157,17 +192,23 @@ class ParquetFolder:
             kept = {file.name for transaction in transactions for file in transaction.files}
             writers = {transaction.writer for transaction in transactions}
             for writer in writers:
-                if (number := _number_in_file(store, writer)) >= 0:
-                    _mark(store, writer, number)
+                if (number := number_in_file(store, writer)) >= 0:
+                    write_mark(store, writer, number, read_marks(store))
             listed = store.files.names(store.prefix.removesuffix(HIDDEN))
             hidden = {name.removeprefix(HIDDEN) for name in listed if name.startswith(HIDDEN)}
             unused = [
                 file_name for file_name in hidden - kept - {MARKS} if epoch_of(file_name) < epoch
             ]
+            marks = read_marks(store)
+            if self.types or self.writing.table:  # the next run compares the latest with its store
+                latest = last_marked(marks)
+                marks = [mark for mark in marks if mark.commit < latest]
             unused += (
-                f"{MARKS}/{name}"
-                for name, writer, _ in _marks(store)
-                if writer not in writers and epoch_of(name) < epoch
+                f"{MARKS}/{mark.name}"
+                for mark in marks
+                if mark.writer not in writers
+                and mark.commit.epoch < epoch
+                and not mark.accepts_loss
             )
             store.files.delete(store.prefix + file_name for file_name in unused)
 
@@ -194,6 +235,32 @@ class ParquetFolder:
         schema = self._partitioned(schema)
         self._warn_once(name_notes(schema, self.writing.partition_by))
         return for_file(schema)
+
+    def in_kept_types(self, stored: pa.Schema) -> pa.Schema:
+        """A result of :meth:`stored_schema`, with the types of the folder's other files."""
+        if self.types is None:
+            return stored
+        fitted, notes = self.types.fitted(stored, self.writing.partition_by)
+        self._warn_once(notes)
+        return fitted
+
+    def _checked(self, check: OutputCheck, *, is_new: bool) -> ParquetFolder:
+        store, run, expected = self.store(), check.run, check.expected(self)
+        last = last_marked(read_marks(store))
+        # Earlier releases deleted marks, and a copy of the folder may lack them.
+        if last == NO_COMMIT and not is_new:
+            names = map(os.path.basename, published_files(store.files))
+            last = max(map(CommitId.of, names), default=NO_COMMIT)
+        if expected and last < expected.commit:
+            raise lacks_rows(self, store, check)
+        check.check_not_ahead(self, last, is_emptied=is_new)
+        kept = KeptTypes(run.store, f"{run.job}/types-{self.receipt_for([]).output}-")
+        # A user's sink may have nested the names of the segments in its own transactions.
+        staged = re.findall(r'"(\d{6,}-[\w.-]+)"', json.dumps(check.transactions))
+        types = OutputTypes(self.path, kept, [HIDDEN + name for name in staged])
+        if not is_new:
+            run.writes.append(self.errors()(types.adopt_files))
+        return replace(self, types=types)
 
     def _warn_once(self, notes: Sequence[str]) -> None:
         for note in notes:
@@ -229,17 +296,32 @@ class ParquetFolder:
         hidden = [name for name in moves if files.size(name) is not None]
         gone = [name for name in moves.keys() - hidden if files.size(moves[name]) is None]
         # The mark is written before the moves and read after looking: consumers may take files.
-        if _marked(store, transaction.writer) < transaction.number:
-            if gone:
+        writer, number = transaction.writer, transaction.number
+        marks = read_marks(store)
+        skips_gone = bool(gone) and is_settled(CommitId.of(transaction.name), marks)
+        if not (skips_gone or is_marked(marks, writer, number)):
+            # A recovery turns the mark of formats 1 and 2 into a current one, so look again.
+            if (
+                gone
+                and number_in_file(store, writer) < number
+                and not is_marked(read_marks(store), writer, number)
+            ):
                 raise OutputError(
                     f"{self}/{gone[0]} is missing. It holds unpublished rows of a committed "
                     "checkpoint: restore it, or use the job's previous output folder"
                 )
-            _mark(store, transaction.writer, transaction.number)
+            write_mark(store, writer, number, marks)
         for name in hidden:
             files.move(name, moves[name])
         files.sync(moves.values(), content=False)
+        present = [file for file in transaction.files if store.prefix + file.name not in gone]
+        self._announce(store, transaction, present if skips_gone else transaction.files)
         files.delete(store.prefix + name for name in transaction.merged)
+
+    def _announce(
+        self, store: SegmentStore, transaction: Prepared, segments: Sequence[Segment]
+    ) -> None:
+        """Tell readers of the published ``segments``. Those of a folder find them by listing it."""
 
 
 class FileTransaction:
@@ -253,6 +335,8 @@ class FileTransaction:
         self._names = chain([name], (f"{name}_{number:05}" for number in count(1)))
         self._received: pa.Schema | None = None
         self._writer: SegmentWriter
+        self._stored: pa.Schema
+        """The writer's schema before its columns got the types of the folder."""
         self._source: pa.Schema
         """The writer's physical schema without the derived columns."""
         self._segments: list[tuple[Segment, pa.Schema]] = []
@@ -266,7 +350,7 @@ class FileTransaction:
             if self._received is None or not batch.schema.equals(self._received, True):
                 self._adopt(batch.schema)
             if not batch.schema.equals(self._source):
-                batch = conform(batch, self._source)
+                batch = self._converted(batch)
             self._writer.write(derive(batch, self._sink.writing.derived, self._writer.physical))
 
     def prepare(self) -> Json:
@@ -277,19 +361,30 @@ class FileTransaction:
         """Like :meth:`prepare` at the last checkpoint, when all files are due."""
         return self._prepare(math.inf)
 
+    def _converted(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+        try:
+            return conform(batch, self._source)
+        except pa.ArrowException as error:
+            if self._stored == self._writer.schema:
+                raise
+            raise OutputError(
+                f"{self._sink}: a value does not fit the type of the other files ({error}): "
+                f"{REMEDY}"
+            ) from error
+
     def _adopt(self, schema: pa.Schema) -> None:
         sink = self._sink
         stored = sink.stored_schema(schema)
-        if self._received is None or not stored.equals(self._writer.schema, check_metadata=True):
-            if self._received and stored != self._writer.schema and not sink.writing.table:
+        if self._received is None or not stored.equals(self._stored, check_metadata=True):
+            if self._received and stored != self._stored and not sink.writing.table:
                 raise OutputError(
                     f"rows for {sink} had the columns {_columns(self._received)}, and now have "
                     f"{_columns(schema)}: return the same schema for every batch"
                 )
             self._close()
-            folders = sink.writing.partition_by
+            self._stored, folders = stored, sink.writing.partition_by
             self._writer = SegmentWriter(
-                sink.store(), self._names, stored, folders, sink.file_bytes
+                sink.store(), self._names, sink.in_kept_types(stored), folders, sink.file_bytes
             )
             self._source = without(
                 self._writer.physical, [column.name for column in sink.writing.derived]
@@ -349,36 +444,6 @@ def _columns(schema: pa.Schema) -> str:
     return ", ".join(
         f"{column.name} {column.type}{'' if column.nullable else ' not null'}" for column in schema
     )
-
-
-def _marks(store: SegmentStore) -> list[tuple[str, str, int]]:
-    """The name of each mark, with its writer and its number."""
-    found = (
-        re.fullmatch(r"(\d+-.+)-(\d+)", name) for name in store.files.names(store.prefix + MARKS)
-    )
-    return [(match[0], match[1], int(match[2])) for match in found if match]
-
-
-def _mark(store: SegmentStore, writer: str, number: int) -> None:
-    folder = store.prefix + MARKS
-    store.files.replace(f"{folder}/{writer}-{number}", b"")
-    earlier = (name for name, own, at in _marks(store) if own == writer and at < number)
-    store.files.delete(f"{folder}/{name}" for name in earlier)
-
-
-def _marked(store: SegmentStore, writer: str) -> int:
-    """The number of the last transaction that a writer has published."""
-    old = _number_in_file(store, writer)  # first, because a recovery turns it into a mark
-    return max([old, *(number for _, own, number in _marks(store) if own == writer)])
-
-
-def _number_in_file(store: SegmentStore, writer: str) -> int:
-    """The mark of formats 1 and 2."""
-    try:
-        with store.files.open(f"{store.prefix}{writer}.published") as file:
-            return int(file.read())
-    except FileNotFoundError:
-        return -1
 
 
 def published_name(segment: Segment) -> str:

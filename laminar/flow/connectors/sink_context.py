@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
-from laminar.errors import AlreadyExistsError
+from laminar.errors import AlreadyExistsError, NotFoundError
 from laminar.flow.connectors.sinks import Sink
 from laminar.storage.store import Store
 
@@ -27,10 +27,24 @@ class SinkContext:
 
     def identity(self) -> str:
         """A random id of this sink of this job, the same on all workers and in all runs. Blocks."""
-        name = f"{self.prefix}id"
-        with suppress(AlreadyExistsError):  # the first writer chooses
-            self.store.create(name, secrets.token_hex(8).encode())
-        return self.store.read(name).to_pybytes().decode()
+        while (identity := self.stored_identity()) is None:
+            with suppress(AlreadyExistsError):  # the first writer chooses
+                identity = secrets.token_hex(8)
+                self.store.create(f"{self.prefix}id", identity.encode())
+                return identity
+        return identity
+
+    def stored_identity(self) -> str | None:
+        """Like :meth:`identity`, but None if the store has none yet."""
+        try:
+            return self.store.read(f"{self.prefix}id").to_pybytes().decode()
+        except NotFoundError:
+            return None
+
+
+def sink_prefix(job: str, sink: str) -> str:
+    """See :attr:`SinkContext.prefix`."""
+    return f"{job}/sinks/{sink}/"
 
 
 @runtime_checkable

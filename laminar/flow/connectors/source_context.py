@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol, runtime_checkable
+from typing import Final, Literal, NamedTuple, Protocol, runtime_checkable
 
 import pyarrow as pa
 
@@ -36,6 +36,14 @@ class Outputs(NamedTuple):
     """The columns of that table."""
     texts: frozenset[str] = frozenset()
     """The text columns of the tables that the job writes to."""
+    places: tuple[str, ...] = ()
+    """The folders and tables that the rows reach, through any steps."""
+    is_filtered: bool = False
+    """Whether a filter or a stateful step may drop rows on their way."""
+    store: str | None = None
+    """The job's folder in its store."""
+    order: Literal["direct", "indirect"] | None = None
+    """Set if ``first`` or ``last`` takes the rows by arrival; indirect after a stateful step."""
 
 
 class FirstRun(NamedTuple):

@@ -16,6 +16,7 @@ from threading import Lock
 import pyarrow as pa
 
 from laminar.errors import ConfigError, OutputError
+from laminar.flow.connectors.output_check import OUTPUT_CHECK, CommitId
 from laminar.flow.connectors.parquet_sink import (
     HIDDEN,
     Codec,
@@ -30,6 +31,7 @@ from laminar.flow.connectors.parquet_sink import (
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.table_changes import in_types, rows_of
+from laminar.flow.connectors.table_check import TableCheck, slot_name, table_version
 from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.commit.tables import (
     COMMIT_ATTEMPTS_MAX,
@@ -41,7 +43,7 @@ from laminar.io.commit.tables import (
 )
 from laminar.io.output_options import OutputOptions
 from laminar.io.target import File, Target
-from laminar.io.write.segments import RollingPolicy, SegmentStore
+from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
 
@@ -74,10 +76,12 @@ class TableSink(ParquetFolder):
     connection: _Connection | None = None
 
     def planned(self, *, resuming: bool) -> Sink:
-        """Check that the table is writable, and adopt its partitioning."""
+        """Check that the table is writable and matches the store, and adopt its partitioning."""
         table = load_table(self.writing)
         sink = replace(self, path=table.folder, writing=table.writing)
         with sink.errors():
+            if (check := OUTPUT_CHECK.get()) is not None:
+                TableCheck(sink, table, sink._store_of, check).run()
             sink._writable()
         return sink
 
@@ -94,11 +98,14 @@ class TableSink(ParquetFolder):
     @property
     def slot(self) -> str:
         """See :attr:`.Prepared.slot`."""
-        return f"laminar.{self._attached.identity}.{self._attached.context.worker}"
+        return slot_name(self._attached.identity, self._attached.context.worker)
 
     def store(self) -> SegmentStore:
         """Open this job's own staging folder: several jobs may write to one table."""
-        prefix = f"_laminar-{self._attached.identity}/{HIDDEN}"
+        return self._store_of(self._attached.identity)
+
+    def _store_of(self, identity: str) -> SegmentStore:
+        prefix = f"_laminar-{identity}/{HIDDEN}"
         return SegmentStore(StagedFolder(self.path), prefix, self.compression, for_table=True)
 
     def stored_schema(self, schema: pa.Schema) -> pa.Schema:
@@ -113,10 +120,13 @@ class TableSink(ParquetFolder):
             self._warn_once(untyped_notes(own.fitted[1]))
         return own.fitted[1]
 
-    def _publish(self, store: SegmentStore, transaction: Prepared) -> None:
-        super()._publish(store, transaction)
-        files, own = _files(transaction), self._attached
-        version = epoch_of(transaction.name) << 36 | transaction.number
+    def _announce(
+        self, store: SegmentStore, transaction: Prepared, segments: Sequence[Segment]
+    ) -> None:
+        if not segments:
+            return
+        files, own = _files(segments), self._attached
+        version = table_version(CommitId.of(transaction.name))
         # A table that changes under a running job fails it, so that the user can choose a remedy.
         if epoch_of(transaction.name) < own.context.epoch:
             with own.lock, table_errors(self.writing):
@@ -167,13 +177,11 @@ class TableSink(ParquetFolder):
             store.files.move(store.prefix + segment.name, published_name(segment))
         store.files.sync(map(published_name, prepared.files), content=False)
         store.files.delete(store.prefix + merged_name for merged_name in prepared.merged)
-        return _files(prepared)
+        return _files(prepared.files)
 
 
-def _files(transaction: Prepared) -> list[File]:
-    return [
-        File(published_name(file), 0, file.rows, file.size_bytes, "") for file in transaction.files
-    ]
+def _files(segments: Sequence[Segment]) -> list[File]:
+    return [File(published_name(file), 0, file.rows, file.size_bytes, "") for file in segments]
 
 
 def delta(

@@ -72,6 +72,7 @@ def run(
     interface: str | None = None,
     encryption: bool = True,
     available_now: bool = False,
+    allow_duplicates: bool = False,
 ) -> Progress | None:
     """Run ``job`` until its input ends, with worker processes on this machine, or on a cluster.
 
@@ -85,6 +86,10 @@ def run(
 
     With ``available_now``, the run reads what each source has at its start, commits the output and
     returns. State, open windows and timers are kept for the next run.
+
+    A job refuses an output that has rows which ``store`` has no record of, as after the store was
+    lost or restored from a backup. With ``allow_duplicates`` it continues from what the store has,
+    and may write those rows again.
 
     With a ``node`` that can :meth:`~laminar.Node.lead`, the same call on other nodes stands by and
     takes over if this one dies.
@@ -120,6 +125,9 @@ def run(
             at=at,
             on_note=notify,
             available_now=available_now,
+            history=history,
+            workers=workers or default_workers(),
+            allow_duplicates=allow_duplicates,
         )
         if available_now and at is not None and has_nothing_to_do(plan, opened, name, at):
             notify(f"caught up: nothing is new since checkpoint {at.id}")
@@ -142,7 +150,7 @@ def run(
             admin=admin,
             show=report,
             report=notify,
-            log=PlannedLog(opened, name, history.newest) if available_now else log,
+            log=PlannedLog(opened, name, plan.newest_record) if available_now else log,
         )
 
     work: Callable[[], Awaitable[Progress | None]]

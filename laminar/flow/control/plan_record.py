@@ -29,9 +29,12 @@ from laminar.state.snapshot import Json
 from laminar.storage.store import Store
 from laminar.support.format_versions import check_version
 
-FORMAT: Final = 6
+FORMAT: Final = 7
 """Since format 5, the positions of a watched folder may name objects in the store. Since format 6,
-they list the files of a table that were read beyond its cursor."""
+they list the files of a table that were read beyond its cursor. Since format 7, they say since when
+a file or table is missing, and each sink has receipts among the positions."""
+COMMIT_ORDER_FORMAT: Final = 5
+"""From this format on, each checkpoint has a log record of its own."""
 GRAPH_FORMAT: Final = 4
 TEXT_FORMAT: Final = 2
 """Written by Laminar 0.1: each step is an English description."""

@@ -11,14 +11,16 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from laminar.checkpoint.history import read_history
+from laminar.checkpoint.history import History, read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import ConfigError, InputError, JobTakenError
+from laminar.flow.connectors.output_check import JobCheck
 from laminar.flow.connectors.source_context import as_first_run, sources_prefix
 from laminar.flow.connectors.sources import START_OVER, ResumableSource
 from laminar.flow.control.job_changes import check_changes, check_checkpoint
 from laminar.flow.control.plan_record import (
+    COMMIT_ORDER_FORMAT,
     FORMAT,
     PlanRecord,
     Superseded,
@@ -30,7 +32,7 @@ from laminar.flow.control.scheduled_runs import has_unread, is_committed
 from laminar.flow.control.source_outputs import outputs_by_source
 from laminar.flow.control.step_graph import Graph, graph_of
 from laminar.flow.control.step_matching import Refusal, match_steps
-from laminar.flow.control.traits import target_of
+from laminar.flow.control.traits import registration_of, target_of
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
 from laminar.io.read.plan import without_inode
@@ -57,36 +59,54 @@ def prepared(
     at: Checkpoint | None = None,
     on_note: Callable[[str], None] | None = None,
     available_now: bool = False,
+    history: History = History(),  # noqa: B008 - a value that never changes
+    workers: int = 1,
+    allow_duplicates: bool = False,
 ) -> Plan:
     """The plan of ``job``, whose steps have the names that they have in the checkpoint ``at``.
 
-    Raises :class:`~laminar.errors.ConfigError` when its steps cannot resume, and
-    :class:`~laminar.errors.InputError` when its inputs have changed.
+    Raises :class:`~laminar.errors.ConfigError` when its steps cannot resume,
+    :class:`~laminar.errors.InputError` when its inputs have changed, and
+    :class:`~laminar.errors.OutputError` when an output does not match the log's ``history``.
     """
     record = read_record(store, name) if resuming else None
     plan, graph = _plan_of(job, record)
     plan.available_now = available_now
     plan.is_committed = at is not None and is_committed(store, name, at)
+    match = _match(plan, graph, record, name, at) if record else _Match([], graph, 0, [])
+    inputs = _inspect_sources(
+        plan, record.inputs if record else {}, f"{str(store).rstrip('/')}/{name}"
+    )
+    check = JobCheck(
+        store,
+        name,
+        history,
+        registration_of(
+            name, store, [(stage.source, inputs[stage.name]) for stage in plan.sources]
+        ),
+        is_committed=plan.is_committed,
+        has_merged_records=record is not None and record.format < COMMIT_ORDER_FORMAT,
+        workers=workers,
+        allow_duplicates=allow_duplicates,
+    )
+    _inspect_sinks(plan, _sinks(match.before), check, resuming=bool(record and record.inputs))
     if record is None:
-        inputs = _inspect_sources(plan, {})
-        _inspect_sinks(plan, (), resuming=False)
         if available_now and read_history(StoreLog(store, name)).checkpoint is not None:
             raise JobTakenError(f"another process has started the job {name!r} meanwhile")
         for left in store.names(sources_prefix(name)):  # by a run that ended before any checkpoint
             store.delete(left)
         write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph))
-        return plan
-    before, graph, first, notes = _match(plan, graph, record, name, at)
-    inputs = _inspect_sources(plan, record.inputs)
-    _inspect_sinks(plan, _sinks(before), resuming=bool(record.inputs))
-    # An older release would misread the state that this one writes, so its format is replaced too.
-    if graph != record.graph:
-        superseded = None if at is None else Superseded(at.id, before)
-        write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph, superseded, first))
-    elif record.format < FORMAT:
+    elif match.now != record.graph:
+        superseded = None if at is None else Superseded(at.id, match.before)
+        first = match.first_new_number
+        write_record(
+            store, name, PlanRecord(FORMAT, inputs, plan.shared, match.now, superseded, first)
+        )
+    elif record.format < FORMAT:  # an older release would misread the state that this one writes
         write_record(store, name, msgspec.structs.replace(record, format=FORMAT, inputs=inputs))
+    plan.newest_record = check.settle()
     if on_note is not None:
-        for note in notes:
+        for note in (*match.notes, *check.notes):
             on_note(note)
     return plan
 
@@ -147,7 +167,9 @@ def _sinks(graph: Graph) -> set[str]:
     return {name for role, name in (node.key for node in graph) if role == "sink"}
 
 
-def _inspect_sources(plan: Plan, known: Mapping[str, Json]) -> dict[str, Json]:
+def _inspect_sources(
+    plan: Plan, known: Mapping[str, Json], store: str | None = None
+) -> dict[str, Json]:
     """Plan the sources. Returns what each source planned on its first run."""
     inputs, outputs = dict(known), outputs_by_source(plan)
     for reading in plan.sources:
@@ -155,7 +177,7 @@ def _inspect_sources(plan: Plan, known: Mapping[str, Json]) -> dict[str, Json]:
         with as_first_run(
             known.get(reading.name),
             legacy=not plan.shared,
-            outputs=outputs[reading.name],
+            outputs=outputs[reading.name]._replace(store=store),
             available_now=plan.available_now,
         ):
             reading.source, facts = reading.source.planned()
@@ -170,16 +192,18 @@ def _inspect_sources(plan: Plan, known: Mapping[str, Json]) -> dict[str, Json]:
     return inputs
 
 
-def _inspect_sinks(plan: Plan, resumed: Collection[str], *, resuming: bool) -> None:
+def _inspect_sinks(
+    plan: Plan, resumed: Collection[str], check: JobCheck, *, resuming: bool
+) -> None:
     for stage in plan.stages:
         stage.outputs = [
             _with_planned_sink(
-                branch, branch.name in resumed or (resuming and stage.has_dead_letters)
+                branch, check, branch.name in resumed or (resuming and stage.has_dead_letters)
             )
             for branch in stage.outputs
         ]
         stage.late = {
-            side: _with_planned_sink(branch, resuming) for side, branch in stage.late.items()
+            side: _with_planned_sink(branch, check, resuming) for side, branch in stage.late.items()
         }
 
 
@@ -196,10 +220,11 @@ def _redacted(facts: Json) -> Json:
     return clean(json.loads(json.dumps(facts)))
 
 
-def _with_planned_sink(branch: Branch, resuming: bool) -> Branch:
+def _with_planned_sink(branch: Branch, check: JobCheck, resuming: bool) -> Branch:
     if branch.sink is None:
         return branch
-    return replace(branch, sink=branch.sink.planned(resuming=resuming))
+    with check.planning(branch.name):
+        return replace(branch, sink=branch.sink.planned(resuming=resuming))
 
 
 def _compare_inputs(before: Json, now: Json) -> None:

@@ -1,9 +1,11 @@
-"""Finds out where the rows of each source go, so that text files can get the types of a table."""
+"""Finds out where the rows of each source go: that decides their types and their order."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache
+from typing import Literal
 
 import pyarrow as pa
 
@@ -11,9 +13,10 @@ from laminar.errors import OutputError
 from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.table_sink import TableSink
-from laminar.flow.execution_plan import Branch, Plan, SourceStage
-from laminar.flow.steps import Map
-from laminar.io.commit.tables import load_table
+from laminar.flow.execution_plan import Branch, Plan, SourceStage, Stage
+from laminar.flow.operators.aggregates import Aggregates
+from laminar.flow.steps import Filter, Fold, Map
+from laminar.io.commit.tables import Table, load_table
 from laminar.io.nested import is_text
 
 
@@ -21,16 +24,18 @@ def outputs_by_source(plan: Plan) -> dict[str, Outputs]:
     """Opens the tables that the job writes to."""
 
     @cache
-    def columns(name: str) -> pa.Schema:
-        sink = sinks[name]
+    def table(name: str) -> Table | None:
+        sink = sinks.get(name)
         try:
-            return (
-                load_table(sink.writing).schema_for(pa.schema([]))
-                if isinstance(sink, TableSink)
-                else pa.schema([])
-            )
+            return load_table(sink.writing) if isinstance(sink, TableSink) else None
         except OutputError:  # planning the sink reports it
-            return pa.schema([])
+            return None
+
+    def columns(name: str) -> pa.Schema:
+        with suppress(OutputError):  # likewise
+            if (opened := table(name)) is not None:
+                return opened.schema_for(pa.schema([]))
+        return pa.schema([])
 
     sinks = {
         branch.name: branch.sink
@@ -49,8 +54,18 @@ def outputs_by_source(plan: Plan) -> dict[str, Outputs]:
             if isinstance(branch.sink, ParquetFolder)
         ]
         is_only = len(direct) == 1 == len(source.outputs)
+        stages = _downstream(plan, source)
+        branches = (branch for stage in stages for branch in (*stage.outputs, *stage.late.values()))
+        places = tuple(
+            place for branch in branches for place in _places(branch, table(branch.name))
+        )
         outputs[source.name] = Outputs(
-            bool(direct), (columns(direct[0]) or None) if is_only else None, texts
+            bool(direct),
+            (columns(direct[0]) or None) if is_only else None,
+            texts,
+            places,
+            is_filtered=_is_filtered(source, stages),
+            order=_order(source, stages),
         )
     return outputs
 
@@ -65,3 +80,50 @@ def _direct(plan: Plan, source: SourceStage) -> Iterator[Branch]:
     for stage in plan.stages:
         if stage.operator is None and any(link.name in links for link in stage.inputs):
             yield from stage.outputs
+
+
+def _downstream(plan: Plan, source: SourceStage) -> list[Stage]:
+    """The stages that the source's rows reach."""
+    links, stages = {branch.name for branch in source.outputs}, []
+    for stage in plan.stages:
+        if any(link.name in links for link in stage.inputs):
+            links |= {branch.name for branch in stage.outputs if branch.sink is None}
+            stages.append(stage)
+    return stages
+
+
+def _is_filtered(source: SourceStage, stages: list[Stage]) -> bool:
+    operations = (operation for branch in source.outputs for operation in branch.operations)
+    has_filter = any(isinstance(operation, Filter) for operation in operations)
+    return has_filter or any(stage.operator is not None for stage in stages)
+
+
+def _places(branch: Branch, table: Table | None) -> list[str]:
+    """The names under which a watched folder could meet the output of a sink."""
+    sink = branch.sink
+    if not isinstance(sink, ParquetFolder):
+        return []
+    if sink.kind != "iceberg":
+        return [sink.path]
+    folders = [table.folder.removesuffix("/data")] if table else []
+    return [str(sink.writing.table), *folders]
+
+
+def _order(source: SourceStage, stages: list[Stage]) -> Literal["direct", "indirect"] | None:
+    """See :attr:`.Outputs.order`."""
+    links = {branch.name for branch in source.outputs}
+    by_clock = {
+        branch.name
+        for branch in source.outputs
+        if branch.event_time and branch.event_time.processing
+    }
+    are_direct = []
+    for stage in stages:
+        fold, inputs = stage.operator, {link.name for link in stage.inputs}
+        if isinstance(fold, Fold) and isinstance(fold.reduction, Aggregates):
+            functions = {function for _, _, function in fold.reduction.columns}
+            if functions & {"first", "last"} and (fold.reduction.time is None or inputs & by_clock):
+                are_direct.append(bool(inputs & links))
+    if not are_direct:
+        return None
+    return "direct" if all(are_direct) else "indirect"

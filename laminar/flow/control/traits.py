@@ -7,9 +7,11 @@ they are. Credentials are left out.
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import re
-from collections.abc import Iterator, Mapping
+import socket
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import date, timedelta
@@ -20,9 +22,13 @@ from typing import Final
 import pyarrow.compute as pc
 
 from laminar.flow.connectors.file_sources import Files
+from laminar.flow.connectors.output_check import Registration
 from laminar.flow.connectors.parquet_sink import ParquetFolder, absolute
+from laminar.flow.connectors.sources import Source
 from laminar.flow.connectors.watching.source import Folder
 from laminar.io.location import display_name, is_uri
+from laminar.state.snapshot import Json
+from laminar.storage.store import Store
 from laminar.support.redaction import without_secrets
 
 DEPTH_MAX: Final = 4
@@ -45,6 +51,22 @@ def target_of(connector: object) -> str | None:
     if type(connector).__module__.startswith("laminar.flow.kafka."):  # an optional extra
         return getattr(connector, "topic", None)
     return None
+
+
+def registration_of(job: str, store: Store, sources: Sequence[tuple[Source, Json]]) -> Registration:
+    """What identifies a job if its store is lost. Each source comes with what it has planned."""
+    described, place = [], str(store).rstrip("/")
+    for source, facts in sources:
+        # The same path may hold other files each day, and each set of them is another job.
+        files = facts if isinstance(source, Files) else None
+        traits = traits_of(source) if target_of(source) else source.kind
+        described.append(json.dumps([traits, files], sort_keys=True))
+    if not is_uri(place) and any(
+        isinstance(source, Folder) and not source.is_remote for source, _ in sources
+    ):
+        place += socket.gethostname()  # each machine may load its own folder into one table
+    is_known = all(target_of(source) for source, _ in sources)
+    return Registration(digest(repr([job, *sorted(described)])), digest(place) if is_known else "")
 
 
 def traits_of(*values: object) -> list[str]:

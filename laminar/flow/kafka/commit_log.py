@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from contextlib import closing
 from typing import Any, Final
 
@@ -11,7 +12,13 @@ from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import ConfigResource, NewTopic  # type: ignore[attr-defined]
 
 from laminar.errors import OutputError
-from laminar.flow.kafka.clients import REQUEST_TIMEOUT_S, Cluster, Outage, is_transient
+from laminar.flow.kafka.clients import (
+    REQUEST_TIMEOUT_S,
+    UNKNOWN_TOPIC,
+    Cluster,
+    Outage,
+    is_transient,
+)
 from laminar.flow.kafka.pending import FORMAT
 from laminar.support.format_versions import check_version
 
@@ -87,24 +94,56 @@ def last_commit(cluster: Cluster, topic: str, transactional_id: str) -> CommitRe
         while end > low:
             start = max(low, end - span)
             consumer.assign([TopicPartition(topic, 0, start)])
-            if value := _last_value(consumer, transactional_id.encode(), end):
-                record = msgspec.json.decode(value)
-                check_version("Kafka sink", f"topic {topic!r}", record["version"], FORMAT)
-                return msgspec.convert(record, CommitRecord)
+            if value := dict(_records(consumer, end)).get(transactional_id.encode()):
+                return decode_commit(value, topic)
             end, span = start, span * 16
     return None
 
 
-def _last_value(consumer: Any, key: bytes, end: int) -> bytes | None:
-    found: bytes | None = None
+def latest_values(cluster: Cluster, topic: str) -> dict[str, bytes]:
+    """The last value of each key, even if its transaction is open or was aborted."""
+    outage = Outage(f"the commit topic {topic!r}", REQUEST_TIMEOUT_S, OutputError)
+    while True:
+        try:
+            return _latest_values(cluster, topic)
+        except KafkaException as exception:  # a new topic may have no leader yet
+            error = exception.args[0]
+            if not (is_transient(error) or error.code() in UNKNOWN_TOPIC):
+                raise
+            outage.back_off(cluster.reason(error))
+
+
+def _latest_values(cluster: Cluster, topic: str) -> dict[str, bytes]:
+    settings = {
+        "isolation.level": "read_uncommitted",
+        "auto.offset.reset": "earliest",
+        "fetch.wait.max.ms": 10,
+    }
+    with closing(cluster.consumer(settings)) as consumer:
+        low, end = consumer.get_watermark_offsets(TopicPartition(topic, 0), REQUEST_TIMEOUT_S)
+        if end == low:
+            return {}
+        consumer.assign([TopicPartition(topic, 0, low)])
+        values = dict(_records(consumer, end))
+    return {key.decode(errors="replace"): value for key, value in values.items() if key and value}
+
+
+def decode_commit(value: bytes, topic: str) -> CommitRecord:
+    """Raises :class:`~laminar.errors.NewerFormatError` for the record of a newer release."""
+    record = msgspec.json.decode(value)
+    check_version("Kafka sink", f"topic {topic!r}", record["version"], FORMAT)
+    return msgspec.convert(record, CommitRecord)
+
+
+def _records(consumer: Any, end: int) -> Iterator[tuple[bytes | None, bytes | None]]:
+    """The keys and values before the offset ``end``."""
     deadline = time.monotonic() + REQUEST_TIMEOUT_S
     while time.monotonic() < deadline:
         for message in consumer.consume(SCAN_OFFSETS, 0.01):
             if message.error() and message.error().code() != KafkaError._PARTITION_EOF:
                 raise KafkaException(message.error())
             if message.offset() >= end:
-                return found
-            if message.key() == key:
-                found = message.value()
+                return
+            yield message.key(), message.value()
             deadline = time.monotonic() + REQUEST_TIMEOUT_S
     raise KafkaException(KafkaError(KafkaError._TIMED_OUT, "timed out reading the commit topic"))

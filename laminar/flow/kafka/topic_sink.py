@@ -17,6 +17,7 @@ from typing import Any, Final, Literal
 from confluent_kafka import KafkaError, KafkaException
 
 from laminar.errors import ConfigError, OutputError
+from laminar.flow.connectors.output_check import NO_COMMIT, OUTPUT_CHECK, CommitId, Receipt
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.flow.kafka.clients import (
@@ -34,6 +35,7 @@ from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimi
 from laminar.flow.kafka.formats.interface import Format, check_format
 from laminar.flow.kafka.pending import PendingMessages, Prepared
 from laminar.flow.kafka.publisher import Publisher
+from laminar.flow.kafka.topic_check import TopicCheck
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
@@ -78,9 +80,19 @@ class TopicSink:
             replicas = self._replicas(admin)
             if is_mock(admin.list_topics(self.topic, REQUEST_TIMEOUT_S)):
                 admin.list_topics(self._commit_topic, REQUEST_TIMEOUT_S)  # creates it
-                return self
-            ensure_commit_topic(admin, self._commit_topic, replicas)
-            return replace(self, limits=self._limits(admin))
+                limits = self.limits
+            else:
+                ensure_commit_topic(admin, self._commit_topic, replicas)
+                limits = self._limits(admin)
+            if (check := OUTPUT_CHECK.get()) is not None:
+                topic = TopicCheck(self._cluster, self.topic, self._commit_topic)
+                topic.run(check, check.expected(self))
+        return replace(self, limits=limits)
+
+    def receipt_for(self, prepared: Sequence[Json]) -> Receipt:
+        """See :class:`.CheckedSink`."""
+        names = (Prepared.of(saved).name for saved in prepared if not isinstance(saved, str))
+        return Receipt(max(map(CommitId.of, names), default=NO_COMMIT), self._commit_topic)
 
     def _replicas(self, admin: Any) -> int:
         """The topic's replication factor. Asking creates the topic, if the broker allows that."""

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
+import msgspec
 import pyarrow as pa
 
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.errors import ConfigError
+from laminar.flow.connectors.output_check import Receipt, is_checked, receipt_prefix
 from laminar.flow.connectors.parquet_sink import ParquetFolder
-from laminar.flow.connectors.sink_context import AttachableSink, SinkContext
+from laminar.flow.connectors.sink_context import AttachableSink, SinkContext, sink_prefix
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.model import BarrierFlags
 from laminar.state.snapshot import Json
@@ -25,8 +27,8 @@ class ToSink:
     def __init__(
         self, name: str, sink: Sink, epoch: JobEpoch, node: str, counts: Counter[str]
     ) -> None:
+        prefix, worker = sink_prefix(epoch.job, name), epoch.nodes.index(epoch.node)
         if isinstance(sink, AttachableSink):
-            prefix, worker = f"{epoch.job}/sinks/{name}/", epoch.nodes.index(epoch.node)
             context = SinkContext(epoch.store, prefix, worker, len(epoch.nodes), epoch.number)
             sink = sink.attached(context)
         self.sink = sink
@@ -37,6 +39,9 @@ class ToSink:
         self._begun = 0
         self._transaction = self._begin()
         self._transactions = epoch.sink(name, self._commit)
+        self._receipt_key = f"{receipt_prefix(name)}{worker}"
+        self._receipt = msgspec.convert(epoch.positions.get(self._receipt_key), Receipt | None)
+        self._update_receipt(epoch.transactions.get(name, ()))
 
     def write(self, batch: pa.RecordBatch) -> None:
         """Add rows to the current transaction. Blocks."""
@@ -49,7 +54,20 @@ class ToSink:
         prepare = done.prepare
         if BarrierFlags.STOP in barrier.barrier.flags:
             prepare = getattr(done, "finish", prepare)
-        self._transactions.prepare(barrier, prepare)
+        if self._receipt is not None:  # earlier transactions are committed before this checkpoint
+            self._transactions.remember(barrier, {self._receipt_key: self._receipt})
+        self._transactions.prepare(barrier, partial(self._prepare, prepare))
+
+    def _prepare(self, prepare: Callable[[], Json]) -> Json:
+        prepared = prepare()
+        self._update_receipt([prepared])
+        return prepared
+
+    def _update_receipt(self, prepared: Sequence[Json]) -> None:
+        if is_checked(self.sink):
+            earlier, receipt = self._receipt, self.sink.receipt_for(_written(prepared))
+            if earlier is None or earlier.output != receipt.output or earlier < receipt:
+                self._receipt = receipt
 
     def _begin(self) -> Transaction:
         self._begun += 1

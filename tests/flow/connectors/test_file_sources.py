@@ -95,7 +95,7 @@ def test_a_folder_resumes_from_any_position(folder):
         assert numbers(until_idle(positions)) == numbers(items[stop:])
 
 
-def test_a_removed_file_is_forgotten_if_finished_and_an_error_otherwise(folder):
+def test_a_removed_file_is_remembered_if_finished_and_an_error_otherwise(folder):
     source, _ = flow.folder(folder).planned()
     items = list(
         itertools.takewhile(lambda item: item is not None, source.read(initial_positions(source)))
@@ -109,7 +109,7 @@ def test_a_removed_file_is_forgotten_if_finished_and_an_error_otherwise(folder):
     assert next(reading) is None
     name = next(name for i in itertools.count() if lane_of(name := f"{i}.x.parquet") == items[0][0])
     add(folder, name, range(10))
-    assert list(next(reading)[1]["done"]) == [name]
+    assert list(next(reading)[1]["done"]) == ["0.parquet", name]
 
 
 def test_a_file_that_changed_since_the_checkpoint_is_refused(folder):

@@ -107,7 +107,7 @@ def test_a_run_with_nothing_new_starts_no_worker_and_writes_nothing():
     assert run(job).workers == 0
 
 
-def test_a_file_that_a_run_finds_gone_is_forgotten():
+def test_a_file_that_a_run_finds_gone_is_remembered():
     job = flow.read(flow.folder("in")).write(flow.parquet("out"))
     for second in range(150):  # enough for segments
         add(second)
@@ -115,8 +115,9 @@ def test_a_file_that_a_run_finds_gone_is_forgotten():
     Path("in").rename("archive")
     Path("in").mkdir()
     run(job)
-    Path("archive").replace("in")
-    assert run(job).rows_read == 150
+    assert run(job).workers == 0
+    Path("archive").rename("in/done")
+    assert run(job, workers=2).rows_read == 0
 
 
 def test_a_run_whose_listing_is_older_than_the_last_checkpoint_gives_way(monkeypatch):

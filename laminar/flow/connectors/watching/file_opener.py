@@ -14,8 +14,9 @@ import pyarrow as pa
 from laminar.errors import InputError
 from laminar.flow.connectors.piece_reader import PieceReader
 from laminar.flow.connectors.sources import START_OVER
+from laminar.flow.connectors.watching.departures import Departures
 from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping, Typed
-from laminar.flow.connectors.watching.lanes import UnreadFile
+from laminar.flow.connectors.watching.lanes import UnreadFile, missing_since
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import outer_keys
 from laminar.io.location import below
@@ -33,6 +34,15 @@ from laminar.support.redaction import without_secrets
 PREFETCHED_BYTES_MAX: Final = 8 << 20
 """The estimated size in memory of a small remote file whose rows are read ahead."""
 
+_RETURNED: Final = (
+    "is back with the content that was read before, so it is skipped: to read it again, copy it "
+    "to another name"
+)
+_CHANGED: Final = (
+    "has changed since it was read, and is read again from its first row, so rows may repeat. To "
+    "wait for files that are still being written, pass min_age_s or pattern to flow.folder"
+)
+
 _log = logging.getLogger(__name__)
 
 
@@ -46,12 +56,17 @@ class OpenFile(NamedTuple):
     batches: Iterable[tuple[Json, pa.RecordBatch]] = ()
     """The unread rows, with the position after each batch; a list if they are in memory."""
     notes: tuple[str, ...] = ()
+    warning: str = ""
+    """Follows the name of a file that is, or may be, one that was read before."""
 
 
 class FileOpener:
     """Opens the files of the folder ``root``, for one worker."""
 
-    def __init__(self, root: str, rules: Rules, watcher: Watcher, typing: FileTyping) -> None:
+    def __init__(
+        self, root: str, rules: Rules, watcher: Watcher, typing: FileTyping, departures: Departures
+    ) -> None:
+        self._departures = departures
         self._root, self._rules, self._watcher, self._typing = root, rules, watcher, typing
         self._outer_keys = () if rules.legacy else outer_keys(root, is_file=False)
         self._noted: set[str] = set()
@@ -75,6 +90,8 @@ class FileOpener:
             opened = ahead[1] if ahead and is_current else None
             opened = opened or open_file(file, may_add_columns=True)
             self._report(file, opened)
+            if with_versions and opened and opened.warning:
+                _log.warning("%s %s", without_secrets(self._location(file)), opened.warning)
             yield opened
 
     def _opened_ahead(
@@ -108,9 +125,31 @@ class FileOpener:
         if (identified := self._watcher.identified(file.name)) is None:
             return None
         source, version = identified
-        if file.name not in file.lane.begun and file.content == version[-1]:
-            return OpenFile(file, version)  # only its time has changed
-        return self._typed(file, source, version, may_add_columns)
+        is_read, warning = self._compared(file, version)
+        if is_read:
+            return OpenFile(file, version, warning=warning)
+        opened = self._typed(file, source, version, may_add_columns)
+        return opened._replace(warning=warning) if opened and opened.facts else opened
+
+    def _compared(self, file: UnreadFile, version: Json) -> tuple[bool, str]:
+        """Whether the rows of a file were read before, and its :attr:`OpenFile.warning`."""
+        if file.name in file.lane.begun:
+            return False, ""
+        before = file.lane.done.get(file.name)
+        if file.content == version[-1]:  # only its time has changed
+            was_missing = before and missing_since(before) is not None
+            return True, _RETURNED if was_missing else ""
+        origin = self._departures.origin_of(file.name, version)
+        if origin and origin.is_certain:
+            return True, f"is skipped, because it was read under its earlier name {origin.name}"
+        if before and before[0]:  # an empty file had no rows to repeat
+            return False, _CHANGED
+        if origin:
+            return False, (
+                f"is read as a new file. If it was moved from {origin.name}, its rows may repeat: "
+                "move finished files out of the watched folder"
+            )
+        return False, ""
 
     def _typed(
         self, file: UnreadFile, source: SourceFile, version: Json, may_add_columns: bool

@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.flow.connectors.kept_types import KeptTypes, extended, holds
 from laminar.flow.connectors.piece_reader import check_columns, inspect_whole, notes_of
 from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.sources import START_OVER
-from laminar.flow.connectors.watching.kept_types import KeptTypes, extended, holds
 from laminar.io.dialects.variant import unshredded
 from laminar.io.hive import keys_of, recorded_types
 from laminar.io.input_options import InputOptions
@@ -28,7 +28,7 @@ from laminar.io.read.letter_case import with_common_names
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import SourceFile
-from laminar.io.read.text.csv_types import DATE_ORDERS
+from laminar.io.read.text.csv_types import DATE_ORDERS, type_named
 from laminar.io.read.text.records import EmptyFileError
 from laminar.io.schema import selected, without
 
@@ -76,13 +76,24 @@ class FileTyping:
         new_fields: tuple[str, ...] = ()
         while True:
             facts = self._fitted(name, file)
-            check_columns(self.columns, facts.schema, file.name)
-            own = unshredded(selected(facts.schema, self.options.select))
+            absent = [
+                column for column in self.options.select or () if column not in facts.schema.names
+            ]
+            known = facts.schema
+            if absent and file.schema is None:
+                if waiting is None and not {*absent} <= {*self._stored().names}:
+                    return None
+                known = self._with_absent(facts, absent, waiting or tuple)
+            check_columns(self.columns, known, file.name)
+            own = unshredded(selected(known, self.options.select))
             if file.schema is not None:
                 return Typed(facts, own, notes_of([facts], own))
             if extended(self.kept.schema, own, table) == self.kept.schema:
                 typed = self._conformed(facts, own)
-                return typed._replace(notes=(*typed.notes, *new_fields))
+                nulls = (
+                    f"column {column!r} is null, because the file lacks it" for column in absent
+                )
+                return typed._replace(notes=(*typed.notes, *nulls, *new_fields))
             if waiting is None:
                 return None
             if not self.kept.refresh():
@@ -90,6 +101,29 @@ class FileTyping:
                 before = self.kept.schema
                 self.kept.propose(extended(extended(before, others, table), own, table))
                 new_fields = _new_field_notes(before, self.kept.schema)
+
+    def _with_absent(
+        self, facts: FileFacts, absent: Sequence[str], waiting: Callable[[], Iterable[SourceFile]]
+    ) -> pa.Schema:
+        """The file's columns, and the selected ones that it lacks but that have a known type."""
+        options, schema = self.options, facts.schema
+        declared = {**options.folder_types, **options.csv.types, **options.json_types}
+        types = {name: type_named(declared[name]) for name in absent if name in declared}
+        if not {*absent} <= {*types, *self._stored().names}:
+            self.kept.refresh()
+            types = {
+                field.name: field.type for field in self._common(facts.source, waiting())
+            } | types
+        types |= {field.name: field.type for field in self._stored()}
+        for name in absent:
+            if name not in types:  # more likely a misspelling than an optional column
+                raise InputError(
+                    f"{facts.source.name} has no column {name!r}; it has: "
+                    f"{', '.join(facts.schema.names)}. "
+                    "If the column is optional, declare its type"
+                )
+            schema = schema.append(pa.field(name, types[name]))
+        return schema
 
     def _fitted(self, name: str, file: SourceFile) -> FileFacts:
         report = self.options.bad_rows and below(self.options.bad_rows, f"{name}.jsonl")

@@ -14,7 +14,7 @@ import re
 import secrets
 import zlib
 from collections import ChainMap
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
@@ -29,6 +29,10 @@ from laminar.io.read.sources import SourceFile
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import all_results
 
+REMEMBERED_S: Final = 7 * 86_400
+"""How long a file or table is remembered after it was found missing: it may only be hidden."""
+MISSING_SINCE: Final = "missing_since"
+
 _SEGMENT: Final = re.compile(r"\b(\d+)-(\d+)-([0-9a-f]{8})([0-9a-f]{4})\b")
 """The lane, a number that increases, the checksum, and a random part."""
 
@@ -36,6 +40,21 @@ _SEGMENT: Final = re.compile(r"\b(\d+)-(\d+)-([0-9a-f]{8})([0-9a-f]{4})\b")
 def lane_of(name: str) -> str:
     """The split that reads the file of this name."""
     return str(zlib.crc32(name.encode()) % LANES)
+
+
+def inode_of(version: Json) -> int:
+    """0 for an object in a bucket, and for a file that an earlier release has read."""
+    return int(version[2]) if len(version) > 3 else 0
+
+
+def missing_since(version: Json) -> int | None:
+    """When a completed file was found missing, in seconds since 1970."""
+    return int(version[3]) if len(version) > 4 else None
+
+
+def _with_missing_since(version: Json, since_s: int | None) -> Json:
+    times = [] if since_s is None else [since_s]
+    return [*version[:2], inode_of(version), *times, version[-1]]
 
 
 class Lane:
@@ -53,8 +72,9 @@ class Lane:
             else []
         )
         self.done: ChainMap[str, Json] = ChainMap(dict(at.get("done", {})), *stored)
-        """The size, time and content hash of each completed file, until it is moved away.
+        """The version of each completed file: ``[size, time, inode, missing since, content hash]``.
 
+        The fourth item, or both the third and the fourth, may be left out.
         A file of a table has None, and is listed until the table's cursor has passed it.
         """
         self.begun: dict[str, Json] = dict(at.get("begun", {}))
@@ -88,16 +108,40 @@ class Lane:
         self._reported = self.position
         return self.name, self._reported, batch
 
-    def compact(self, exists: Callable[[str], bool], listed_max: int) -> None:
-        """Forget the latest files that were moved away; store the others if they are too many."""
+    def review_files(self, exists: Callable[[str], bool], now_s: int) -> set[str]:
+        """Record which files are missing or back. Returns those to :meth:`forget`."""
+        has_missing_table = any(MISSING_SINCE in cursor for cursor in self.tables.values())
+        expired = set()
+        for name, version in dict(self.done).items():
+            if version is None:
+                if not (has_missing_table or exists(name)):
+                    expired.add(name)
+                continue
+            since_s = missing_since(version)
+            if exists(name):
+                if since_s is not None:
+                    self.done[name] = _with_missing_since(version, None)
+            elif since_s is None:
+                self.done[name] = _with_missing_since(version, now_s)
+            elif now_s - since_s > REMEMBERED_S:
+                expired.add(name)
+        return expired
+
+    def review_tables(self, present: Collection[str], now_s: int) -> None:
+        """Record which tables are missing, and forget those that have been for too long."""
+        for key in self.tables.keys() - present:
+            self.tables[key] = {MISSING_SINCE: now_s} | self.tables[key]
+            if now_s - self.tables[key][MISSING_SINCE] > REMEMBERED_S:
+                del self.tables[key]
+
+    def compact(self, listed_max: int) -> None:
+        """Store the latest files in a segment if they are too many."""
         latest, *older = self.done.maps
-        entries = {name: version for name, version in latest.items() if exists(name)}
-        self.done.maps[0] = entries
-        if len(entries) <= listed_max:
+        if len(latest) <= listed_max:
             return
+        entries = dict(latest)
         while older and len(older[0]) <= 2 * len(entries):
-            absorbed = older.pop(0)
-            entries = {name: absorbed[name] for name in absorbed if exists(name)} | entries
+            entries = {**older.pop(0), **entries}
         self._store_segment(entries, segments_kept=len(older))
 
     def forget(self, names: AbstractSet[str]) -> None:
@@ -139,14 +183,21 @@ def restored_lanes(positions: Mapping[str, Json], segments: Segments | None) -> 
 class Segments:
     """The segments of one folder, whose objects start with ``prefix``. Methods block."""
 
-    def __init__(self, context: SourceContext, prefix: str) -> None:
+    def __init__(
+        self, context: SourceContext, prefix: str, loaded: dict[str, bytes] | None = None
+    ) -> None:
+        """``loaded`` keeps what is read, so that a scheduled run reads each segment once."""
+        self._loaded = loaded
         self._context, self._prefix = context, f"{context.prefix}{prefix}read/"
         self.written = 0
         """Since the last sweep."""
 
     def read(self, name: str) -> dict[str, Json]:
         """Raises :class:`~laminar.errors.StoreError`."""
-        data = self._context.store.read(self._prefix + name).to_pybytes()
+        loaded = {} if self._loaded is None else self._loaded
+        if name not in loaded:
+            loaded[name] = self._context.store.read(self._prefix + name).to_pybytes()
+        data = loaded[name]
         if not name.rpartition("-")[2].startswith(f"{zlib.crc32(data):08x}"):
             raise CorruptObjectError(f"{self._prefix}{name} is truncated or corrupt: restore it")
         return dict(json.loads(zlib.decompress(data)))

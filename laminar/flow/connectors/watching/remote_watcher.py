@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from laminar.errors import InputError
+from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.location import below
 from laminar.io.naming import DELTA_LOG, natural_key
@@ -24,8 +25,10 @@ from laminar.state.snapshot import Json
 class RemoteWatcher(Watcher):
     """Watches a URI, or stands for the table ``iceberg:CATALOG.NAMESPACE.TABLE``."""
 
-    def __init__(self, root: str, input_format: SourceFormat | None = None) -> None:
-        super().__init__(input_format)
+    def __init__(
+        self, root: str, input_format: SourceFormat | None = None, wanted: FileFilter = ALL_FILES
+    ) -> None:
+        super().__init__(input_format, wanted)
         self._root = root
         self._stamps: dict[str, tuple[int, int]] = {}
         """The size and modification time of each object that is an input."""
@@ -45,11 +48,20 @@ class RemoteWatcher(Watcher):
         if "." in self._tables:
             return []
         listed = objects_below(self._root)
+        if self._wanted.excluded:
+            listed = {name: listed[name] for name in listed if not self._wanted.is_excluded(name)}
         self._tables = set(_table_roots(listed))
         before = self._stamps
         self._stamps = {name: stamp for name, stamp in listed.items() if self._is_input(name)}
-        changed = [name for name, stamp in self._stamps.items() if before.get(name) != stamp]
-        return sorted(changed, key=lambda name: (self._stamps[name][1], natural_key(name)))
+        changed = [
+            name
+            for name, stamp in self._stamps.items()
+            if before.get(name) != stamp or name in self._young
+        ]
+        self.departed = {name: list(before[name]) for name in before.keys() - self._stamps.keys()}
+        self._young = {name for name in changed if self._is_too_young(name, self._stamps[name][1])}
+        ready = (name for name in changed if name not in self._young)
+        return sorted(ready, key=lambda name: (self._stamps[name][1], natural_key(name)))
 
     def exists(self, name: str) -> bool:
         """See :class:`.Watcher`."""
@@ -92,7 +104,7 @@ class RemoteWatcher(Watcher):
                 self._skipped.commit_logs.add(part)
             if is_hidden(part):
                 return False
-        return self._has_known_format(parts[-1])
+        return self._is_wanted(parts[-1])
 
 
 def _table_roots(names: Collection[str]) -> Iterator[str]:

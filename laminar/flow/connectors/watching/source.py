@@ -7,7 +7,7 @@ import logging
 import os
 import time
 import zlib
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.piece_reader import LANES, recorded
 from laminar.flow.connectors.source_context import (
     AVAILABLE_NOW,
@@ -23,12 +24,14 @@ from laminar.flow.connectors.source_context import (
     Outputs,
     SourceContext,
 )
-from laminar.flow.connectors.sources import FolderItem, Item, Source, WatchedSource
+from laminar.flow.connectors.sources import START_OVER, FolderItem, Item, Source, WatchedSource
 from laminar.flow.connectors.watching.backlog import NO_ROWS, BacklogReader
+from laminar.flow.connectors.watching.departures import Departures, lane_positions
+from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
 from laminar.flow.connectors.watching.file_opener import FileOpener, moved_away
 from laminar.flow.connectors.watching.file_typing import FileTyping
-from laminar.flow.connectors.watching.kept_types import KeptTypes
 from laminar.flow.connectors.watching.lanes import (
+    MISSING_SINCE,
     Lane,
     Segments,
     UnreadFile,
@@ -36,7 +39,7 @@ from laminar.flow.connectors.watching.lanes import (
     restored_lanes,
 )
 from laminar.flow.connectors.watching.remote_watcher import RemoteWatcher
-from laminar.flow.connectors.watching.tables import TableFollower, latest_version
+from laminar.flow.connectors.watching.tables import TableFollower, latest_version, unordered_note
 from laminar.flow.connectors.watching.watcher import FolderWatcher, Watcher
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.io.hive import Keys, columns_of, keys_of
@@ -56,6 +59,8 @@ LISTED_WHEN_IDLE_MAX: Final = 2
 """The files that a position lists itself; see :mod:`.lanes`."""
 
 SEGMENTS_PER_SWEEP: Final = 64
+REVIEW_INTERVAL_S: Final = 3600.0
+"""How often a continuous job checks which of its completed files are missing."""
 
 REMOTE_POLL_INTERVAL_S: Final = 1.0
 PAUSE_PER_LISTING: Final = 10
@@ -72,6 +77,8 @@ class Available(NamedTuple):
     names: list[str]
     versions: dict[str, Version]
     """By the directory of each table."""
+    segments: dict[str, bytes]
+    """Those that planning has read from the store, which workers then need not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +96,9 @@ class Folder(WatchedSource):
     skip_changes: bool = False
     outputs: Outputs = Outputs()  # noqa: RUF009 - a value that never changes
     available: Available | None = None
+    wanted: FileFilter = ALL_FILES
+    has_one_reader: bool = False
+    """Whether one worker reads all splits, to keep the order of a table's commits."""
 
     @property
     def is_remote(self) -> bool:
@@ -110,14 +120,26 @@ class Folder(WatchedSource):
         facts, rules, outputs = FIRST_RUN.get()
         self._check_exists(is_first_run=facts is None)
         check_report_path(self.options.bad_rows, [self.path])
-        available = self._available() if AVAILABLE_NOW.get() else None
+        folder = replace(self, wanted=self.wanted.excluding(self.path, outputs))
+        available = folder._available() if AVAILABLE_NOW.get() else None
         if facts is None and not rules.legacy:
-            text = _text_keys(available.names if available else self.watcher().poll())
+            text = _text_keys(available.names if available else folder.watcher().poll())
         else:
             text = tuple(facts.get("text", ())) if isinstance(facts, Mapping) else ()
         more = recorded(self.options, rules) | ({"text": text} if text else {})
-        outputs = outputs if rules.since_0_4 else Outputs()
-        planned = replace(self, text_keys=text, rules=rules, outputs=outputs, available=available)
+        if not rules.since_0_4:
+            outputs = Outputs(order=outputs.order)
+        has_one_reader = outputs.order == "direct" and bool(
+            (available or folder._available()).versions
+        )
+        planned = replace(
+            folder,
+            text_keys=text,
+            rules=rules,
+            outputs=outputs,
+            available=available,
+            has_one_reader=has_one_reader,
+        )
         return planned, {self.display: "folder", **more} if more else self.display
 
     def splits(self) -> Sequence[str]:
@@ -141,19 +163,26 @@ class Folder(WatchedSource):
         """See :class:`~laminar.flow.connectors.source_context.MeasurableSource`."""
         if self.available is None:
             return True
-        watcher, names, versions = self.available
-        lanes = restored_lanes(positions, Segments(context, self.store_prefix))
-        cursors = {key: {"version": version} for key, version in versions.items()}
-        if any(lane.begun or lane.tables != cursors for lane in lanes.values()):
-            return True
+        watcher, names, versions, segments = self.available
+        lanes = restored_lanes(positions, Segments(context, self.store_prefix, segments))
         if any(_unread_files(reversed(names), lanes, watcher)):
             return True
-        return any(_gone_from(lane, watcher) for lane in lanes.values())  # a run must forget them
+        now_s = int(time.time())
+        for lane in lanes.values():  # a run must also record what is missing
+            lane.tables |= {key: {"version": version} for key, version in versions.items()}
+            lane.review_tables(versions, now_s)
+            if (
+                lane.begun
+                or lane.review_files(watcher.exists, now_s)
+                or lane.has_unreported_changes
+            ):
+                return True
+        return False
 
     def watcher(self) -> Watcher:
         """A watcher that has seen no file yet."""
         kind = RemoteWatcher if self.is_remote else FolderWatcher
-        return kind(self.path, self.options.format)
+        return kind(self.path, self.options.format, self.wanted)
 
     def _check_exists(self, *, is_first_run: bool) -> None:
         if self.path.startswith("iceberg:"):
@@ -179,7 +208,7 @@ class Folder(WatchedSource):
             _log.warning("%s: %s", self.display, note)
         latest = {key: latest_version(self.path, key) for key in watcher.tables}
         versions = {key: version for key, version in latest.items() if version is not None}
-        return Available(watcher, names, versions)
+        return Available(watcher, names, versions, {})
 
 
 class _Reading:
@@ -189,16 +218,21 @@ class _Reading:
         self._folder, self._context = folder, READING.get()
         self._prefix = folder.store_prefix
         self._times = self._context.event_times if self._context else None
-        self._segments = Segments(self._context, self._prefix) if self._context else None
+        loaded = folder.available.segments if folder.available else None
+        self._segments = Segments(self._context, self._prefix, loaded) if self._context else None
         self._lanes = restored_lanes(positions, self._segments)
         self._watcher = folder.available.watcher if folder.available else folder.watcher()
         self._followers: dict[str, TableFollower] = {}
-        self._kept = KeptTypes(self._context, self._prefix)
+        store, prefix = (self._context.store, self._context.prefix) if self._context else (None, "")
+        self._kept = KeptTypes(store, f"{prefix}{self._prefix}types/")
         typing = FileTyping(
             folder.options, folder.columns, folder.text_keys, folder.outputs, self._kept, Siblings()
         )
-        self._opener = FileOpener(folder.path, folder.rules, self._watcher, typing)
-        self._due_at = time.monotonic()
+        self._departures = Departures(self._watcher, self._lanes, self._context, self._segments)
+        self._opener = FileOpener(
+            folder.path, folder.rules, self._watcher, typing, self._departures
+        )
+        self._due_at = self._review_at = time.monotonic()
 
     @property
     def is_due(self) -> bool:
@@ -218,6 +252,11 @@ class _Reading:
             for lane in follower.advance():
                 has_moved = True
                 yield lane.item(NO_ROWS)
+        if time.monotonic() >= self._review_at:
+            self._review_at = time.monotonic() + REVIEW_INTERVAL_S
+            for lane in self._lanes.values():
+                lane.forget(lane.review_files(self._watcher.exists, int(time.time())))
+                compact(lane)
         if self._times is not None:
             any_lane = next(iter(self._lanes.values()))
             yield FolderItem.of(any_lane.item(NO_ROWS), END_OF_TIME, listed_us=listed_us)
@@ -225,8 +264,6 @@ class _Reading:
 
     def finish(self) -> Iterator[Item]:
         """End a scheduled run, which may never read enough files for the usual clean-ups."""
-        for lane in self._lanes.values():
-            lane.forget(_gone_from(lane, self._watcher))
         yield from self.tidy()
         if self._segments and self._segments.written:
             self._segments.sweep(self._lanes)
@@ -236,8 +273,6 @@ class _Reading:
         if self._segments is None:
             return
         for lane in self._lanes.values():
-            for key in lane.tables.keys() - self._followers.keys():
-                del lane.tables[key]
             if len(lane.done.maps[0]) > LISTED_WHEN_IDLE_MAX:
                 self._compact(lane, LISTED_WHEN_IDLE_MAX)
             if lane.has_unreported_changes:
@@ -253,6 +288,11 @@ class _Reading:
                 raise moved_away(below(self._folder.path, name))
         names = dict.fromkeys([*filter(self._watcher.__contains__, begun), *changed])
         backlog = list(_unread_files(names, self._lanes, self._watcher))
+        for file in backlog:
+            self._check_not_in_table(file, tables)
+        for lane in self._lanes.values():
+            lane.review_tables(tables, int(time.time()))
+        self._departures.update()
         self._opener.waiting = changed
         if self._folder.is_remote and self._kept.schema:  # spares requests for old objects
             self._opener.waiting = [file.name for file in backlog]
@@ -260,6 +300,20 @@ class _Reading:
         for follower in self._followers.values():
             backlog += follower.unread()
         return backlog
+
+    def _check_not_in_table(self, file: UnreadFile, tables: Collection[str]) -> None:
+        """Without its log, the files of a table would look like new ones."""
+        for key in file.lane.tables.keys() - tables:
+            is_inside = key == "." or file.name.startswith(f"{key}/")
+            if not (is_inside and file.name.endswith(".parquet")):
+                continue
+            place = below(self._folder.display, file.name)
+            if MISSING_SINCE not in file.lane.tables[key]:
+                raise InputError(
+                    f"{place} is in a followed table whose log is missing: restore the log, or "
+                    f"{START_OVER}"
+                )
+            _log.warning("%s is where a followed table was, so its rows may repeat", place)
 
     def _listing(self) -> tuple[list[str], list[str]]:
         """The files that are new to this reader, and all tables."""
@@ -275,16 +329,14 @@ class _Reading:
         return changed, self._watcher.tables
 
     def _compact(self, lane: Lane, listed_max: int) -> None:
-        def must_remember(name: str) -> bool:
-            in_table = any(name in follower.beyond_cursor for follower in self._followers.values())
-            return in_table or self._watcher.exists(name)
-
-        lane.compact(must_remember, listed_max)
+        lane.compact(listed_max)
         if self._segments and self._segments.written >= SEGMENTS_PER_SWEEP:
             self._segments.sweep(self._lanes)
 
     def _follower(self, key: str) -> TableFollower:
         folder = self._folder
+        if folder.outputs.order and "0" in self._lanes and (why := self._why_unordered()):
+            _log.warning("%s: %s", folder.display, unordered_note(why))
         return TableFollower(
             folder.path,
             key,
@@ -292,8 +344,16 @@ class _Reading:
             self._agreed,
             self._read_before,
             skip_changes=folder.skip_changes,
+            in_commit_order=folder.outputs.order == "direct",
             until=folder.available.versions[key] if folder.available else None,
         )
+
+    def _why_unordered(self) -> str | None:
+        if self._folder.outputs.order == "indirect":
+            return "another stateful step precedes them"
+        if len(self._lanes) < LANES:
+            return "several workers read the table"
+        return "the job reads its files by event time" if self._times else None
 
     def _agreed(self, name: str, value: Json) -> Json:
         if self._context is None:
@@ -307,12 +367,9 @@ class _Reading:
 
 
 def _names_in(positions: Json) -> Iterator[str]:
-    """The files that positions list, however a user's source has nested them."""
-    if isinstance(positions, Mapping) and isinstance(positions.get("done"), Mapping):
-        yield from (*positions["done"], *filter(None, [positions.get("file")]))
-    elif isinstance(positions, Mapping | list):
-        for value in positions.values() if isinstance(positions, Mapping) else positions:
-            yield from _names_in(value)
+    """The files that positions list."""
+    for position in lane_positions(positions):
+        yield from (*position["done"], *filter(None, [position.get("file")]))
 
 
 def _text_keys(names: Iterable[str]) -> tuple[str, ...]:
@@ -323,10 +380,6 @@ def _text_keys(names: Iterable[str]) -> tuple[str, ...]:
             if value is not None:
                 values.setdefault(key, []).append((name, ((key, value),)))
     return tuple(key for key in values if columns_of(values[key]).types == [pa.string()])
-
-
-def _gone_from(lane: Lane, watcher: Watcher) -> set[str]:
-    return {name for name in lane.done if not watcher.exists(name)}
 
 
 def _unread_files(

@@ -19,7 +19,7 @@ from typing import TypeVar
 
 from laminar.errors import InputError
 from laminar.flow.connectors.sources import START_OVER
-from laminar.flow.connectors.watching.lanes import Lane, UnreadFile, lane_of
+from laminar.flow.connectors.watching.lanes import MISSING_SINCE, Lane, UnreadFile, lane_of
 from laminar.io.location import below, display_name, is_uri
 from laminar.io.read.discovery import table_at
 from laminar.io.read.sources import Kinds, SourceFile, canonical_name
@@ -38,11 +38,20 @@ def latest_version(root: str, key: str) -> Version | None:
     return None if table is None else open_log(*table, "").latest
 
 
+def unordered_note(why: str) -> str:
+    """The warning for aggregates that depend on an order which the job cannot keep."""
+    return (
+        f"first and last may not follow the order of the table's commits, because {why}: order "
+        "the rows with event_time()"
+    )
+
+
 class TableFollower:
     """The table at ``key`` in the folder ``root``, or the table of a catalog that ``root`` names.
 
     ``agreed`` gives the value that all workers use for a name. ``read_before`` has the files that
-    any split has read one by one, as release 0.3 did. Commits after ``until`` are ignored.
+    any split has read one by one, as release 0.3 did. Commits after ``until`` are ignored. With
+    ``in_commit_order``, even the files of the first version are ordered by the log.
     """
 
     def __init__(
@@ -54,8 +63,10 @@ class TableFollower:
         read_before: Callable[[], Collection[str]],
         *,
         skip_changes: bool,
+        in_commit_order: bool,
         until: Version | None,
     ) -> None:
+        self._in_commit_order = in_commit_order
         self._root, self._key, self._lanes = root, key, lanes
         self._location, self._until = _location(root, key), until
         self._agreed, self._read_before, self._skip_changes = agreed, read_before, skip_changes
@@ -71,6 +82,11 @@ class TableFollower:
             return []
         groups: dict[str, list[Lane]] = {}
         for lane in self._lanes.values():
+            if MISSING_SINCE in lane.tables.get(self._key, ()):
+                cursor = dict(lane.tables.pop(self._key))
+                del cursor[MISSING_SINCE]
+                if cursor["version"][0] == log.latest[0]:  # otherwise a new table has its name
+                    lane.tables[self._key] = cursor
             if self._key not in lane.tables:
                 lane.tables[self._key] = {"version": self._start(log), "is_snapshot": True}
             cursor = lane.tables[self._key]
@@ -139,6 +155,8 @@ class TableFollower:
         commits = self._call(partial(log.commits, cursor["version"]))
         if cursor.get("is_snapshot"):
             snapshot = partial(log.snapshot, cursor["version"])
+            if self._in_commit_order and not any(last_read.values()):
+                snapshot = partial(self._ordered_snapshot, log, cursor["version"])
             commits.insert(0, Commit(cursor["version"], (), snapshot))
         for commit in commits:
             self._check(commit, warns="0" in own)
@@ -156,6 +174,13 @@ class TableFollower:
                     yield (commit.order, number), UnreadFile(own[lane], name, file.size_bytes, file)
         if any(last_read.values()):
             raise self._lost("files that were being read are no longer in its log")
+
+    def _ordered_snapshot(self, log: TableLog, version: Version) -> list[SourceFile]:
+        files, orders = log.snapshot(version), log.append_orders(version)
+        if any(file.name not in orders for file in files) and "0" in self._lanes:
+            why = "rows were rewritten, or commits expired, before the job first read it"
+            _log.warning("%s: %s", self, unordered_note(why))
+        return sorted(files, key=lambda file: orders.get(file.name, ()))
 
     def _check(self, commit: Commit, *, warns: bool) -> None:
         """Stop at a commit that changes rows, or report that it is skipped."""

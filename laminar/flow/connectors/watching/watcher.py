@@ -17,6 +17,7 @@ from hashlib import file_digest
 from typing import Final
 
 from laminar.errors import InputError
+from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.discovery import UNREAD_LOGS, is_hidden, is_in_table, plain_file
 from laminar.io.read.plan import SourceFormat
@@ -24,6 +25,7 @@ from laminar.io.read.sources import Kinds, SourceFile
 from laminar.state.snapshot import Json
 
 NOTES_MAX: Final = 100
+CLOCK_SKEW_S_MAX: Final = 60.0
 RECHECKS_PER_POLL: Final = 64
 SETTLE_S: Final = 2.0
 """Timestamps can be this coarse: a directory may change again and keep its modification time."""
@@ -44,7 +46,12 @@ class _Directory:
 class Watcher(ABC):
     """The input files of a folder or a prefix, by their relative names. Methods block."""
 
-    def __init__(self, input_format: SourceFormat | None) -> None:
+    def __init__(self, input_format: SourceFormat | None, wanted: FileFilter) -> None:
+        self.departed: dict[str, list[int]] = {}
+        """The former stamps of the files that the last poll found to be gone or replaced."""
+        self._wanted = wanted
+        self._young: set[str] = set()
+        """The files that a later poll will report, once they are old enough."""
         self._kinds = Kinds(input_format)
         self._format = input_format
         self._skipped = Kinds(input_format)
@@ -79,14 +86,25 @@ class Watcher(ABC):
 
     @abstractmethod
     def identified(self, name: str) -> tuple[SourceFile, Json] | None:
-        """A file as it is now, with its stamp followed by a content hash; None if it is gone."""
+        """A file as it is now, with the version that ``Lane.done`` records; None if it is gone."""
 
     def take_notes(self) -> tuple[str, ...]:
         """The notes that a shuffle has on files that it skips, once for each kind of file."""
         skipped, self._skipped = self._skipped, Kinds(self._format)
         return skipped.notes
 
-    def _has_known_format(self, name: str) -> bool:
+    def _is_too_young(self, name: str, modified_ns: int) -> bool:
+        if not self._wanted.is_too_young(modified_ns):
+            return False
+        if modified_ns / 1e9 > time.time() + CLOCK_SKEW_S_MAX and self._is_new("future"):
+            self._skipped.other_notes.add(
+                f"min_age_s holds back files that are dated in the future, such as {name}"
+            )
+        return True
+
+    def _is_wanted(self, name: str) -> bool:
+        if not self._wanted.matches(name):
+            return False
         if self._kinds.of(name):
             return True
         if self._is_new(os.path.splitext(name)[1].lower()):
@@ -103,8 +121,10 @@ class Watcher(ABC):
 class FolderWatcher(Watcher):
     """Watches a local folder. A file is reported under one name, whatever links it has."""
 
-    def __init__(self, root: str, input_format: SourceFormat | None = None) -> None:
-        super().__init__(input_format)
+    def __init__(
+        self, root: str, input_format: SourceFormat | None = None, wanted: FileFilter = ALL_FILES
+    ) -> None:
+        super().__init__(input_format, wanted)
         self._root = os.path.join(root, "")
         self._directories: dict[str, _Directory] = {}
         self._stamps: dict[str, tuple[int, int, int] | None] = {}
@@ -137,7 +157,7 @@ class FolderWatcher(Watcher):
         with open(described.name, "rb") as file:
             status = os.fstat(file.fileno())
             content = file_digest(file, "sha256").hexdigest()[:16]
-        return described, [status.st_size, status.st_mtime_ns, content]
+        return described, [status.st_size, status.st_mtime_ns, status.st_ino, content]
 
     @property
     def tables(self) -> list[str]:
@@ -148,7 +168,8 @@ class FolderWatcher(Watcher):
     def poll(self) -> list[str]:
         """See :class:`Watcher`."""
         self._rechecks = self._rechecks or list(self._stamps)
-        suspects = set(self._rechecks[-RECHECKS_PER_POLL:])
+        suspects = {*self._rechecks[-RECHECKS_PER_POLL:], *self._young}
+        self._young, self.departed = set(), {}
         del self._rechecks[-RECHECKS_PER_POLL:]
         changed, resolved = [], cache(self._resolved)
         try:
@@ -156,7 +177,12 @@ class FolderWatcher(Watcher):
             for path in sorted(filter(self._stamps.__contains__, suspects)):
                 status = _status(path)
                 stamp = status and (status.st_mtime_ns, status.st_size, status.st_ino)
-                if stamp and stamp != self._stamps[path] and not self._is_alias(path, resolved):
+                if stamp and self._is_too_young(path, stamp[0]):
+                    self._young.add(path)
+                    continue
+                if stamp is None:
+                    self._note_departure(path)
+                elif stamp != self._stamps[path] and not self._is_alias(path, resolved):
                     name = path.removeprefix(self._root)
                     changed.append((stamp[0], natural_key(name), name))
                 self._stamps[path] = stamp or None
@@ -194,17 +220,23 @@ class FolderWatcher(Watcher):
             directory.children = []
             return {}
         visible = [entry for name, entry in entries.items() if not is_hidden(name)]
-        directory.children = [entry.path for entry in visible if entry.is_dir()]
+        directory.children = [
+            entry.path
+            for entry in visible
+            if entry.is_dir() and not self._wanted.is_excluded(entry.path.removeprefix(self._root))
+        ]
         self._skipped.commit_logs.update(filter(self._is_new, UNREAD_LOGS.intersection(entries)))
         return {
             entry.path: entry.inode()
             for entry in visible
             if not entry.is_dir()
-            if entry.path in directory.inodes or self._has_known_format(entry.name)
+            if entry.path in directory.inodes or self._is_wanted(entry.name)
         }
 
     def _update(self, directory: _Directory, inodes: dict[str, int]) -> list[str]:
         """Record a listing, and return the paths that are new or were replaced."""
+        for path, _ in directory.inodes.items() - inodes.items():
+            self._note_departure(path)
         for path in directory.inodes.keys() - inodes.keys():
             for known in (self._stamps, self._links):
                 known.pop(path, None)
@@ -212,6 +244,11 @@ class FolderWatcher(Watcher):
         self._stamps |= dict.fromkeys(new)
         directory.inodes = inodes
         return new
+
+    def _note_departure(self, path: str) -> None:
+        if self._stamps.get(path):
+            name = path.removeprefix(self._root)
+            self.departed[name] = self.stamp(name)
 
     def _resolved(self, path: str) -> str:
         """``path`` without the links below the root."""

@@ -25,6 +25,7 @@ from laminar.io.read.sources import (
 )
 from laminar.io.read.tables.delta_statistics import Statistics
 from laminar.io.read.tables.scan import pack_deleted
+from laminar.io.schema_union import wider
 from laminar.storage.cloud.clients import delta_options
 
 
@@ -65,8 +66,10 @@ class DeltaVersion:
         """All files, or those of these names, each with the time at which it was written."""
         opened, table = self._table, self._name
         (schema, fields), metadata = self._columns(), opened.metadata()
-        if all(field in self._latest[0] for field in schema) and {*fields} <= {*self._latest[1]}:
-            schema, fields = self._latest  # so that the commits before a new column have it too
+        keys_now, renamed = metadata.partition_columns, self._latest_names(schema, fields)
+        if renamed and renamed.keys() >= set(keys_now):
+            schema, fields = self._latest
+            keys_now = [renamed[column] for column in keys_now]
         actions = pa.table(opened.get_add_actions(flatten=False))
         if not actions.num_rows:
             return
@@ -84,7 +87,7 @@ class DeltaVersion:
             name = file_name(table, path)
             deleted = vectors.pop(file_name(root, path, is_plain=True), b"") if vectors else b""
             if names is None or name in names:
-                keys = tuple(zip(partitions, values, strict=True))
+                keys = tuple(zip(keys_now, values, strict=True))
                 known = partial(statistics.of, row)
                 file = SourceFile(
                     name, "parquet", size, keys, schema, fields, deleted, statistics=known
@@ -95,11 +98,32 @@ class DeltaVersion:
                 f"{table}: a deletion vector refers to the unknown file {min(vectors)}"
             )
 
+    def _latest_names(self, schema: pa.Schema, fields: tuple[FieldIdentity, ...]) -> dict[str, str]:
+        """The latest name of each column that the table still has.
+
+        Empty if the schema was overwritten, so that the rows cannot have the latest columns.
+        """
+        latest, latest_fields = self._latest
+        if not latest_fields:
+            fits = not fields and all(
+                field.name in latest.names and _holds(latest.field(field.name).type, field.type)
+                for field in schema
+            )
+            return {name: name for name in schema.names} if fits else {}
+        stored = {field.name: field.stored_names[0] for field in fields}
+        by_stored = {field.stored_names[0]: field.name for field in latest_fields}
+        found = {name: by_stored.get(stored.get(name, name)) for name in schema.names}
+        return {name: now for name, now in found.items() if now is not None}
+
     def _columns(self) -> tuple[pa.Schema, tuple[FieldIdentity, ...]]:
         schema, settings = self._table.schema(), self._table.metadata().configuration
         mode = settings.get("delta.columnMapping.mode", "none")
         fields = () if mode == "none" else _identities(json.loads(schema.to_json()), mode)
         return arrow_schema(schema), fields
+
+
+def _holds(latest: pa.DataType, earlier: pa.DataType) -> bool:
+    return bool(wider(latest, earlier) == latest)
 
 
 def file_name(table: str, path: str, *, is_plain: bool = False) -> str:

@@ -43,6 +43,19 @@ class DeltaLog:
         self._check(version)
         return self._files(version[1], None)
 
+    def append_orders(self, version: Version) -> dict[str, tuple[int, ...]]:
+        """See ``TableLog``."""
+        orders: dict[str, tuple[int, ...]] = {}
+        numbers = range(version[1], -1, -1)
+        for number, actions in zip(numbers, side_by_side(self._actions, numbers), strict=True):
+            if actions is None:
+                break
+            if not any("remove" in action for action in actions):
+                orders |= {
+                    self._name(action["add"]): (number,) for action in actions if "add" in action
+                }
+        return orders
+
     def commits(self, after: Version) -> list[Commit]:
         """See ``TableLog``."""
         self._check(after)

@@ -15,7 +15,7 @@ from typing import Any
 from pyiceberg.manifest import DataFileContent, ManifestEntryStatus
 
 from laminar.io.naming import natural_key
-from laminar.io.read.sources import SourceFile, canonical_name, plain_name
+from laminar.io.read.sources import SourceFile, canonical_name, plain_name, with_access_of
 from laminar.io.read.tables.iceberg import IcebergVersion, entries_of
 from laminar.io.read.tables.iceberg_transactions import judged_by_transaction
 from laminar.io.read.tables.versions import Commit, HistoryError, Version
@@ -49,6 +49,22 @@ class IcebergLog:
         if version[1] not in self._snapshots:
             return self._files(self._surviving(version, self._following(version)[0])[0])
         return self._files(self._entries(self._snapshots[version[1]]))
+
+    def append_orders(self, version: Version) -> dict[str, tuple[int, ...]]:
+        """See ``TableLog``."""
+        appends = {
+            snapshot_id: (snapshot.sequence_number or 0, snapshot.timestamp_ms)
+            for snapshot_id, snapshot in self._snapshots.items()
+            if snapshot.summary and snapshot.summary.operation.value == "append"
+        }
+        snapshot = self._snapshots.get(version[1])
+        return {
+            with_access_of(self._name, plain_name(entry.data_file.file_path)): appends[
+                entry.snapshot_id
+            ]
+            for entry in (self._entries(snapshot) if snapshot else ())
+            if entry.snapshot_id in appends
+        }
 
     def commits(self, after: Version) -> list[Commit]:
         """See ``TableLog``."""

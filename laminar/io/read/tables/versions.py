@@ -56,6 +56,9 @@ class TableLog(Protocol):
     def snapshot(self, version: Version) -> list[SourceFile]:
         """The files of a version, oldest first."""
 
+    def append_orders(self, version: Version) -> dict[str, tuple[int, ...]]:
+        """By file name, the order of each known append up to a version. Reads the whole log."""
+
     def commits(self, after: Version) -> list[Commit]:
         """Raises :class:`HistoryError` unless they are all known."""
 

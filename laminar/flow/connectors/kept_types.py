@@ -1,4 +1,4 @@
-"""The types of a watched folder's columns, which the first files decide for all workers and runs.
+"""The types of a folder's columns, which the first files decide for all workers and runs.
 
 They are a chain of objects in the store. A worker that meets a new column adds a link, unless
 another one was first. So a column's type never changes, and needs no checkpoint to be agreed.
@@ -11,40 +11,47 @@ from typing import Any
 
 import pyarrow as pa
 
-from laminar.flow.connectors.source_context import SourceContext
+from laminar.errors import AlreadyExistsError
 from laminar.io.conversion.exact import may_fit
 from laminar.io.nested import Field, children, is_list, map_children, storage
 from laminar.io.schema import pack_schema, unpack_schema
 from laminar.io.schema_union import wider
+from laminar.storage.store import Store
 
 
 class KeptTypes:
-    """The column types kept for one folder, in objects under ``prefix``. Methods block."""
+    """The column types kept for one folder, in objects named ``prefix``…. Methods block."""
 
-    def __init__(self, context: SourceContext | None, prefix: str) -> None:
-        self._context, self._prefix = context, f"{prefix}types/"
+    def __init__(self, store: Store | None, prefix: str) -> None:
+        self._store, self._prefix = store, prefix
         self._links = 0
         self.schema = pa.schema([])
         self.refresh()
 
     def refresh(self) -> bool:
         """Learn what other workers have added; returns whether there was anything."""
-        if (context := self._context) is None:
+        if self._store is None:
             return False
-        names = context.store.names(context.prefix + self._prefix)
+        names = self._store.names(self._prefix)
         if is_new := len(names) > self._links:
-            self.schema = unpack_schema(context.store.read(names[-1]).to_pybytes().decode())
+            self.schema = _read(self._store, names[-1])
             self._links = len(names)
         return is_new
 
     def propose(self, schema: pa.Schema) -> None:
         """Make ``schema`` the next link, or else learn the one that is."""
-        if self._context is not None:
-            name = f"{self._prefix}{self._links:09}"
-            schema = unpack_schema(
-                self._context.agreed(name, pack_schema(schema).encode()).decode()
-            )
+        if self._store is not None:
+            name, packed = f"{self._prefix}{self._links:09}", pack_schema(schema)
+            try:
+                self._store.create(name, packed.encode())
+                schema = unpack_schema(packed)
+            except AlreadyExistsError:
+                schema = _read(self._store, name)
         self.schema, self._links = schema, self._links + 1
+
+
+def _read(store: Store, name: str) -> pa.Schema:
+    return unpack_schema(store.read(name).to_pybytes().decode())
 
 
 def extended(kept: pa.Schema, found: pa.Schema, ignored: Collection[str] = ()) -> pa.Schema:

@@ -1,0 +1,90 @@
+"""Marks: the last transaction that each writer has published in a folder.
+
+A mark is an empty file named like its transaction, in a hidden folder. Readers of a folder skip
+empty files; polars would refuse others, even if they are hidden.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from laminar.errors import OutputError
+from laminar.flow.connectors.output_check import (
+    ALLOW_DUPLICATES_OPTION,
+    NO_COMMIT,
+    CommitId,
+    OutputCheck,
+)
+from laminar.io.write.segments import SegmentStore
+
+MARKS: Final = "published"
+_ACCEPTED: Final = "accepted"
+
+
+class Mark(NamedTuple):
+    """``name`` is ``WRITER-NUMBER``, and a writer's name starts with its epoch."""
+
+    commit: CommitId
+    name: str
+    writer: str
+
+    @property
+    def accepts_loss(self) -> bool:
+        """Whether a user has created it, to continue without the rows up to ``commit``."""
+        return self.writer.partition("-")[2] == _ACCEPTED
+
+
+def read_marks(store: SegmentStore) -> list[Mark]:
+    """All marks, oldest first."""
+    names = store.files.names(store.prefix + MARKS)
+    found = (re.fullmatch(r"(\d+-.+)-\d+", name) for name in names)
+    return sorted(Mark(CommitId.of(match[0]), match[0], match[1]) for match in found if match)
+
+
+def last_marked(marks: Iterable[Mark]) -> CommitId:
+    """The latest commit of any writer."""
+    return max((mark.commit for mark in marks), default=NO_COMMIT)
+
+
+def write_mark(store: SegmentStore, writer: str, number: int, marks: Iterable[Mark]) -> None:
+    """Replace the writer's earlier ``marks``."""
+    folder = store.prefix + MARKS
+    store.files.replace(f"{folder}/{writer}-{number}", b"")
+    earlier = (mark for mark in marks if mark.writer == writer and mark.commit.number < number)
+    store.files.delete(f"{folder}/{mark.name}" for mark in earlier)
+
+
+def is_marked(marks: Iterable[Mark], writer: str, number: int) -> bool:
+    """Whether the writer has begun to publish this transaction, or a later one."""
+    return any(mark.writer == writer and mark.commit.number >= number for mark in marks)
+
+
+def is_settled(commit: CommitId, marks: Iterable[Mark]) -> bool:
+    """Whether a later checkpoint has been published, or the loss of this one accepted."""
+    return any(
+        mark.commit > commit or (mark.accepts_loss and mark.commit == commit) for mark in marks
+    )
+
+
+def number_in_file(store: SegmentStore, writer: str) -> int:
+    """The mark of formats 1 and 2; -1 if there is none."""
+    try:
+        with store.files.open(f"{store.prefix}{writer}.published") as file:
+            return int(file.read())
+    except FileNotFoundError:
+        return -1
+
+
+def lacks_rows(output: object, store: SegmentStore, check: OutputCheck) -> OutputError:
+    """The error for an output that is behind the job's store."""
+    history = check.run.history
+    epoch = history.checkpoint.epoch if history.checkpoint else 0
+    mark = f"{epoch:06}-{_ACCEPTED}-{(history.restores or 0) - epoch}"
+    return OutputError(
+        f"{output} lacks rows that the job {check.run.job!r} has written: the output is missing, "
+        "or an older copy. Put the latest output back; or, to write all rows again, use a new "
+        f"store and run once with {ALLOW_DUPLICATES_OPTION}; or, to continue without those rows, "
+        f"create the empty file {output}/{store.prefix}{MARKS}/{mark}"
+    )

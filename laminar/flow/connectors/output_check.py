@@ -1,0 +1,297 @@
+"""Compares a job's outputs with its store before a run, since either may have been restored.
+
+Invariant: a job runs only if its log has every checkpoint that an output has rows of, and each
+output has the last commit that the log knows of; or if the user has accepted the difference.
+
+A transaction's name gives the log record of its checkpoint, so an output can tell how long the log
+must be. Conversely, each checkpoint has a :class:`Receipt` for each sink's last commit. A table or
+topic that jobs share also lists their :class:`Registration`, by which a job without a store finds
+its own commits. The check reaches sinks through a context variable, so it also covers a sink to
+which a user's sink delegates.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, NamedTuple, Protocol, TypeGuard
+
+import msgspec
+
+from laminar.checkpoint.history import History, owner_of, read_history
+from laminar.checkpoint.log import StoreLog
+from laminar.checkpoint.records import Generation
+from laminar.config import JobConfig
+from laminar.errors import AlreadyExistsError, JobTakenError, OutputError
+from laminar.flow.connectors.sink_context import SinkContext, sink_prefix
+from laminar.flow.connectors.sources import START_OVER
+from laminar.model import CheckpointId, NodeId
+from laminar.state.snapshot import Json
+from laminar.storage.store import Store
+
+ALLOW_DUPLICATES_OPTION: Final = "allow_duplicates=True (--allow-duplicates)"
+
+_TRANSACTION: Final = re.compile(r"(\d+)-.+-(\d+)")
+
+
+class CommitId(NamedTuple):
+    """The ``number``-th checkpoint of an epoch. Later commits compare greater."""
+
+    epoch: int = 0
+    number: int = 0
+
+    @classmethod
+    def of(cls, name: str) -> CommitId:
+        """Parse a name that starts with ``EPOCH-WRITER-NUMBER``; :data:`NO_COMMIT` for others."""
+        match = _TRANSACTION.match(name)
+        return cls(int(match[1]), int(match[2])) if match else cls()
+
+    @property
+    def record(self) -> int:
+        """The checkpoint's number in the log, where it follows the record of its epoch."""
+        return self.epoch + self.number
+
+
+NO_COMMIT: Final = CommitId()
+
+
+class Receipt(NamedTuple):
+    """A commit that has published rows."""
+
+    commit: CommitId
+    output: str
+    """Identifies the output's location."""
+    slot: str = ""
+    """The writer, as a table records it."""
+
+
+class CheckedSink(Protocol):
+    """A built-in sink, which notices if its output loses commits."""
+
+    def receipt_for(self, prepared: Sequence[Json]) -> Receipt:
+        """For the latest of these transactions that publishes rows, or for :data:`NO_COMMIT`."""
+
+
+def is_checked(sink: object) -> TypeGuard[CheckedSink]:
+    """False for a user's sink, even if it forwards attributes: its transactions may be its own."""
+    return type(sink).__module__.startswith("laminar.") and hasattr(sink, "receipt_for")
+
+
+def receipt_prefix(sink: str) -> str:
+    """Followed by a worker's index, this is the key of a receipt among a checkpoint's positions."""
+    return f"receipt:{sink}:"
+
+
+class Registration(NamedTuple):
+    """Says which job writes to a shared output under ``identity``."""
+
+    job: str
+    """A digest of the job's name and sources."""
+    store: str
+    """A digest of the store's location; empty if equal sources may have different rows."""
+    identity: str = ""
+
+    def __str__(self) -> str:
+        return "-".join(self)
+
+    @classmethod
+    def among(cls, names: Iterable[str]) -> list[Registration]:
+        """The inverse of ``str``, which ignores other names."""
+        found = (re.fullmatch(r"(\w+)-(\w*)-(\w+)", name) for name in names)
+        return [cls(*match.groups()) for match in found if match]
+
+
+class SharedOutput(Protocol):
+    """A table or topic, to which several jobs may write. Methods block."""
+
+    def last_commit(self, identity: str) -> CommitId:
+        """The latest commit that the sink with this identity has begun."""
+
+    def has_rows(self) -> bool:
+        """False if the output was emptied, so that a job can start over."""
+
+    def registrations(self) -> list[Registration]:
+        """Those of all jobs."""
+
+    def register(self, added: Registration, removed: Sequence[Registration]) -> None:
+        """Change the registrations, durably."""
+
+
+@dataclass(slots=True)
+class JobCheck:
+    """The check of all outputs for one run. Nothing is written before :meth:`settle`."""
+
+    store: Store
+    job: str
+    history: History
+    registration: Registration
+    is_committed: bool
+    """Whether the transactions of the last checkpoint are known to be published."""
+    has_merged_records: bool
+    """Whether an early release ran last, which could commit several checkpoints in one record."""
+    workers: int
+    allow_duplicates: bool
+    notes: list[str] = field(default_factory=list)
+    writes: list[Callable[[], None]] = field(default_factory=list)
+    ahead: CommitId = NO_COMMIT
+    """The latest commit of an output that the log lacks."""
+
+    @contextmanager
+    def planning(self, sink: str) -> Iterator[None]:
+        """Offer the check to the sink of this name."""
+        token = OUTPUT_CHECK.set(OutputCheck(self, sink))
+        try:
+            yield
+        finally:
+            OUTPUT_CHECK.reset(token)
+
+    def settle(self) -> int:
+        """Record what was accepted. Returns the number of the log's newest record.
+
+        The log continues beyond all commits of the outputs. Otherwise the job would use an epoch
+        again, and a table would take its commits for repetitions and skip them.
+        """
+        for write in self.writes:
+            write()
+        log, history = StoreLog(self.store, self.job), self.history
+        if self.ahead == NO_COMMIT:
+            return history.newest
+        taken = JobTakenError(f"another process has started the job {self.job!r} meanwhile")
+        if read_history(log).newest != history.newest:
+            raise taken
+        generation = Generation(
+            job=self.job,
+            coordinator=NodeId("supervisor"),
+            incarnation=secrets.token_hex(8),
+            nodes=(),
+            vnodes=history.checkpoint.vnodes if history.checkpoint else JobConfig().vnodes_max,
+            restores=history.restores,
+            ids_after=CheckpointId(history.ids_after),
+            oldest=history.oldest,
+            created_at=time.time(),
+            reason="an output was ahead of the store",
+        )
+        try:
+            log.append(self.ahead.record + 1, generation)
+        except AlreadyExistsError as error:
+            raise taken from error
+        return self.ahead.record + 1
+
+
+@dataclass(frozen=True, slots=True)
+class OutputCheck:
+    """The check of one sink. Its methods block, and raise :class:`~laminar.errors.OutputError`."""
+
+    run: JobCheck
+    sink: str
+
+    @property
+    def transactions(self) -> Sequence[Json]:
+        """The sink's transactions in the last checkpoint."""
+        checkpoint = self.run.history.checkpoint
+        return [*filter(None, checkpoint.transactions.get(self.sink, ()))] if checkpoint else []
+
+    def expected(self, sink: CheckedSink) -> Receipt | None:
+        """The last commit to the sink's output that is known to have completed."""
+        checkpoint = self.run.history.checkpoint
+        receipts = [
+            msgspec.convert(position, Receipt)
+            for key, position in (checkpoint.positions if checkpoint else {}).items()
+            if key.startswith(receipt_prefix(self.sink))
+        ]
+        output = sink.receipt_for([]).output
+        receipts = [receipt for receipt in receipts if receipt.output == output]
+        if not receipts:  # the job has not written to this location
+            return None
+        if self.run.is_committed:
+            receipts.append(sink.receipt_for(self.transactions))
+        last = max(receipts)
+        return None if last.commit == NO_COMMIT else last
+
+    def check_not_ahead(self, output: object, last: CommitId, *, is_emptied: bool = False) -> None:
+        """Refuse an output whose ``last`` commit the store does not know."""
+        run = self.run
+        if self._is_logged(last):
+            return
+        if is_emptied:
+            run.notes.append(
+                f"warning: a job has written to {output} before, and the store {run.store} has no "
+                "record of that: the job starts over, and may repeat rows that were moved away"
+            )
+        else:
+            self._require_consent(output)
+        run.ahead = max(run.ahead, last, key=lambda commit: commit.record)
+
+    def check_shared(self, output: SharedOutput) -> str | None:
+        """Check the commits of this job under any identity. Returns its own, if it has one."""
+        run, identity = self.run, self._context(self.sink).stored_identity()
+        if identity is not None:
+            self.check_not_ahead(output, output.last_commit(identity))
+        own = run.registration._replace(identity=identity or "")
+        known = output.registrations()
+        outdated = [other for other in known if other.identity == identity and other != own]
+        alike = [other for other in known if other.job == own.job and other.identity != identity]
+        lost = [other for other in alike if own.store and other.store == own.store]
+        if lost:
+            siblings = self._identities()
+            lost = [other for other in lost if other.identity not in siblings]
+        if _has_rows_of(output, lost):
+            self._require_consent(output)
+        elif run.history.checkpoint is None and _has_rows_of(output, alike):
+            run.notes.append(
+                f"warning: {output} has rows of a job with the same name and sources, which the "
+                f"store {run.store} has no record of: if that was this job, its rows now repeat"
+            )
+        if own not in known or outdated or lost:
+            run.writes.append(partial(self._register, output, [*outdated, *lost]))
+        return identity
+
+    def _register(self, output: SharedOutput, removed: Sequence[Registration]) -> None:
+        identity = self._context(self.sink).identity()
+        output.register(self.run.registration._replace(identity=identity), removed)
+
+    def _context(self, sink: str) -> SinkContext:
+        return SinkContext(self.run.store, sink_prefix(self.run.job, sink), 0, 1, 0)
+
+    def _identities(self) -> set[str | None]:
+        """Those of all sinks that the job has had: several may write to one output."""
+        names = self.run.store.names(sink_prefix(self.run.job, "").removesuffix("/"))
+        sinks = (name.split("/")[-2] for name in names if name.endswith("/id"))
+        return {self._context(sink).stored_identity() for sink in sinks}
+
+    def _is_logged(self, commit: CommitId) -> bool:
+        run = self.run
+        if commit.record <= run.history.newest:
+            return True
+        log = StoreLog(run.store, run.job)
+        newest = max(log.numbers(), default=0)  # an overlapping run may have added records
+        if not commit.epoch <= newest < commit.record:
+            return commit.record <= newest
+        return run.has_merged_records or owner_of(log)[1] > commit.epoch
+
+    def _require_consent(self, output: object) -> None:
+        run = self.run
+        problem = (
+            f"{output} has rows of the job {run.job!r} that its store {run.store} has no record of"
+        )
+        if not run.allow_duplicates:
+            raise OutputError(
+                f"{problem}: the store is missing, or an older copy. Put the latest store back; or "
+                f"run once with {ALLOW_DUPLICATES_OPTION}, which may write those rows again but "
+                f"loses none; or {START_OVER}"
+            )
+        run.notes.append(f"warning: {problem}: they may now be written again")
+
+
+def _has_rows_of(output: SharedOutput, jobs: Sequence[Registration]) -> bool:
+    return any(output.last_commit(job.identity) != NO_COMMIT for job in jobs) and output.has_rows()
+
+
+OUTPUT_CHECK: Final[ContextVar[OutputCheck | None]] = ContextVar("output_check", default=None)
+"""Set while a job plans a sink."""

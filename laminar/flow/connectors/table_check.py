@@ -1,0 +1,102 @@
+"""Compares a Delta or Iceberg table with a job's store; see :mod:`.output_check`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cache, partial
+from typing import Final, TypeVar
+
+import pyarrow as pa
+
+from laminar.flow.connectors.marks import lacks_rows, last_marked, read_marks
+from laminar.flow.connectors.output_check import NO_COMMIT, CommitId, OutputCheck, Registration
+from laminar.flow.connectors.parquet_sink import ParquetFolder
+from laminar.io.commit.tables import Table, table_errors
+from laminar.io.write.segments import SegmentStore
+from laminar.io.write.staged_folder import StagedFolder
+from laminar.storage.cloud.retries import with_retries
+
+T = TypeVar("T")
+
+REGISTRATIONS: Final = "_laminar_jobs"
+"""A folder of empty files. A Delta table cannot list its transaction identifiers."""
+
+_NUMBER_BITS: Final = 36
+
+
+def slot_name(identity: str, worker: int) -> str:
+    """The name under which a table records the progress of one worker of a sink."""
+    return f"laminar.{identity}.{worker}"
+
+
+def table_version(commit: CommitId) -> int:
+    """A commit as the one increasing number that a table records."""
+    return commit.epoch << _NUMBER_BITS | commit.number
+
+
+class TableCheck:
+    """A :class:`.SharedOutput`. ``store_of`` opens the staging folder of an identity."""
+
+    def __init__(
+        self,
+        sink: ParquetFolder,
+        table: Table,
+        store_of: Callable[[str], SegmentStore],
+        check: OutputCheck,
+    ) -> None:
+        self._sink, self._table, self._store_of, self._check = sink, table, store_of, check
+        self._files = StagedFolder(sink.path)
+        self._marks = cache(lambda identity: read_marks(store_of(identity)))
+
+    def __str__(self) -> str:
+        return str(self._sink)
+
+    def run(self) -> None:
+        """Raises :class:`~laminar.errors.OutputError` if the table is ahead or behind."""
+        identity, expected = self._check.check_shared(self), self._check.expected(self._sink)
+        if identity is None or expected is None:
+            return
+        marks = self._marks(identity)
+        accepted = last_marked(mark for mark in marks if mark.accepts_loss)
+        recorded = self._recorded(expected.slot)
+        if max(recorded, accepted) >= expected.commit:
+            return
+        exists = bool(self._table.schema_for(pa.schema([])))
+        is_recreated = exists and recorded == NO_COMMIT and last_marked(marks) >= expected.commit
+        if not is_recreated:
+            raise lacks_rows(self, self._store_of(identity), self._check)
+        self._check.run.notes.append(
+            f"warning: the table at {self} has no record of this job's earlier commits: if it was "
+            "recreated, it lacks their rows"
+        )
+
+    def last_commit(self, identity: str) -> CommitId:
+        """See :class:`.SharedOutput`. A mark precedes each commit, and costs less to find."""
+        if marks := self._marks(identity):
+            return last_marked(marks)
+        # Earlier releases deleted marks, and so may the removal of orphan files.
+        checkpoint = self._check.run.history.checkpoint
+        workers = max(self._check.run.workers, len(checkpoint.nodes) if checkpoint else 0)
+        return max(self._recorded(slot_name(identity, worker)) for worker in range(workers))
+
+    def has_rows(self) -> bool:
+        """See :class:`.SharedOutput`."""
+        return bool(self._call(self._table.live_files))
+
+    def registrations(self) -> list[Registration]:
+        """See :class:`.SharedOutput`."""
+        return Registration.among(self._files.names(REGISTRATIONS))
+
+    def register(self, added: Registration, removed: Sequence[Registration]) -> None:
+        """See :class:`.SharedOutput`."""
+        with self._sink.errors():
+            self._files.replace(f"{REGISTRATIONS}/{added}", b"")
+            self._files.delete(f"{REGISTRATIONS}/{registration}" for registration in removed)
+
+    def _recorded(self, slot: str) -> CommitId:
+        version = self._call(partial(self._table.committed_version, slot))
+        return CommitId(*divmod(version, 1 << _NUMBER_BITS))
+
+    def _call(self, read: Callable[[], T]) -> T:
+        with table_errors(self._sink.writing):
+            return with_retries(self._sink.path, read)

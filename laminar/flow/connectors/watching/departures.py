@@ -1,0 +1,137 @@
+"""Recognises a file that was read, and then appears under another name.
+
+Only a local rename is certain: it keeps the inode, the modification time and the content. Any other
+file with the content of a departed one may be new data, so it is read, with a warning.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections import OrderedDict
+from collections.abc import Hashable, Iterator, Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from laminar.errors import NotFoundError
+from laminar.flow.connectors.source_context import SourceContext
+from laminar.flow.connectors.watching.lanes import Lane, Segments, inode_of, lane_of, restored_lanes
+from laminar.flow.connectors.watching.watcher import Watcher
+from laminar.io.hive import keys_of
+from laminar.state.snapshot import Json
+
+RECENT_KEYS_MAX: Final = 200_000
+"""Bounds what a running job keeps about files that depart. Each has two keys."""
+
+
+class Origin(NamedTuple):
+    """The earlier name of a file."""
+
+    name: str
+    is_certain: bool
+
+
+class Departures:
+    """The files, of all workers, that are no longer where they were read. Methods block."""
+
+    def __init__(
+        self,
+        watcher: Watcher,
+        lanes: Mapping[str, Lane],
+        context: SourceContext | None,
+        segments: Segments | None,
+    ) -> None:
+        self._watcher, self._lanes = watcher, lanes
+        self._context, self._segments = context, segments
+        self._at_start: dict[Hashable, str] | None = None
+        self._recent: OrderedDict[Hashable, str] = OrderedDict()
+        self._checkpointed: dict[str, Lane | None] = {}
+        """Lanes of other workers, as they were loaded since the last listing."""
+
+    def update(self) -> None:
+        """Call after each listing, before its files are read."""
+        if self._at_start is None:
+            self._at_start = {
+                key: name
+                for lane in (*self._lanes.values(), *self._restored_others())
+                for name, version in lane.done.items()
+                if version
+                and not (name in self._watcher and self._watcher.stamp(name) == version[:2])
+                for key in _content_keys(name, version)
+            }
+        self._checkpointed = {}
+        for name, stamp in self._watcher.departed.items():
+            if (lane := self._lanes.get(lane_of(name))) is None:
+                self._recent.update(dict.fromkeys(_listing_keys(name, stamp), name))
+            elif version := lane.done.get(name):
+                self._recent.update(dict.fromkeys(_content_keys(name, version), name))
+        while len(self._recent) > RECENT_KEYS_MAX:
+            self._recent.popitem(last=False)
+
+    def origin_of(self, name: str, version: Json) -> Origin | None:
+        """Where an unread file was before, if it seems to have been moved."""
+        if not (self._at_start or self._recent):
+            return None
+        same_file, same_content = _content_keys(name, version)
+        if inode_of(version) and (earlier := self._find(same_file)):
+            return Origin(earlier, is_certain=True)
+        for earlier in filter(None, map(self._find, _listing_keys(name, version))):
+            read = self._checkpointed_version(earlier)
+            if read and inode_of(read) and _content_keys(earlier, read)[0] == same_file:
+                return Origin(earlier, is_certain=True)
+            # Without a version, the other worker may have read it since the last checkpoint.
+            if earlier not in self._watcher and (not read or read[-1] == version[-1]):
+                return Origin(earlier, is_certain=False)
+        earlier = self._find(same_content)
+        return (
+            Origin(earlier, is_certain=False) if earlier and earlier not in self._watcher else None
+        )
+
+    def _find(self, key: Hashable) -> str | None:
+        return self._recent.get(key) or (self._at_start or {}).get(key)
+
+    def _restored_others(self) -> list[Lane]:
+        restored = self._context.restored if self._context else {}
+        positions = {
+            split: next(lane_positions(entry), None)
+            for split, entry in restored.items()
+            if split.isdigit() and split not in self._lanes
+        }
+        with suppress(NotFoundError):  # a user's source may have splits of another folder
+            return list(restored_lanes(positions, self._segments).values())
+        return []
+
+    def _checkpointed_version(self, name: str) -> Json:
+        split = lane_of(name)
+        if split not in self._checkpointed:
+            self._checkpointed[split] = self._checkpointed_lane(split)
+        lane = self._checkpointed[split]
+        return None if lane is None else lane.done.get(name)
+
+    def _checkpointed_lane(self, split: str) -> Lane | None:
+        retained = self._context.retained_positions() if self._context else None
+        for position in lane_positions(json.loads(retained[-1]) if retained else None):
+            stored = (segment.partition("-")[0] for segment in position.get("segments", ()))
+            if split in (*map(lane_of, position["done"]), *stored):
+                with suppress(NotFoundError):  # its worker has replaced a segment meanwhile
+                    return Lane(split, position, self._segments)
+        return None
+
+
+def lane_positions(positions: Json) -> Iterator[Json]:
+    """The positions of lanes, however a user's source has nested them."""
+    if isinstance(positions, Mapping) and isinstance(positions.get("done"), Mapping):
+        yield positions
+    elif isinstance(positions, Mapping | list):
+        for value in positions.values() if isinstance(positions, Mapping) else positions:
+            yield from lane_positions(value)
+
+
+def _content_keys(name: str, version: Json) -> tuple[Hashable, Hashable]:
+    """Identify a file's rows, which include its partition values; and only its content."""
+    return (*version[:2], inode_of(version), version[-1], keys_of(name)), version[-1]
+
+
+def _listing_keys(name: str, stamp: Json) -> tuple[Hashable, Hashable]:
+    """A move keeps the size, and usually the modification time or the last part of the name."""
+    return (stamp[0], stamp[1]), (stamp[0], os.path.basename(name))

@@ -1,0 +1,90 @@
+"""Compares a topic's commit records with a job's store.
+
+See :mod:`laminar.flow.connectors.output_check`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Any
+
+from confluent_kafka import KafkaException, TopicPartition
+
+from laminar.errors import OutputError
+from laminar.flow.connectors.output_check import (
+    NO_COMMIT,
+    CommitId,
+    OutputCheck,
+    Receipt,
+    Registration,
+)
+from laminar.flow.kafka.clients import REQUEST_TIMEOUT_S, Cluster
+from laminar.flow.kafka.commit_log import decode_commit, latest_values
+
+
+class TopicCheck:
+    """A :class:`.SharedOutput`. Registrations are keys of the commit topic."""
+
+    def __init__(self, cluster: Cluster, topic: str, commit_topic: str) -> None:
+        self._cluster, self._topic, self._commit_topic = cluster, topic, commit_topic
+        self._prefix = f"job {topic} "
+        self._values = latest_values(cluster, commit_topic)
+
+    def __str__(self) -> str:
+        return f"the topic {self._topic!r}"
+
+    def run(self, check: OutputCheck, expected: Receipt | None) -> None:
+        """Raises :class:`~laminar.errors.OutputError` if the topic is ahead of the store.
+
+        One that is behind gets a warning, since its consumers may have all its messages.
+        """
+        identity = check.check_shared(self)
+        if identity and expected and self.last_commit(identity) < expected.commit:
+            check.run.notes.append(
+                f"warning: the topic {self._commit_topic!r} has no record of this job's last "
+                f"commit: if {self} was lost or restored too, it lacks rows"
+            )
+
+    def last_commit(self, identity: str) -> CommitId:
+        """See :class:`.SharedOutput`."""
+        names = (
+            decode_commit(value, self._commit_topic).name
+            for key, value in self._values.items()
+            if key.startswith(f"laminar-{identity}-")
+        )
+        return max(map(CommitId.of, names), default=NO_COMMIT)
+
+    def has_rows(self) -> bool:
+        """See :class:`.SharedOutput`. Messages that have expired count too."""
+        with closing(self._cluster.consumer({"isolation.level": "read_uncommitted"})) as consumer:
+            found = consumer.list_topics(self._topic, REQUEST_TIMEOUT_S).topics[self._topic]
+            partitions = (TopicPartition(self._topic, number) for number in found.partitions)
+            return any(
+                consumer.get_watermark_offsets(partition, REQUEST_TIMEOUT_S)[1]
+                for partition in partitions
+            )
+
+    def registrations(self) -> list[Registration]:
+        """See :class:`.SharedOutput`."""
+        keys = (key for key in self._values if key.startswith(self._prefix))
+        return Registration.among(key.removeprefix(self._prefix) for key in keys)
+
+    def register(self, added: Registration, removed: Sequence[Registration]) -> None:
+        """See :class:`.SharedOutput`."""
+        errors: list[Any] = []
+        with self._cluster.failing_as(OutputError):
+            producer = self._cluster.producer({"transactional.id": None})
+            producer.list_topics(self._commit_topic, REQUEST_TIMEOUT_S)  # else fetched on a timer
+            for registration, value in {added: b"{}", **dict.fromkeys(removed)}.items():
+                key = f"{self._prefix}{registration}"
+                producer.produce(
+                    self._commit_topic,
+                    value,
+                    key,
+                    0,
+                    on_delivery=lambda error, _: errors.append(error),
+                )
+            producer.flush()  # bounded by message.timeout.ms
+            for error in filter(None, errors):
+                raise KafkaException(error)

@@ -1,0 +1,199 @@
+"""A store or an output that was lost, hidden or restored is noticed, and each remedy works."""
+
+import re
+import shutil
+from pathlib import Path
+
+import duckdb
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable
+
+from laminar import flow
+from laminar.errors import ConfigError, JobError, OutputError
+from laminar.flow import kafka
+from tests.flow.interrupting import Interrupted
+from tests.flow.kafka.conftest import servers
+from tests.flow.kafka.topics import consume
+from tests.iceberg_catalog import catalog
+
+__all__ = ["catalog", "servers"]
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def in_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("in").mkdir()
+
+
+class Loader:
+    """Copies the column ``value`` from the folder ``in`` to a sink."""
+
+    def __init__(self, kind, request, out="out", **options):
+        self.kind, self.out, self.notes = kind, out, []
+        if kind == "iceberg":
+            schema = pa.schema({"value": pa.string()})
+            self.table = request.getfixturevalue("catalog").create_table("shop.t", schema)
+            self.sink = flow.iceberg("lake.shop.t")
+        elif kind == "kafka":
+            self.sink = kafka.sink(request.getfixturevalue("servers"), "out")
+        else:
+            self.sink = getattr(flow, kind)(out, **options)
+
+    def run(self, values="", **options):
+        for value in values:
+            Path(f"in/{value}.csv").write_text(f"value\n{value}\n")
+        job = flow.read(flow.folder("in")).write(self.sink)
+        return flow.run(
+            job, workers=1, on_event=self.notes.append, **{"available_now": True} | options
+        )
+
+    def check(self, expected):
+        if self.kind == "kafka":
+            messages = consume(self.sink.servers, "out", len(expected))
+            rows = pa.table({"value": [message.value().decode() for message in messages]})
+        elif self.kind == "iceberg":
+            rows = self.table.refresh().scan().to_arrow()
+        elif self.kind == "delta":
+            rows = pa.table(DeltaTable(self.out).scan())
+        else:
+            rows = pa.table(duckdb.sql(f"from '{self.out}/**/*.parquet'"))
+        assert "".join(sorted(rows["value"].to_pylist())) == expected
+
+    def refused(self, match="allow_duplicates=True .* loses none"):
+        with pytest.raises(OutputError, match=match) as raised:
+            self.run()
+        return str(raised.value)
+
+
+def swap(one, other):
+    Path(one).rename("swapped")
+    Path(other).rename(one)
+    Path("swapped").rename(other)
+
+
+@pytest.mark.parametrize("kind", ["parquet", "delta", "iceberg", "kafka"])
+def test_a_restored_or_missing_store_is_refused_until_duplicates_are_allowed(kind, request):
+    job = Loader(kind, request)
+    job.run("a")
+    shutil.copytree("state", "backup")
+    job.run("b")
+    swap("state", "backup")
+    job.refused()
+    job.run("c", allow_duplicates=True)
+    job.check("abbc")
+    assert "may now be written again" in "".join(job.notes)
+    swap("state", "backup")
+    job.refused()
+    swap("state", "backup")
+    assert job.run().workers == 0
+
+    Path("state").rename("hidden")
+    job.refused("allow_duplicates=True")
+    assert not list(Path("state").glob("job/*"))
+    job.run(allow_duplicates=True)
+    job.check("aabbbcc")
+    assert job.run().workers == 0
+    swap("state", "hidden")
+    job.refused()
+
+
+def test_a_backup_from_the_middle_of_a_run_loses_no_pending_row(request):
+    job, checkpoints = Loader("delta", request, file_age_s=3600), set()
+
+    def stop(progress):
+        if progress.rows_read == 1:
+            checkpoints.add(progress.checkpoint)
+        if len(checkpoints) > 2:
+            Path("in/.b").write_text("value\nb\n")
+            Path("in/.b").rename("in/b.csv")
+        if progress.rows_read == 2:
+            raise Interrupted
+
+    with pytest.raises(Interrupted):
+        job.run("a", available_now=False, checkpoint_every_s=0.05, on_progress=stop)
+    shutil.copytree("state", "backup")
+    job.run("c")
+    job.check("abc")
+    swap("state", "backup")
+    job.refused()
+    job.run("d", allow_duplicates=True)
+    assert set(pa.table(DeltaTable("out").scan())["value"].to_pylist()) == set("abcd")
+
+
+@pytest.mark.parametrize("kind", ["parquet", "delta"])
+def test_a_restored_or_missing_output_is_refused_until_the_loss_is_accepted(kind, request):
+    job = Loader(kind, request)
+    job.run("a")
+    shutil.copytree("out", "backup")
+    job.run("b")
+    if kind == "parquet":
+        job.run("b")  # only touches the file, so the last checkpoint has no transaction
+    Path("out").rename("hidden")
+    job.refused("lacks rows")
+    assert not Path("out").exists()
+    Path("hidden").rename("out")
+    assert job.run().workers == 0
+    swap("out", "backup")
+    Path(re.search(r"create the empty file (\S+)", job.refused("lacks rows"))[1]).touch()
+    job.run("c")
+    job.check("ac")
+    job.run(store="new", allow_duplicates=True)
+    job.check("aabcc")
+
+
+@pytest.mark.parametrize("kind", ["parquet", "delta"])
+def test_a_job_starts_over_with_an_emptied_output(kind, request):
+    job = Loader(kind, request)
+    job.run("a")
+    shutil.rmtree("state")
+    if kind == "delta":
+        DeltaTable("out").delete()
+    else:
+        next(Path("out").glob("*.parquet")).unlink()
+    job.run("b")
+    job.check("ab")
+    assert job.run().workers == 0
+
+
+def test_two_sinks_of_a_job_share_a_table():
+    Path("in/a.csv").write_text("value\na\n")
+    rows = flow.read(flow.folder("in"))
+    job = flow.combine(
+        *(
+            rows.write(flow.delta("out", compression=codec), name=codec)
+            for codec in ("zstd", "none")
+        )
+    )
+    for _ in range(2):
+        flow.run(job, workers=1, available_now=True)
+    assert DeltaTable("out").count() == 2
+
+
+@pytest.mark.parametrize("kind", ["parquet", "delta"])
+def test_a_watched_folder_skips_the_output_and_the_store_inside_it(kind, request, caplog):
+    job = Loader(kind, request, out="in/out")
+    job.run("a", store="in/state")
+    assert job.run(store="in/state").workers == 0
+    job.check("a")
+    assert "skipped" not in caplog.text
+    for out in ("in", "."):
+        with pytest.raises(ConfigError, match="is the job's own output"):
+            Loader(kind, request, out=out).run()
+
+
+def test_a_column_of_a_parquet_folder_keeps_its_type_across_runs():
+    def run(value):
+        Path(f"in/{value}.csv").write_text(f"text\nv{value}\n")
+        rows = flow.read(flow.folder("in")).map(lambda _: pa.table({"amount": [value]}))
+        flow.run(rows.write(flow.parquet("out")), workers=1, available_now=True)
+        return duckdb.sql("from 'out/*.parquet' order by 1").fetchall()
+
+    run(5)
+    next(Path("state/job").glob("types-*")).unlink()  # as in the store of an earlier release
+    with pytest.raises(JobError, match=r"column 'amount'.*move the published files out"):
+        run(2.75)
+    next(Path("out").glob("*.parquet")).rename("old.parquet")
+    assert run(2.75) == [(2.75,)]

@@ -1,0 +1,244 @@
+"""Invariant: a watched folder repeats no row without naming its file, whatever happens to files."""
+
+import json
+import os
+import shutil
+import time
+from itertools import count
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from laminar import CsvOptions, flow
+from laminar.errors import ConfigError, InputError
+from laminar.flow.connectors.source_context import Outputs
+from laminar.flow.connectors.watching import file_filter, lanes
+from laminar.flow.connectors.watching import source as watching
+from tests.flow.interrupting import output
+from tests.inputs import tables
+from tests.inputs.readers import Stream, poll_at_once
+from tests.seeds import seeds
+
+IDS = pa.schema({"id": pa.int64()})
+
+
+@pytest.fixture(autouse=True)
+def clock(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("in").mkdir()
+    poll_at_once(monkeypatch)
+    clock = SimpleNamespace(monotonic=time.monotonic, time_ns=time.time_ns, ahead_s=0)
+    clock.time = lambda: time.time() + clock.ahead_s
+    for module in (watching, file_filter):
+        monkeypatch.setattr(module, "time", clock)
+    return clock
+
+
+@seeds(4, 200)
+def test_rows_repeat_only_for_a_file_that_a_warning_names(seed, caplog, monkeypatch):
+    monkeypatch.setattr(watching, "LISTED_WHEN_IDLE_MAX", seed % 2)
+    random, numbers, files = Random(seed), count(), {}
+    stream = Stream(flow.folder("in"), "state", workers=2)
+
+    def read():
+        if random.random() < 0.5:
+            stream.restart(random.randint(1, 3))
+        return stream.ids()
+
+    for step in ["add", *random.choices(["add", "grow", "rename", "copy", "hide"], k=12)]:
+        number, old = next(numbers), random.choice(list(files) or [None])
+        new, expected = Path(f"in/{number}/{old.name if step == 'copy' else f'{number}.csv'}"), []
+        new.parent.mkdir()
+        caplog.clear()
+        if step == "add":
+            new.write_text(f"id\n{number}\n")
+            files[new] = expected = [number]
+        elif step == "grow":
+            (new := old).write_text(f"{old.read_text()}{number}\n")
+            files[new] = expected = [*files[old], number]
+        elif step == "rename":
+            files[old.rename(new)] = files.pop(old)
+        elif step == "copy":  # as a move in a bucket does
+            shutil.copy(old, new)
+            old.unlink()
+            files[new] = expected = files.pop(old)
+        else:
+            Path("in").rename("hidden")
+            Path("in").mkdir()
+            assert read() == []
+            Path("hidden").replace("in")
+        assert read() == expected, step
+        assert (str(new) in caplog.text) == (step not in ("add", "hide")), step
+
+
+@pytest.mark.parametrize("kind", ["file", "table"])
+def test_what_vanishes_is_remembered_for_seven_days(kind, clock):
+    if kind == "table":
+        tables.Delta("in/part", IDS, ()).append([{"id": 1}])
+    else:
+        Path("in/part").mkdir()
+        Path("in/part/a.csv").write_text("id\n1\n")
+    stream = Stream(flow.folder("in"), "state")
+    assert stream.ids() == [1]
+    for margin_s, expected in ((-60, []), (-60, []), (60, [1])):
+        Path("in/part").rename("hidden")
+        for away_s in (0, lanes.REMEMBERED_S + margin_s):
+            clock.ahead_s += away_s
+            stream.restart()
+            assert stream.ids() == []
+        Path("hidden").rename("in/part")
+        stream.restart(2)
+        assert stream.ids() == expected
+
+
+def test_a_file_that_is_delivered_again_is_read_only_under_another_name(caplog):
+    stream, file = Stream(flow.folder("in"), "state"), Path("in/a.csv")
+    file.write_text("id\n1\n")
+    os.utime(file, (1, 1))
+    assert stream.ids() == [1]
+    file.unlink()
+    stream.restart()
+    assert stream.ids() == []
+    file.write_text("id\n1\n")
+    assert stream.ids() == []
+    assert "a.csv is back with the content that was read before" in caplog.text
+    shutil.copy(file, "in/b.csv")
+    assert stream.ids() == [1]
+
+
+def test_the_files_of_a_table_whose_log_is_missing_are_not_new():
+    tables.Delta("in", IDS, ()).append([{"id": 1}])
+    stream = Stream(flow.folder("in"), "state")
+    assert stream.ids() == [1]
+    Path("in/_delta_log").rename("hidden")
+    with pytest.raises(InputError, match="whose log is missing"):
+        stream.poll()
+    Path("hidden").rename("in/_delta_log")
+    stream.restart()
+    assert stream.ids() == []
+
+
+def test_a_file_is_read_once_it_matches_and_is_old_enough(clock):
+    stream = Stream(flow.folder("in", pattern="day-*.csv", min_age_s=600), "state")
+    Path("in/other.csv").write_text("id\n9\n")
+    for text in ("id\n1", "id\n12\n"):
+        Path("in/day-1.csv").write_text(text)
+        assert stream.ids() == []
+    clock.ahead_s = 601
+    assert stream.ids() == [12]
+    stream.restart(source=flow.folder("in"))
+    assert stream.ids() == [9]
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        {"pattern": ""},
+        {"pattern": ["*"]},
+        {"pattern": "a/*"},
+        {"min_age_s": -1},
+        {"min_age_s": "1"},
+    ],
+)
+def test_invalid_filters_are_refused(option):
+    with pytest.raises(ConfigError, match=next(iter(option))):
+        flow.folder("in", **option)
+
+
+def put(name, row):
+    if name.endswith("parquet"):
+        pq.write_table(pa.Table.from_pylist([row]), f"in/{name}")
+    else:
+        csv = f"{','.join(row)}\n{','.join(map(str, row.values()))}\n"
+        Path("in", name).write_text(csv if name.endswith("csv") else json.dumps(row))
+
+
+@pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet"])
+@pytest.mark.parametrize("columns", [["note", "id"], ["note"]])
+def test_a_selected_column_that_a_file_lacks_is_null(suffix, columns):
+    put(f"a.{suffix}", {"id": 1})
+    with pytest.raises(InputError, match="If the column is optional, declare its type"):
+        Stream(flow.folder("in", columns=columns), "refused").poll()
+    types = {"note": "text"}
+    declared = {"json_types": types} if suffix == "jsonl" else {"csv": CsvOptions(types=types)}
+    first = Stream(flow.folder("in", columns=columns, **declared), "declared").poll()
+    assert (first.column_names, first["note"]) == (columns, pa.chunked_array([[None]], pa.string()))
+    put(f"b.{suffix}", {"id": 2, "note": "x"})
+    stream = Stream(flow.folder("in", columns=columns), "state")
+    assert stream.poll()["note"].to_pylist() == [None, "x"]
+    put(f"c.{suffix}", {"id": 3})
+    stream.restart(2)
+    assert stream.poll()["note"].to_pylist() == [None]
+
+
+def commit_mapped(version, names, value):
+    """Name the physical columns ``p`` (the partition), ``s``, ``s.n`` and ``x``; append a row."""
+
+    def field(stored, kind):
+        mapping = {
+            "delta.columnMapping.id": ord(stored),
+            "delta.columnMapping.physicalName": stored,
+        }
+        return {"name": names[stored], "type": kind, "nullable": True, "metadata": mapping}
+
+    fields = [field("p", "long"), field("s", {"type": "struct", "fields": [field("n", "long")]})]
+    fields += [field("x", "long")] if "x" in names else []
+    metadata = {
+        "id": "t",
+        "format": {"provider": "parquet", "options": {}},
+        "partitionColumns": [names["p"]],
+        "configuration": {"delta.columnMapping.mode": "name"},
+        "schemaString": json.dumps({"type": "struct", "fields": fields}),
+    }
+    put(name := f"{version}.parquet", {"s": {"n": value}, "x": 0})
+    file = {"path": name, "size": Path("in", name).stat().st_size, "modificationTime": -version}
+    actions = [
+        {"protocol": {"minReaderVersion": 2, "minWriterVersion": 5}},
+        {"metaData": metadata},
+        {"add": file | {"partitionValues": {"p": str(value)}, "dataChange": True}},
+    ]
+    Path("in/_delta_log").mkdir(exist_ok=True)
+    Path(f"in/_delta_log/{version:020}.json").write_text("\n".join(map(json.dumps, actions)))
+
+
+def test_unread_delta_rows_have_the_latest_columns():
+    names = {"p": "a", "s": "b", "n": "old", "x": "dropped"}
+    commit_mapped(0, names, 0)
+    stream = Stream(flow.folder("in"), "state")
+    assert len(stream.poll()) == 1
+    commit_mapped(1, names, 1)
+    commit_mapped(2, {"p": "b", "s": "a", "n": "new"}, 2)
+    assert stream.poll().to_pylist() == [{"b": n, "a": {"new": n}} for n in (1, 2)]
+    ordered = Stream(flow.folder("in"), "ordered", outputs=Outputs(order="direct"))
+    assert ordered.poll()["b"].to_pylist() == [0, 1, 2]  # although the files' times decrease
+
+
+def test_unread_iceberg_rows_have_the_latest_columns(request):
+    table = tables.create("iceberg", request, IDS)
+    stream = Stream(flow.folder(table.name), "state")
+    assert stream.ids() == []
+    table.append([{"id": 1}])
+    table.table.update_schema().rename_column("id", "number").commit()
+    assert stream.poll().to_pylist() == [{"number": 1}]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", tables.KINDS)
+def test_first_and_last_follow_the_commits_of_a_table_or_warn(kind, request, caplog):
+    table = tables.create(kind, request, pa.schema({"key": pa.int64(), "id": pa.int64()}))
+    for number in range(9):
+        table.append([{"key": key, "id": number} for key in (number, number + 1)])
+    keyed, notes = flow.read(flow.folder(table.name)).key_by("key"), []
+    ends = keyed.aggregate(first=("id", "first"), last=("id", "last"), n="count")
+    flow.run(ends.write(flow.parquet("out")), workers=2, available_now=True, on_event=notes.append)
+    rows = [row for row in output(Path("out")).sort_by("key").to_pylist() if row["n"] == 2]
+    assert [(row["first"], row["last"]) for row in rows] == [(n, n + 1) for n in range(8)]
+    assert "first and last" not in "".join(notes)
+    table.compact()
+    for order, why in (("direct", "rows were rewritten"), ("indirect", "another stateful step")):
+        Stream(flow.folder(table.name), order, outputs=Outputs(order=order)).poll()
+        assert f"the order of the table's commits, because {why}" in caplog.text
