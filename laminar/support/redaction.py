@@ -7,7 +7,6 @@ are rotated. It can therefore identify an input in a checkpoint.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
 from typing import Final
 from urllib.parse import quote
 
@@ -38,39 +37,6 @@ _SECRET_PARAMETER: Final = re.compile(
     r"[\w.-]*(secret|password|token|credential|signature|key|key.?id)=", re.IGNORECASE
 )
 _SIGNED: Final = re.compile(r"(^|&)sig=")
-
-_SECRET_NAME: Final = (
-    r"secret|passw(?:or)?d|pwd|token|credential|connection_string|authorization|key_id"
-    r"|(?:api|access|account|storage|private)[_-]?key"
-)
-_ASSIGNED_SECRET: Final = re.compile(
-    rf"""( (?:{_SECRET_NAME}) \w{{0,40}} )
-    (?: ( ["']?[ ]{{0,9}}[=:][ ]{{0,9}} | [ ]{{1,9}} ) (?: '(?:[^'\n]|'')*' | "[^"\n]*" )
-      | ( = ) [^\s'",;&)]+ )""",
-    re.IGNORECASE | re.VERBOSE,
-)
-_BEARER: Final = re.compile(r"(?<=Bearer )[\w.~+/=-]{8,}")
-_HIDDEN: Final = "***"
-SECRET_LENGTH_MIN: Final = 8
-"""A shorter value of a variable, such as ``true``, also occurs by chance."""
-
-
-def secret_values(environment: Mapping[str, str]) -> list[str]:
-    """The values of the variables that are named like secrets, longest first."""
-    values = (
-        value
-        for name, value in environment.items()
-        if re.search(_SECRET_NAME, name, re.IGNORECASE) and name not in ("PWD", "OLDPWD")
-    )
-    return sorted((value for value in values if len(value) >= SECRET_LENGTH_MIN), key=len)[::-1]
-
-
-def for_sharing(text: str, secrets: Iterable[str]) -> str:
-    """:func:`without_secrets` for queries and tracebacks, which can assign a secret to a name."""
-    text = without_secrets(text)
-    for secret in secrets:
-        text = text.replace(secret, _HIDDEN)
-    return _BEARER.sub(_HIDDEN, _ASSIGNED_SECRET.sub(rf"\1\2\3{_HIDDEN}", text))
 
 
 def without_secrets(text: str) -> str:

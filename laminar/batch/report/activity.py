@@ -18,7 +18,7 @@ from laminar.batch.summary import Snapshot, StageProgress, TaskAttempt, WorkerPr
 from laminar.errors import NAMED_MAX
 from laminar.io.location import display_name, location
 from laminar.storage.cloud.names import is_remote
-from laminar.support.redaction import for_sharing
+from laminar.support.secret_masking import for_sharing
 
 NOTES_PER_END: Final = 10
 """A long list of notes is cut to this many from its start and this many from its end."""

@@ -26,7 +26,7 @@ from laminar.batch.request.options import ReportOptions
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Snapshot, Summary
 from laminar.errors import ConfigError, LaminarError
-from laminar.support.redaction import secret_values
+from laminar.support.secret_masking import secret_values
 
 if TYPE_CHECKING:  # a job without a page imports none of its code
     from laminar.admin.overview import Overview, Recorder

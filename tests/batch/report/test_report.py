@@ -26,7 +26,6 @@ from laminar.batch.scheduling.stages import TaskId
 from laminar.batch.summary import Snapshot, StageProgress
 from laminar.cli.main import main
 from laminar.errors import ConfigError, FunctionError, QueryError
-from laminar.support.redaction import for_sharing
 from laminar.support.task_times import TaskTimes
 from laminar.support.units import duration
 from tests import browser
@@ -206,29 +205,19 @@ def test_the_dashboard_of_a_call_ends_with_it(numbers, capsys):
 def test_a_report_holds_no_secret(numbers, report, monkeypatch):
     def connect(t, password="hunter2"):
         raise ValueError(
-            f"postgres://me:{password}@db {os.environ['API_TOKEN']}", {"token": "hunter2"}
+            f"postgres://me:{password}@db {[os.environ[name] for name in variables]}",
+            {"token": "hunter2"},
+            f"password: {password}",
+            f"GET /geocode?q=1&key={password}",
         )
 
-    monkeypatch.setenv("API_TOKEN", "hunter2-from-the-environment")
+    variables = "API_TOKEN", "DB_PASS", "STRIPE_KEY"
+    for name in variables:
+        monkeypatch.setenv(name, f"hunter2-from-{name}")
     with pytest.raises(FunctionError, match="hunter2"):
         laminar.map_partitions(connect, numbers, by="id", workers=1, report=report)
     assert "ValueError" in overview_in(report)["error"]
     assert "hunter2" not in report.read_text()
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "create secret (type s3, key_id 'hunter2', secret 'hun''hunter2')",
-        "set s3_secret_access_key = 'hunter2'",
-        "attach 'host=db password=hunter2' as db",
-        "from 's3://key:hunter2@lake/a?sig=hunter2'",
-        "Authorization: Bearer hunter2.abc",
-    ],
-)
-def test_secrets_in_users_text_are_hidden(text):
-    assert "hunter2" not in for_sharing(text, ())
-    assert for_sharing("select token, password from t where key = 'a'", ()).count("*") == 0
 
 
 @browser.missing
