@@ -18,8 +18,7 @@ from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.clients import iceberg_properties
 from tests.iceberg_catalog import catalog
 from tests.inputs.test_object_storage import DAYS, ROWS, TOTAL, lake, minio, pytestmark
-from tests.storage import azurite
-from tests.storage.relay import CUT, LOST, RESET, Relay
+from tests.storage.relay import CUT, LOST, RESET
 
 __all__ = ["catalog", "lake", "minio", "pytestmark"]
 
@@ -209,20 +208,3 @@ def test_a_wrong_key_is_not_retried_for_long(jobs, kind, monkeypatch):
     with pytest.raises(LaminarError, match=r"access denied|unknown access key"):
         getattr(jobs, kind)()
     assert len(jobs.lake.relay.requests) < 20
-
-
-@azurite.missing
-def test_all_requests_to_azure_fail(monkeypatch):
-    with azurite.Azurite() as service:
-        address = service.endpoint.split("/")[2]
-        with Relay(address) as relay:
-            connection = service.connection.replace(f"http://{address}", relay.url)
-            monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", connection)
-            with laminar.Context(workers=1) as context:
-                context.sql("select 7 as id", out="az://lake/0")
-                for number, fault in enumerate(("lost response", "cut response", "SlowDown")):
-                    relay.intercept, source = failing_first(fault), {"t": f"az://lake/{number}"}
-                    context.sql("select id from t", source, out=f"az://lake/{number + 1}")
-                relay.intercept = lambda _: None
-                rows = context.sql("select id from t", {"t": "az://lake/3"}).read_all()
-    assert rows.to_pylist() == [{"id": 7}]

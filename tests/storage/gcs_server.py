@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import threading
 from contextlib import contextmanager
 
 import pytest
@@ -11,7 +12,7 @@ from tests.wiring import free_addr
 missing = pytest.mark.skipif(
     shutil.which("fake-gcs-server") is None,
     reason="NOT TESTED AGAINST Google: no `fake-gcs-server` on the path "
-    "(go install github.com/fsouza/fake-gcs-server@latest)",
+    "(go install github.com/fsouza/fake-gcs-server@v1.56.1)",
 )
 
 
@@ -21,10 +22,14 @@ def serving(folder):
     address = free_addr()
     host, port = address.rsplit(":", 1)
     command = ["fake-gcs-server", "-scheme", "http", "-backend", "memory", "-data", folder]
-    command += ["-host", host, "-port", port, "-public-host", address]
+    command += ["-host", host, "-port", port, "-public-host", host]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        log_reader = threading.Thread(target=process.stderr.read)  # a full pipe would block it
         try:
             assert any("server started" in line for line in process.stderr)
+            log_reader.start()
             yield f"scheme=http&endpoint_override={address}"
         finally:
             process.kill()
+            if log_reader.is_alive():
+                log_reader.join()

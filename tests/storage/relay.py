@@ -24,7 +24,10 @@ class Request(NamedTuple):
 
 
 class Relay(ThreadingTCPServer):
-    """``intercept(request)`` returns None, a status and a body, ``RESET``, ``CUT`` or ``LOST``."""
+    """``intercept(request)`` returns None, a status and a body, ``RESET``, ``CUT`` or ``LOST``.
+
+    It may also return another request, to be sent instead.
+    """
 
     daemon_threads, request_queue_size = True, 256
 
@@ -77,6 +80,10 @@ class _Connection(StreamRequestHandler):
         self.server.requests.append(request)
         time.sleep(self.server.delay_s)
         action = self.server.intercept(request._replace(body=body))
+        if isinstance(action, Request):
+            lines = [f"{action.method} {action.target} HTTP/1.1\r\n"]
+            lines += [f"{name}: {value}\r\n" for name, value in action.headers.items()]
+            action = None
         if action == RESET:
             return self._reset()
         if action in (None, CUT, LOST):

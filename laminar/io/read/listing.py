@@ -20,7 +20,8 @@ import pyarrow.fs as pafs
 from laminar.errors import InputError
 from laminar.io.naming import DELTA_LOG, SUCCESS
 from laminar.io.read.sources import locate, reason
-from laminar.storage.cloud.conditional_reads import ConditionalObject, conditional_object
+from laminar.storage.cloud.conditional_object import ConditionalObject
+from laminar.storage.cloud.conditional_reads import conditional_object
 from laminar.storage.cloud.request_threads import SMALL_REQUESTS_AT_ONCE, RequestThreads
 from laminar.storage.cloud.retries import is_reached, with_retries
 
@@ -133,12 +134,17 @@ def objects_below(uri: str) -> dict[str, tuple[int, int]]:
 def _lacks_bucket(uri: str) -> bool:
     """False also if the credentials only cover a prefix."""
     filesystem, path = locate(uri)
+    return _file_info(filesystem, path.partition("/")[0]).type == pafs.FileType.NotFound
+
+
+def _file_info(filesystem: pafs.FileSystem, path: str) -> pafs.FileInfo:
+    """Credentials for a bucket's objects need not permit reading the properties of the bucket."""
     try:
-        return filesystem.get_file_info(path.partition("/")[0]).type == pafs.FileType.NotFound
+        return filesystem.get_file_info(path)
     except OSError as error:
-        if not _NOT_LISTABLE.search(str(error)):
+        if "/" in path.rstrip("/") or not _NOT_LISTABLE.search(str(error)):
             raise
-        return False
+        return pafs.FileInfo(path, pafs.FileType.Directory)
 
 
 @contextmanager
@@ -206,8 +212,7 @@ def _first_request(uri: str) -> pafs.FileInfo:
 
     def request() -> None:
         try:
-            filesystem, path = locate(uri)
-            answer.set_result(filesystem.get_file_info(path))
+            answer.set_result(_file_info(*locate(uri)))
         except Exception as error:  # noqa: BLE001 - raised by result()
             answer.set_exception(error)
 

@@ -19,7 +19,7 @@ from laminar.io.location import is_uri
 from laminar.io.read.plan import Rules, SourceFormat
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.clients import ALIASES, arrow_filesystem
-from laminar.storage.cloud.failures import by_words
+from laminar.storage.cloud.failures import by_words, with_remedy
 from laminar.storage.cloud.retries import with_retries
 from laminar.support.redaction import with_escaped_password
 
@@ -133,8 +133,8 @@ def reason(error: BaseException) -> str:
         if f"AWS Error {kind}" in text:
             return explanation
     if "Debug source:" in text and (failure := by_words(OSError(text))):  # from obstore
-        return failure.value
-    return text.splitlines()[0]
+        return with_remedy(failure.value, error)
+    return with_remedy(text.splitlines()[0], error)
 
 
 def locate(name: str) -> tuple[pafs.FileSystem, str]:
@@ -155,6 +155,17 @@ def locate(name: str) -> tuple[pafs.FileSystem, str]:
 def on_filesystem(name: str, request: Callable[[Any, str], T]) -> T:
     """Call the idempotent ``request`` with what :func:`locate` returns, and retry it if need be."""
     return with_retries(name, lambda: request(*locate(name)))
+
+
+def create_folder(filesystem: pafs.FileSystem, path: str) -> None:
+    """``create_dir``, also with a shared access signature for one Azure container."""
+    try:
+        filesystem.create_dir(path)
+    except OSError as error:
+        if "Azure Error: [Authorization" not in str(error):
+            raise
+        # Arrow reads the container's properties first, which no such signature permits.
+        filesystem.open_output_stream(f"{path}/.keep").close()
 
 
 def plain_name(location: str) -> str:

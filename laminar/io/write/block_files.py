@@ -16,7 +16,7 @@ from pyarrow.fs import FileSystem
 
 from laminar.errors import ConfigError, OutputError
 from laminar.io.location import below, display_name, is_uri, location
-from laminar.io.read.sources import on_filesystem, reason
+from laminar.io.read.sources import create_folder, on_filesystem, reason
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.stream_files import small_batches
 from laminar.io.write.uploads import open_sink, upload
@@ -45,7 +45,7 @@ def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
     parent = parent if is_uri(parent) else os.path.abspath(parent)
     folder = below(parent, f".laminar-{purpose}-{secrets.token_hex(8)}")
     with _writing(folder):
-        on_filesystem(folder, FileSystem.create_dir)
+        on_filesystem(folder, create_folder)
 
     @unless_forked
     def delete() -> None:

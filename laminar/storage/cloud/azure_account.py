@@ -3,15 +3,40 @@
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from laminar.errors import ConfigError
+from laminar.storage.cloud.environment import is_installed
 from laminar.support.redaction import with_escaped_password
 
 SCHEMES: Final = ("az", "abfs", "abfss")
 DOMAIN: Final = ".core.windows.net"
+
+_EMULATOR: Final = {
+    "accountname": "devstoreaccount1",
+    "accountkey": (
+        "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw=="
+    ),
+    "blobendpoint": "http://127.0.0.1:10000/devstoreaccount1",
+}
+"""What ``UseDevelopmentStorage=true`` stands for. Microsoft publishes this key."""
+
+_ACCOUNT_ENDPOINT: Final = re.compile(
+    r"""\w+:// (?: (?P<in_host> [a-z0-9]+ ) (?:\.\w+)? \.blob\. [^/]+
+                | (?: localhost | [\d.]+ ) (?::\d+)? / (?P<in_path> [^/]+ ) )""",
+    re.VERBOSE,
+)
+"""An endpoint that names its account: one of Azure, or one of an emulator."""
+
+_OWN_IDENTITY: Final = re.compile(
+    r"AZURE_(STORAGE_(ACCESS_KEY|MASTER_KEY|SAS_KEY|TOKEN|CLIENT_\w+)|CLIENT_SECRET|USE_AZURE_CLI"
+    r"|FEDERATED_TOKEN_FILE|SKIP_SIGNATURE|CREDENTIAL_TYPE|OBJECT_ID|IDENTITY_ENDPOINT"
+    r"|MSI_\w+|FABRIC_\w+)"
+)
+"""Variables from which ``obstore`` and ``deltalake`` get their identity by themselves."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +65,9 @@ def azure_place(uri: str) -> AzurePlace:
     container, host = parts.username, parts.hostname or ""
     account = host.partition(".")[0]
     if not container:
-        container, account = host, connection.get("AccountName") or _variable("ACCOUNT")
-    if connection.get("AccountName", account) != account:
+        container = host
+        account = connection.get("accountname") or _variable("ACCOUNT") or _alias(connection)
+    if connection.get("accountname", account) != account:
         connection = {}  # its endpoint would lead to another account's container of that name
     if not account:
         raise ConfigError(
@@ -52,9 +78,9 @@ def azure_place(uri: str) -> AzurePlace:
         account,
         container,
         unquote(parts.path).strip("/"),
-        _endpoint(account, host if parts.username else "", connection),
-        unquote(parts.password or "") or connection.get("AccountKey") or _variable("KEY") or None,
-        connection.get("SharedAccessSignature") or _variable("SAS_TOKEN") or None,
+        _endpoint(account, container, host if parts.username else "", connection),
+        unquote(parts.password or "") or connection.get("accountkey") or _variable("KEY") or None,
+        connection.get("sharedaccesssignature") or _variable("SAS_TOKEN") or None,
     )
 
 
@@ -89,14 +115,24 @@ def azure_settings(place: AzurePlace) -> dict[str, str]:
     return {name: value for name, value in found.items() if value}
 
 
-def _endpoint(account: str, host: str, connection: dict[str, str]) -> str:
+def needs_azure_token(place: AzurePlace) -> bool:
+    """Whether Azure's SDK must get the tokens for ``obstore`` and ``deltalake``."""
+    has_identity = place.key or place.token or any(map(_OWN_IDENTITY.fullmatch, os.environ))
+    return not has_identity and is_installed("azure.identity")
+
+
+def _endpoint(account: str, container: str, host: str, connection: dict[str, str]) -> str:
     """The blob endpoint, unless it is that of the public cloud."""
-    if endpoint := connection.get("BlobEndpoint") or _variable("ENDPOINT"):
-        return endpoint.rstrip("/")
-    suffix = "".join(host.split(".", 2)[2:]) or connection.get("EndpointSuffix")
+    if endpoint := connection.get("blobendpoint") or _variable("ENDPOINT"):
+        endpoint, of_account = endpoint.rstrip("/"), _ACCOUNT_ENDPOINT.match(endpoint)
+        # A signature for one container may come with the URL of that container.
+        return (
+            of_account[0] if of_account and endpoint == f"{of_account[0]}/{container}" else endpoint
+        )
+    suffix = "".join(host.split(".", 2)[2:]) or connection.get("endpointsuffix")
     if not suffix or f".{suffix}" == DOMAIN:
         return ""
-    return f"{connection.get('DefaultEndpointsProtocol', 'https')}://{account}.blob.{suffix}"
+    return f"{connection.get('defaultendpointsprotocol', 'https')}://{account}.blob.{suffix}"
 
 
 def _variable(name: str) -> str:
@@ -106,4 +142,22 @@ def _variable(name: str) -> str:
 
 
 def _connection(text: str) -> dict[str, str]:
-    return dict(part.split("=", 1) for part in text.split(";") if "=" in part)
+    """The settings of a connection string, by their names in lower case."""
+    # Environment files can leave a byte order mark, quotes and line ends in the value.
+    parts = (part.partition("=") for part in text.strip("\ufeff \t\r\n\"'").split(";"))
+    found = {name.strip().lower(): value.strip() for name, _, value in parts if value.strip()}
+    if found.get("usedevelopmentstorage", "").lower() == "true" and not _variable("ACCOUNT"):
+        return _EMULATOR | found
+    # The standard string of a signature has no account name.
+    endpoint = _ACCOUNT_ENDPOINT.match(found.get("blobendpoint", ""))
+    if endpoint:
+        found.setdefault("accountname", endpoint["in_host"] or endpoint["in_path"])
+    return found
+
+
+def _alias(connection: dict[str, str]) -> str:
+    """An account name for a custom domain, from which Arrow builds the same URLs."""
+    endpoint = urlsplit(connection.get("blobendpoint", ""))
+    if "sharedaccesssignature" not in connection:
+        return ""
+    return endpoint.path.strip("/") or (endpoint.hostname or "").partition(".")[0]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from http import HTTPStatus
 from typing import IO, Any, Final, TypeVar
 
 from azure.core.exceptions import (
@@ -22,7 +23,7 @@ from azure.storage.blob import BlobBlock, ContainerClient
 from laminar.errors import NotFoundError, StoreError
 from laminar.storage.cloud.azure_account import DOMAIN, AzurePlace, azure_place
 from laminar.storage.cloud.bucket import Upload
-from laminar.storage.cloud.failures import Failure, by_response
+from laminar.storage.cloud.failures import AZURE_REMEDY, Failure, by_response
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.cloud.retries import mark_reached, with_retries
 
@@ -44,7 +45,9 @@ class AzureBucket:
         if known:
             mark_reached(uri)
         else:
-            self._call(_connect(place, FIRST_TIMEOUT_S).get_container_properties)
+            # A signature for one container never permits reading that container's properties.
+            first = partial(_connect(place, FIRST_TIMEOUT_S).list_blobs, results_per_page=1)
+            self._call(lambda: next(first(self._prefix).by_page()))
         self._container = _connect(place, TIMEOUT_S)
 
     def __str__(self) -> str:
@@ -158,8 +161,9 @@ def _failure(error: Exception) -> Failure | None:
 
 
 def _reason(error: AzureError) -> str:
-    if isinstance(error, ClientAuthenticationError):
-        return "access denied: set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or run az login"
+    is_forbidden = getattr(error, "status_code", None) == HTTPStatus.FORBIDDEN
+    if is_forbidden or isinstance(error, ClientAuthenticationError):
+        return f"access denied: {AZURE_REMEDY}"
     if isinstance(error, ServiceRequestError | ServiceResponseError):
         return "no response: check the network and the account name"
     if isinstance(error, HttpResponseError) and error.reason:

@@ -7,6 +7,7 @@ identity as the SDK that uploads. Each of them alone would ignore some settings.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
@@ -22,7 +23,20 @@ from laminar.storage.cloud.aws_settings import (
     uses_temporary_credentials,
 )
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
-from laminar.storage.cloud.azure_account import arrow_options, azure_place, azure_settings
+from laminar.storage.cloud.azure_account import (
+    arrow_options,
+    azure_place,
+    azure_settings,
+    needs_azure_token,
+)
+from laminar.storage.cloud.environment import client_context
+from laminar.storage.cloud.gcs_settings import gcs_settings, needs_google_token
+from laminar.storage.cloud.tokens import (
+    azure_token,
+    forget_tokens,
+    provide_azure_token,
+    provide_google_token,
+)
 from laminar.support.redaction import with_escaped_password, without_secrets
 
 if TYPE_CHECKING:
@@ -40,7 +54,6 @@ CLIENTS_MAX: Final = 32
 _TIMEOUTS_S: Final[dict[str, Any]] = {"connect_timeout": 5, "request_timeout": 30}
 """By default, a response that pauses for three seconds counts as lost."""
 
-_VARIABLES: Final = ("AWS_", "AZURE_", "GOOGLE_", "CLOUD_STORAGE_")
 _KNOWN_OPTIONS: Final = {"endpoint_override", "scheme", "region"}
 
 _ARROW_NAMES: Final = {
@@ -57,6 +70,7 @@ _ICEBERG_NAMES: Final = {
     "aws_access_key_id": "s3.access-key-id",
     "aws_secret_access_key": "s3.secret-access-key",
     "aws_session_token": "s3.session-token",
+    "google_base_url": "gcs.service.host",
     "account_name": "adls.account-name",
     "account_key": "adls.account-key",
     "sas_token": "adls.sas-token",
@@ -65,6 +79,8 @@ _ICEBERG_NAMES: Final = {
     "dfs_storage_authority": "adls.dfs-storage-authority",
     "dfs_storage_scheme": "adls.dfs-storage-scheme",
 }
+
+_obstore_pids: set[int] = set()
 
 
 class S3Address(NamedTuple):
@@ -77,7 +93,7 @@ class S3Address(NamedTuple):
 
 def s3_address(uri: str) -> S3Address | None:
     """None for another service, or if the URI has options that only Arrow knows."""
-    root, bucket, key = _divided(uri)
+    root, bucket, key = divided(uri)
     options = dict(parse_qsl(root.partition("?")[2]))
     if not (root.startswith("s3://") and bucket and options.keys() <= _KNOWN_OPTIONS):
         return None
@@ -96,29 +112,29 @@ def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
     if _is_azure(uri):
         place = azure_place(uri)
         options = tuple(arrow_options(place).items())
-        return _client("az", options, _context()), f"{place.container}/{place.path}"
-    root, bucket, key = _divided(uri)
+        return _client("az", options, client_context()), f"{place.container}/{place.path}"
+    root, bucket, key = divided(uri)
     if not (root.startswith(("s3://", "gs://")) and bucket):
         return _from_uri(_canonical(uri))
     path = f"{bucket}/{key}".rstrip("/")
     if address := s3_address(uri):
         known = address.settings
         given = tuple((new, known[old]) for old, new in _ARROW_NAMES.items() if old in known)
-        return _client("s3", given, _context()), path
+        return _client("s3", given, client_context()), path
     settings = aws_settings(root) | _temporary_credentials(root)
     if ENDPOINT in settings and "endpoint_override=" not in root:
         protocol, _, server = settings[ENDPOINT].rpartition("://")
         root += f"&scheme={protocol or 'https'}&endpoint_override={server}"
-    return _client(root, tuple(settings.items()), _context()), path
+    return _client(root, tuple(settings.items()), client_context()), path
 
 
 def service_of(uri: str) -> object:
     """Equal for URIs that have one address, whatever their buckets."""
-    root, host, _ = _divided(uri)
+    root, host, _ = divided(uri)
     scheme, query = root.partition("://")[0], root.partition("?")[2]
     is_account = scheme in AZURE_SCHEMES and "@" in root
     names_server = is_account or scheme not in ("s3", "gs", *AZURE_SCHEMES)
-    return scheme, host if names_server else "", query, _context()
+    return scheme, host if names_server else "", query, client_context()
 
 
 def obstore_agrees(settings: dict[str, str]) -> bool:
@@ -126,7 +142,7 @@ def obstore_agrees(settings: dict[str, str]) -> bool:
     return not (_is_overridden(settings) or os.environ.get("AWS_ENDPOINT"))
 
 
-def _divided(uri: str) -> tuple[str, str, str]:
+def divided(uri: str) -> tuple[str, str, str]:
     """The URI of the bucket with all options, the bucket, and the key."""
     scheme, _, rest = _canonical(uri).partition("://")
     address, question, query = rest.partition("?")
@@ -135,7 +151,8 @@ def _divided(uri: str) -> tuple[str, str, str]:
 
 
 def forget_clients() -> None:
-    """Make :func:`arrow_filesystem` refresh its credentials."""
+    """Make the next request refresh its credentials."""
+    forget_tokens()
     _client.cache_clear()
 
 
@@ -162,10 +179,10 @@ def _from_uri(uri: str) -> tuple[pafs.FileSystem, str]:
         raise type(error)(without_secrets(str(error))) from None
 
 
-def _context() -> object:
-    """What a client depends on besides its options. A fork must not share connections."""
-    names = [name for name in os.environ if name.startswith(_VARIABLES)]
-    return os.getpid(), tuple((name, os.environ.get(name)) for name in names)
+def claim_obstore() -> bool:
+    """Record that this process uses ``obstore``; False in a fork, which lacks its threads."""
+    _obstore_pids.add(os.getpid())
+    return len(_obstore_pids) == 1
 
 
 def open_obstore(uri: str) -> Any:
@@ -187,14 +204,23 @@ def open_obstore(uri: str) -> Any:
             f"{uri} is at {settings[ENDPOINT]}, but obstore would use {_S3_VARIABLE}: unset that "
             "variable, or name it AWS_ENDPOINT_URL"
         )
-    http = settings.pop("aws_allow_http", None) or settings.pop("azure_allow_http", None)
+    claim_obstore()
+    http = [settings.pop(name) for name in list(settings) if name.endswith("allow_http")]
+    # A copy of the store on another machine must find the credentials of that machine.
+    settings.pop("google_application_credentials", None)
     options: dict[str, Any] = {
         "config": settings or None,
         "client_options": {"allow_http": True} if http else None,
         "retry_config": {"max_retries": 0} if uri.lower().startswith(_BUCKETS) else None,
-        "credential_provider": provide if _temporary_credentials(uri) else None,
+        "credential_provider": provide if _temporary_credentials(uri) else _token_provider(uri),
     }
     return from_url(_plain(uri), **options)
+
+
+def _token_provider(uri: str) -> Callable[[], Any] | None:
+    if is_azure_account(uri) and needs_azure_token(azure_place(uri)):
+        return provide_azure_token
+    return provide_google_token if _is_gcs(uri) and needs_google_token(uri) else None
 
 
 def delta_options(location: str) -> dict[str, Any]:
@@ -203,6 +229,8 @@ def delta_options(location: str) -> dict[str, Any]:
     Temporary credentials are not refreshed: open the table again before a late commit.
     """
     options = _settings(location) | _temporary_credentials(location)
+    if is_azure_account(location) and needs_azure_token(azure_place(location)):
+        options["azure_storage_token"] = azure_token()
     if _is_overridden(options):
         options[_S3_VARIABLE.lower()] = options[ENDPOINT]
     return {"table_uri": _plain(location), "storage_options": options or None}
@@ -212,6 +240,8 @@ def iceberg_properties(uri: str) -> dict[str, str]:
     """File I/O properties of ``pyiceberg`` for ``uri``; defaults for those of its catalog."""
     if _is_azure(uri):
         settings = arrow_options(azure_place(uri))
+    elif _is_gcs(uri):
+        settings = gcs_settings(uri)
     else:
         settings = aws_settings(uri) | _temporary_credentials(uri)
         if ENDPOINT in settings:  # without a region, pyiceberg asks AWS about the bucket
@@ -232,7 +262,9 @@ def with_profile_endpoint(catalog: Any) -> Any:
 
 
 def _settings(uri: str) -> dict[str, str]:
-    return azure_settings(azure_place(uri)) if _is_azure_account(uri) else aws_settings(uri)
+    if _is_gcs(uri):
+        return gcs_settings(uri)
+    return azure_settings(azure_place(uri)) if is_azure_account(uri) else aws_settings(uri)
 
 
 def _is_overridden(settings: dict[str, str]) -> bool:
@@ -241,8 +273,8 @@ def _is_overridden(settings: dict[str, str]) -> bool:
     return bool(given and variable and given.rstrip("/") != variable.rstrip("/"))
 
 
-def _is_azure_account(uri: str) -> bool:
-    # With this variable, obstore and deltalake use the emulator's account by themselves.
+def is_azure_account(uri: str) -> bool:
+    """Whether ``uri`` is on Azure, and ``obstore`` and ``deltalake`` are not set to an emulator."""
     return _is_azure(uri) and os.environ.get("AZURE_STORAGE_USE_EMULATOR") not in ("true", "1")
 
 
@@ -268,6 +300,10 @@ def _is_azure(uri: str) -> bool:
     return bool(separator) and scheme.lower() in AZURE_SCHEMES
 
 
+def _is_gcs(uri: str) -> bool:
+    return uri.lower().startswith(("gs://", "gcs://"))
+
+
 def _canonical(uri: str) -> str:
     scheme, separator, rest = with_escaped_password(uri).partition("://")
     return f"{ALIASES.get(scheme.lower(), scheme.lower())}://{rest}" if separator else uri
@@ -275,7 +311,7 @@ def _canonical(uri: str) -> str:
 
 def _plain(uri: str) -> str:
     """``uri`` without the parts that are passed as settings."""
-    if _is_azure_account(uri):
+    if is_azure_account(uri):
         place, uri = azure_place(uri), without_secrets(uri)
         return f"az://{place.container}{urlsplit(uri).path}" if place.endpoint else uri
     uri = _canonical(uri)

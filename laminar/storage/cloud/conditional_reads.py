@@ -1,4 +1,4 @@
-"""Reads from S3 with ``obstore``, which can make a read conditional on the object's version.
+"""Chooses ``obstore`` for reads, because it can make a read conditional on the object's version.
 
 Arrow cannot, and needs a HEAD request before and after each read instead. It remains the client
 where ``obstore`` is missing or does not reach the store, as the first object of a bucket shows.
@@ -8,111 +8,68 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from importlib.util import find_spec
 from threading import Lock
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+from urllib.parse import parse_qs
 
 from laminar.errors import StoreError
 from laminar.storage.cloud.aws_settings import CREDENTIALS
+from laminar.storage.cloud.azure_account import DOMAIN, AzurePlace, azure_place, azure_settings
 from laminar.storage.cloud.clients import (
     CLIENTS_MAX,
-    S3Address,
     arrow_filesystem,
+    claim_obstore,
+    divided,
+    is_azure_account,
     obstore_agrees,
     s3_address,
     service_of,
 )
+from laminar.storage.cloud.conditional_object import ConditionalObject, S3Object
+from laminar.storage.cloud.environment import client_context, is_installed
 from laminar.storage.cloud.failures import Failure, by_words
+from laminar.storage.cloud.gcs_object import GcsObject
+from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint, is_anonymous
+from laminar.storage.cloud.tokens import provide_azure_token, provide_google_token, provide_no_token
 
 _ODD_KEY: Final = re.compile(r"(^|/)\.{0,2}(/|$)|[\x00-\x1f\x7f]")
 """``obstore`` refuses or changes such a key."""
 
-_CLIENT_OPTIONS: Final[Any] = {
-    "allow_http": True,
-    "connect_timeout": "5s",
-    "read_timeout": "30s",
-    "timeout": "1h",
+_GCS_OPTIONS: Final = {
+    "endpoint_override",
+    "scheme",
+    "retry_limit_seconds",
+    "location",
+    "project_id",
+}
+_GCS_EMULATORS: Final = ("CLOUD_STORAGE_EMULATOR_ENDPOINT", "CLOUD_STORAGE_TESTBENCH_ENDPOINT")
+"""Only Arrow follows these variables."""
+
+_STORE_OPTIONS: Final[dict[str, Any]] = {
+    "client_options": {
+        "allow_http": True,
+        "connect_timeout": "5s",
+        "read_timeout": "30s",
+        "timeout": "1h",
+    },
+    "retry_config": {"max_retries": 0},
 }
 
 _decisions: dict[object, bool] = {}
 """By service and bucket: whether ``obstore`` reaches it."""
 
 _deciding = Lock()
-_runtime_pids: set[int] = set()
-"""The threads of ``obstore`` do not exist in a fork of the process that started them."""
-
-
-class Version(NamedTuple):
-    """Identifies the content of an object. The entity tag is empty if the store has none."""
-
-    size: int
-    tag: str
-
-
-class ConditionalObject:
-    """A key in a bucket. Each method makes one attempt, and raises ``OSError``."""
-
-    def __init__(self, address: S3Address) -> None:
-        self._address = address
-
-    def version(self) -> Version:
-        """The current version."""
-        return _version(self._call(lambda store, key: store.head(key)))
-
-    def tail(self, size: int) -> tuple[Version, memoryview]:
-        """The current version, and at most so many bytes before its end."""
-        return self._get({"range": {"suffix": size}})
-
-    def read(self, wanted: range, version: Version) -> memoryview | None:
-        """None if the object no longer has ``version``."""
-        from obstore.exceptions import PreconditionError
-
-        options: dict[str, object] = {"range": (wanted.start, wanted.stop)}
-        if version.tag and not version.tag.startswith("W/"):  # a weak tag never matches
-            options["if_match"] = f'"{version.tag}"'
-        try:
-            found, data = self._get(options)
-        except OSError as error:
-            if isinstance(error.__cause__, PreconditionError):
-                return None
-            raise
-        return data if found == version else None  # a store may ignore the condition
-
-    def below(self) -> Iterator[tuple[str, Version]]:
-        """The objects under this key as a folder, by their paths with the bucket."""
-        entries = self._call(lambda store, key: store.list(key).collect())
-        return ((f"{self._address.bucket}/{entry['path']}", _version(entry)) for entry in entries)
-
-    def _get(self, options: dict[str, object]) -> tuple[Version, memoryview]:
-        def request(store: Any, key: str) -> tuple[Version, memoryview]:
-            response = store.get(key, options=options)
-            version, (start, stop) = _version(response.meta), response.range
-            if len(data := memoryview(response.bytes())) != stop - start:
-                raise EOFError("the response is incomplete")
-            return version, data
-
-        found: tuple[Version, memoryview] = self._call(request)
-        return found
-
-    def _call(self, request: Any) -> Any:
-        from obstore.exceptions import BaseError
-
-        bucket, key, settings = self._address
-        try:
-            return request(_store(bucket, tuple(_with_credentials(settings).items())), key)
-        except (BaseError, ValueError) as error:
-            raise OSError(str(error)) from error
 
 
 def conditional_object(uri: str, *, may_decide: bool = True) -> ConditionalObject | None:
     """None if Arrow must read ``uri``. Deciding takes a request, and may raise ``OSError``."""
-    address = s3_address(uri)
-    if address is None or _ODD_KEY.search(address.key) or not obstore_agrees(address.settings):
+    found = _candidate(uri)
+    if found is None or _ODD_KEY.search(found.key):
         return None
-    found, bucket = ConditionalObject(address), (service_of(uri), address.bucket)
+    bucket = service_of(uri), found.bucket
     if bucket not in _decisions and may_decide:
         with _deciding:
             if bucket not in _decisions:
@@ -120,20 +77,42 @@ def conditional_object(uri: str, *, may_decide: bool = True) -> ConditionalObjec
     return found if _decisions.get(bucket) else None
 
 
+def _candidate(uri: str) -> ConditionalObject | None:
+    """None if ``obstore`` might reach another object than Arrow does."""
+    if is_azure_account(uri):
+        place = azure_place(uri)
+        return ConditionalObject(place.container, place.path, partial(_azure_store, place))
+    root, bucket, key = divided(uri)
+    if root.startswith("gs://"):
+        is_known = parse_qs(root.partition("?")[2]).keys() <= _GCS_OPTIONS
+        if not is_known or any(map(os.environ.get, _GCS_EMULATORS)) or not _has_google_libraries():
+            return None
+        return GcsObject(root, bucket, key, partial(_gcs_store, root, bucket))
+    address = s3_address(uri)
+    if address is None or not obstore_agrees(address.settings):
+        return None
+    return S3Object(bucket, key, partial(_s3_store, bucket, address.settings))
+
+
+@lru_cache(maxsize=1)
+def _has_google_libraries() -> bool:
+    return is_installed("google.auth") and is_installed("urllib3")
+
+
 def _is_usable() -> bool:
-    _runtime_pids.add(os.getpid())
-    return len(_runtime_pids) == 1 and find_spec("obstore") is not None
+    return claim_obstore() and find_spec("obstore") is not None
 
 
 def _reaches(found: ConditionalObject, uri: str) -> bool:
     """The clients differ in proxies, certificates and special endpoints."""
     with suppress(OSError, StoreError):
-        found.version()
+        found.probe()
         return True
     filesystem, path = arrow_filesystem(uri)
-    filesystem.open_input_file(path).close()  # raises if the object or the store is at fault
+    # Raises if the object or the store is at fault. On Google, close() would request all of it.
+    filesystem.open_input_file(path)
     try:
-        found.version()
+        found.probe()
     except (OSError, StoreError) as error:
         if by_words(error) is Failure.BUSY:
             raise
@@ -153,21 +132,31 @@ def _with_credentials(settings: dict[str, str]) -> dict[str, str]:
     return settings | {name: value for name, value in found if value}
 
 
-def _store(bucket: str, settings: tuple[tuple[str, str], ...]) -> Any:
-    return _cached_store(
-        bucket, settings, tuple(os.environ.get(name.upper()) for name in CREDENTIALS)
-    )
+def _s3_store(bucket: str, settings: dict[str, str]) -> Any:
+    variables = tuple(os.environ.get(name.upper()) for name in CREDENTIALS)
+    return _store(f"s3://{bucket}", tuple(_with_credentials(settings).items()), None, variables)
+
+
+def _azure_store(place: AzurePlace) -> Any:
+    endpoint = place.endpoint or f"https://{place.account}.blob{DOMAIN}"
+    settings = azure_settings(place) | {"azure_storage_endpoint": endpoint}
+    provider = None if place.key or place.token else provide_azure_token
+    if provider and not is_installed("azure.identity"):
+        raise StoreError("only Arrow can look for credentials")
+    return _store(f"az://{place.container}", tuple(settings.items()), provider, client_context())
+
+
+def _gcs_store(root: str, bucket: str) -> Any:
+    settings = (("google_base_url", gcs_endpoint(root) or DEFAULT_ENDPOINT),)
+    provider = provide_no_token if is_anonymous(root) else provide_google_token
+    return _store(f"gs://{bucket}", settings, provider, None)
 
 
 @lru_cache(CLIENTS_MAX)
-def _cached_store(bucket: str, settings: tuple[tuple[str, str], ...], _variables: object) -> Any:
-    from obstore.store import S3Store
+def _store(
+    url: str, settings: tuple[tuple[str, str], ...], provider: Any, _variables: object
+) -> Any:
+    from obstore.store import from_url
 
-    config: Any = {name: value for name, value in settings if name != "aws_allow_http"}
-    return S3Store(
-        bucket, config=config, client_options=_CLIENT_OPTIONS, retry_config={"max_retries": 0}
-    )
-
-
-def _version(entry: Any) -> Version:
-    return Version(entry["size"], (entry["e_tag"] or "").strip('"'))
+    config: Any = {name: value for name, value in settings if not name.endswith("allow_http")}
+    return from_url(url, config=config, credential_provider=provider, **_STORE_OPTIONS)

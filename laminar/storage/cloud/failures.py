@@ -1,9 +1,10 @@
-"""Tells which errors of object storage may pass. Pure."""
+"""Tells which errors of object storage may pass, and what remedies the others. Pure."""
 
 from __future__ import annotations
 
 import re
 from enum import Enum
+from http import HTTPStatus
 from typing import Final
 
 
@@ -15,6 +16,9 @@ class Failure(Enum):
     REFUSED = "access denied"
     """The credentials may have expired; the answer to a HEAD request does not say."""
 
+
+NO_GOOGLE_TOKEN: Final = "cannot get credentials for Google"
+NO_AZURE_TOKEN: Final = "cannot get credentials for Azure"
 
 _BUSY_STATUSES: Final = (408, 429, 500, 502, 503, 504)
 _BUSY_CODES: Final = (
@@ -32,19 +36,55 @@ _WORDS: Final = {
         rf"|(<Code>|ExceptionName: |code: )({'|'.join(_BUSY_CODES)})"
         r"|\b(408 Request|429 Too|50[0234] (Internal|Bad|Service|Gateway))"
         r"|Status\((INTERNAL|RESOURCE_EXHAUSTED)"
+        r"|Azure Error: \[Lease(AlreadyPresent|IdMissing)"  # after Arrow has failed to delete
     ),
     Failure.UNREACHABLE: re.compile(
         r"AWS Error NETWORK_CONNECTION|error sending request|(?<!No )response body"
         r"|[Cc]onnection (reset|closed|was closed)|Azure Error: \[\] \D"
         r"|Status\((UNAVAILABLE|DEADLINE_EXCEEDED)"
         r"|AWS Error NO_SUCH_UPLOAD"  # Arrow has repeated a completion whose response was lost
+        rf"|{NO_AZURE_TOKEN}"  # Azure's credential chain reports an outage like a refusal
     ),
     Failure.REFUSED: re.compile(
-        r"AWS Error (ACCESS_DENIED|INVALID_ACCESS_KEY_ID)|HTTP status 400|status code: 40[03]"
-        r"|\b403 Forbidden"  # deltalake prints the status on a line of its own
+        r"AWS Error (ACCESS_DENIED|INVALID_ACCESS_KEY_ID)|HTTP status 400|status code: 40[013]"
+        r"|\b(401 Unauthorized|403 Forbidden)"  # deltalake prints the status on a line of its own
+        rf"|Status\(UNAUTHENTICATED|Azure Error: \[\w*\] 401|{NO_GOOGLE_TOKEN}"
         rf"|{'|'.join(_EXPIRY_CODES)}"
     ),
 }
+
+AZURE_REMEDY: Final = (
+    "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or run az login; a signature needs the "
+    "permissions rl to read, and racwdl to write"
+)
+_DENIED: Final = r"\b40[13] [A-Z]"
+_REMEDIES: Final = {
+    r"Unable to decode service account file": (
+        "Delta tables support no federated or impersonated credentials: set GOOGLE_SERVICE_ACCOUNT "
+        "to the key file of a service account"
+    ),
+    rf"{NO_GOOGLE_TOKEN}|GCS error.*(token request|{_DENIED})|Unable to open service account"
+    r"|Status\((UNAUTHENTICATED|PERMISSION_DENIED)|create a OAuth2 access token"
+    r"|<Code>AuthenticationRequired|have storage\.objects\.": (
+        "set GOOGLE_APPLICATION_CREDENTIALS, or run gcloud auth application-default login"
+    ),
+    r"MicrosoftAzure.*token request": (
+        "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN; for az login, install the azure extra "
+        "or set AZURE_USE_AZURE_CLI=true"
+    ),
+    rf"{NO_AZURE_TOKEN}|DefaultAzureCredential|(MicrosoftAzure|Azure Error).*{_DENIED}"
+    r"|<Code>(Authorization\w+Mismatch"
+    r"|AuthenticationFailed|InvalidAuthenticationInfo)": AZURE_REMEDY,
+}
+
+
+def with_remedy(summary: str, error: BaseException) -> str:
+    """The ``summary`` of an error, followed by what to set if credentials are its cause."""
+    text = str(error)
+    for words, remedy in _REMEDIES.items():
+        if re.search(words, text, re.DOTALL):
+            return summary if remedy in summary else f"{summary.rstrip('.: ')}: {remedy}"
+    return summary
 
 
 def by_words(error: Exception) -> Failure | None:
@@ -58,4 +98,4 @@ def by_response(status: int | None, code: str | None) -> Failure | None:
     """Classify a response by its HTTP status and the service's error code."""
     if status in _BUSY_STATUSES or code in _BUSY_CODES:
         return Failure.BUSY
-    return Failure.REFUSED if code in _EXPIRY_CODES else None
+    return Failure.REFUSED if status == HTTPStatus.UNAUTHORIZED or code in _EXPIRY_CODES else None

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
 from laminar.storage.cloud.clients import open_obstore
-from laminar.storage.cloud.failures import Failure, by_words
+from laminar.storage.cloud.failures import Failure, by_words, with_remedy
 from laminar.storage.cloud.retries import mark_reached, with_retries
 from laminar.storage.store import Data, check_name, check_same, parts_of
 from laminar.support.extras import missing_extra
@@ -127,4 +127,4 @@ def _failure(error: Exception) -> Failure | None:
 
 def _first_line(error: Exception) -> str:
     """The error message, without the debugging output that ``obstore`` appends."""
-    return str(error).partition("\n")[0]
+    return with_remedy(str(error).partition("\n")[0], error)

@@ -20,8 +20,9 @@ from laminar.errors import NotFoundError, StoreError
 from laminar.storage.cloud.aws_session import new_session
 from laminar.storage.cloud.aws_settings import endpoint_of
 from laminar.storage.cloud.bucket import Upload
-from laminar.storage.cloud.failures import Failure, by_response
+from laminar.storage.cloud.failures import Failure, by_response, by_words, with_remedy
 from laminar.storage.cloud.retries import mark_reached, with_retries
+from laminar.storage.cloud.tokens import TokenError
 
 CONNECTIONS: Final = 32
 FIRST_TIMEOUT_S: Final = 4
@@ -32,7 +33,7 @@ DELETED_AT_ONCE: Final = 1000
 
 READ_BYTES: Final = 1 << 20
 PAGE_MARKERS: Final = ("ContinuationToken", "KeyMarker", "UploadIdMarker")
-ERRORS: Final = (BotoCoreError, ClientError, ResponseParserError)
+ERRORS: Final = (BotoCoreError, ClientError, ResponseParserError, TokenError)
 NO_RESPONSE: Final = (
     *(exceptions.ConnectionError, exceptions.HTTPClientError, exceptions.IncompleteReadError),
     *(exceptions.FlexibleChecksumError, ResponseParserError),
@@ -251,6 +252,8 @@ def _failure(error: Exception) -> Failure | None:
     if isinstance(error, ClientError):
         status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
         return by_response(status, error.response["Error"].get("Code"))
+    if isinstance(error, TokenError):
+        return by_words(error)
     return Failure.UNREACHABLE if isinstance(error, NO_RESPONSE) else None
 
 
@@ -275,4 +278,4 @@ def _reason(error: Exception) -> str:
     if isinstance(error, exceptions.ConnectionError | exceptions.HTTPClientError):
         address = getattr(error, "kwargs", {}).get("endpoint_url", "the service")
         return f"no response from {address.split('?')[0]}: check the network and AWS_ENDPOINT_URL"
-    return str(error).splitlines()[0]
+    return with_remedy(str(error).splitlines()[0], error)

@@ -83,3 +83,10 @@ def test_iceberg_gets_a_region_for_another_service(monkeypatch, tmp_path):
     only_profile(monkeypatch, tmp_path, "")
     (tmp_path / "config").write_text("[profile test]\nendpoint_url = http://127.0.0.1:1\n")
     assert iceberg_properties("s3://lake/x")["s3.region"] == "us-east-1"
+
+
+def test_google_tables_and_checkpoints_get_the_endpoint_of_the_uri():
+    uri, endpoint = "gcs://anonymous@lake/x?endpoint_override=127.0.0.1:1", "https://127.0.0.1:1"
+    assert open_obstore(uri).config["base_url"] == endpoint
+    assert delta_options(uri)["storage_options"]["google_base_url"] == endpoint
+    assert iceberg_properties(uri) == {"gcs.service.host": endpoint}

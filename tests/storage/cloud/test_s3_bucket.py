@@ -88,8 +88,10 @@ def test_the_uri_can_override_the_endpoint(service, monkeypatch):
     assert "secret" not in str(bucket)
 
 
-def test_google_accepts_s3_requests_with_a_bearer_token(service, monkeypatch):
+def test_google_accepts_s3_requests_with_a_bearer_token(service, monkeypatch, tmp_path):
     """According to its documentation; no such service is available to test against."""
+    monkeypatch.delenv("GOOGLE_APPLICATION_CREDENTIALS", raising=False)
+    monkeypatch.setenv("CLOUDSDK_CONFIG", str(tmp_path))
     credentials = google.oauth2.credentials.Credentials("a-token")
     monkeypatch.setattr("google.auth.default", lambda scopes: (credentials, "project"))
     bucket = open_bucket(f"gs://lake/there?endpoint_override={service.url[7:]}&scheme=http")

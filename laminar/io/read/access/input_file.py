@@ -16,7 +16,8 @@ from laminar.errors import InputError
 from laminar.io.read.access.remote_file import Cursor, Held, RemoteFile, changed
 from laminar.io.read.plan import Rules, Split
 from laminar.io.read.sources import local_path, on_filesystem, reason
-from laminar.storage.cloud.conditional_reads import Version, conditional_object
+from laminar.storage.cloud.conditional_object import Version
+from laminar.storage.cloud.conditional_reads import conditional_object
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.cloud.retries import mark_reached
 

@@ -8,8 +8,10 @@ from typing import Any, Final, TypeAlias
 
 from laminar.errors import InputError
 from laminar.io.read.sources import locate
-from laminar.storage.cloud.conditional_reads import ConditionalObject, Version, conditional_object
+from laminar.storage.cloud.conditional_object import ConditionalObject, Version
+from laminar.storage.cloud.conditional_reads import conditional_object
 from laminar.storage.cloud.failures import by_words
+from laminar.storage.cloud.gcs_object import check_not_transcoded
 from laminar.storage.cloud.request_threads import side_by_side
 from laminar.storage.cloud.retries import with_retries
 from laminar.support.task_clock import waiting_for_store
@@ -106,10 +108,10 @@ class RemoteFile:
     def _find_version(self, tail_bytes: int) -> Version:
         if (found := conditional_object(self.name)) is None:
             self._file = self._open()
-            return _version(self._file)
+            return _version(self.name, self._file)
         try:
-            if tail_bytes:
-                version, tail = found.tail(tail_bytes)
+            if tail_bytes and (response := found.tail(tail_bytes)):
+                version, tail = response
                 self._kept.append((version.size - len(tail), bytes(tail)))
                 return version
         except OSError as error:
@@ -138,7 +140,7 @@ class RemoteFile:
 
     def _read_with_arrow(self, wanted: range) -> bytes | None:
         file = self._file = self._file or self._open()
-        if _version(file) != self._version:
+        if _version(self.name, file) != self._version:
             return None
         try:
             data: bytes = file.read_at(len(wanted), wanted.start)
@@ -193,7 +195,11 @@ def _divided(whole: range) -> list[range]:
     return [range(start, stop) for start, stop in pairwise(ends) if stop > start]
 
 
-def _version(file: Any) -> Version:
+def _version(name: str, file: Any) -> Version:
     """An object's size and entity tag, from the response to the request that opened it."""
-    tags = (value for key, value in file.metadata().items() if key.lower() == "etag")
-    return Version(file.size(), next(tags, b"").decode().strip('"'))
+    metadata = {
+        key.lower(): value.decode(errors="replace") for key, value in file.metadata().items()
+    }
+    if "generation" in metadata:  # only Google has generations
+        check_not_transcoded(name, metadata.get("content-encoding"), metadata.get("cache-control"))
+    return Version(file.size(), metadata.get("etag", "").strip('"'))

@@ -34,7 +34,7 @@ class DeltaVersion:
 
     def __init__(self, table: str) -> None:
         options = delta_options(table) if is_uri(table) else {"table_uri": os.path.abspath(table)}
-        self._name = table
+        self._name, self._options = table, options
         self._table: Any = deltalake.DeltaTable(**options)
         self.id, self.number = str(self._table.metadata().id), int(self._table.version())
         place = local_path(table)
@@ -48,6 +48,7 @@ class DeltaVersion:
 
     def load(self, number: int) -> None:
         """Make the files those of another version."""
+        self._renew_credentials()
         self._table.load_as_version(number)
         self.number = number
 
@@ -64,6 +65,7 @@ class DeltaVersion:
 
     def timed_files(self, names: Collection[str] | None = None) -> Iterator[tuple[int, SourceFile]]:
         """All files, or those of these names, each with the time at which it was written."""
+        self._renew_credentials()
         opened, table = self._table, self._name
         (schema, fields), metadata = self._columns(), opened.metadata()
         keys_now, renamed = metadata.partition_columns, self._latest_names(schema, fields)
@@ -114,6 +116,12 @@ class DeltaVersion:
         by_stored = {field.stored_names[0]: field.name for field in latest_fields}
         found = {name: by_stored.get(stored.get(name, name)) for name in schema.names}
         return {name: now for name, now in found.items() if now is not None}
+
+    def _renew_credentials(self) -> None:
+        """``deltalake`` keeps the token that it was given, and a stream can outlast that."""
+        if is_uri(self._name) and (options := delta_options(self._name)) != self._options:
+            self._table = deltalake.DeltaTable(**options, version=self.number)
+            self._options = options
 
     def _columns(self) -> tuple[pa.Schema, tuple[FieldIdentity, ...]]:
         schema, settings = self._table.schema(), self._table.metadata().configuration

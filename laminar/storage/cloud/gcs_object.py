@@ -1,0 +1,149 @@
+"""Conditional reads from Google Cloud Storage.
+
+An object has one entity tag in the JSON API, which Arrow uses, and another in the XML API, which
+``obstore`` uses. Checkpoints and resume manifests hold the first. So versions come from the JSON
+API, and a range counts only if its response has the generation of that version.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from laminar.errors import InputError
+from laminar.storage.cloud.conditional_object import ConditionalObject, Version, version_of
+from laminar.storage.cloud.failures import by_words
+from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint, is_anonymous
+from laminar.storage.cloud.tokens import google_headers
+
+_tagging_downloads: set[str] = set()
+"""The buckets whose downloads from the JSON API were seen to have the tag of the metadata."""
+
+
+class GcsObject(ConditionalObject):
+    """See :class:`.ConditionalObject`. ``root`` is the URI of the bucket, with its options."""
+
+    def __init__(self, root: str, bucket: str, key: str, store: Callable[[], Any]) -> None:
+        super().__init__(bucket, key, store)
+        self._root = root
+
+    def version(self) -> Version:
+        """See :meth:`.ConditionalObject.version`."""
+        return _version(self._resource())
+
+    def probe(self) -> None:
+        """Both APIs must answer."""
+        version = self.version()
+        self._get({"range": (0, 1)} if version.size else {})
+        if (response := self._tail(1)) and response[0] == version:
+            _tagging_downloads.add(self._root)
+
+    def tail(self, size: int) -> tuple[Version, memoryview] | None:
+        """See :meth:`.ConditionalObject.tail`."""
+        return self._tail(size) if self._root in _tagging_downloads else None
+
+    def read(self, wanted: range, version: Version) -> memoryview | None:
+        """See :meth:`.ConditionalObject.read`."""
+        options: dict[str, object] = {"range": (wanted.start, wanted.stop)}
+        try:
+            metadata, data = self._get(options)
+        except OSError as error:
+            if not by_words(error) and self.version() != version:  # it no longer has the range
+                return None
+            raise
+        if version_of(metadata) == version or names_generation(version.tag, metadata["version"]):
+            return data
+        current = self._resource()
+        if _version(current) != version:
+            return None
+        generation = str(current["generation"])
+        if metadata["version"] != generation:  # a cache has answered with an earlier generation
+            _, data = self._get(options | {"version": generation})
+        return data
+
+    def below(self) -> Iterator[tuple[str, Version]]:
+        """See :meth:`.ConditionalObject.below`."""
+        query = {"prefix": f"{self.key}/", "fields": "items(name,size,etag),nextPageToken"}
+        while True:
+            page = self._json(f"?{urlencode(query)}")
+            for resource in page.get("items", ()):
+                if not resource["name"].endswith("/"):  # the placeholder of a folder
+                    yield f"{self.bucket}/{resource['name']}", _version(resource)
+            if not page.get("nextPageToken"):
+                return
+            query["pageToken"] = page["nextPageToken"]
+
+    def _tail(self, size: int) -> tuple[Version, memoryview] | None:
+        """None for any other response than a range; :meth:`version` then reports the cause."""
+        response = self._send(f"/{quote(self.key, safe='')}?alt=media", Range=f"bytes=-{size}")
+        headers = response.headers
+        total = headers.get("Content-Range", "").rpartition("/")[2]
+        if response.status != HTTPStatus.PARTIAL_CONTENT or not total.isdigit():
+            return None
+        # A public object can come from a cache, which may have an earlier generation.
+        if len(response.data) != min(size, int(total)) or headers.get("Age", "0") != "0":
+            return None
+        return Version(int(total), headers.get("ETag", "").strip('"')), memoryview(response.data)
+
+    def _resource(self) -> Any:
+        resource = self._json(f"/{quote(self.key, safe='')}")
+        name = f"gs://{self.bucket}/{self.key}"
+        check_not_transcoded(name, resource.get("contentEncoding"), resource.get("cacheControl"))
+        return resource
+
+    def _send(self, target: str, **headers: str) -> Any:
+        from laminar.storage.cloud.google_http import send
+
+        endpoint = gcs_endpoint(self._root) or DEFAULT_ENDPOINT
+        headers |= {} if is_anonymous(self._root) else google_headers()
+        # As Arrow does, bill no project for reads: that would take another permission.
+        headers.pop("x-goog-user-project", None)
+        return send(f"{endpoint}/storage/v1/b/{self.bucket}/o{target}", headers=headers)
+
+    def _json(self, target: str) -> Any:
+        response = self._send(target)
+        if response.status == HTTPStatus.NOT_FOUND:
+            raise FileNotFoundError(errno.ENOENT, "no such object", self.key)
+        if response.status != HTTPStatus.OK:
+            raise OSError(f"GCS error: status code: {response.status} {response.reason}")
+        try:
+            return json.loads(response.data)
+        except ValueError as error:
+            raise OSError("the response body is not JSON") from error
+
+
+def check_not_transcoded(
+    name: str, content_encoding: str | None, cache_control: str | None
+) -> None:
+    """Google decompresses such an object as it sends it, but reports the compressed size."""
+    if content_encoding == "gzip" and "no-transform" not in (cache_control or ""):
+        raise InputError(
+            f"{name}: Google cannot send ranges of an object with Content-Encoding: gzip: upload "
+            "it without that encoding; a compressed text file needs a name that ends in .gz"
+        )
+
+
+def names_generation(tag: str, generation: str | None) -> bool:
+    """Whether a tag of the JSON API is known to belong to ``generation``.
+
+    A tag is a Protocol Buffers message in Base64, whose first field is the generation. Google does
+    not promise that; another format costs a request for the metadata after each range.
+    """
+    try:
+        message, number = b64decode(tag, validate=True), int(generation or "")
+    except ValueError:
+        return False
+    field = bytearray(b"\x08")
+    while number >> 7 > 0:
+        field.append(number & 0x7F | 0x80)
+        number >>= 7
+    return message.startswith(bytes([*field, number & 0x7F]) + b"\x10")
+
+
+def _version(resource: Any) -> Version:
+    return Version(int(resource.get("size", 0)), (resource.get("etag") or "").strip('"'))
