@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from benchmarks.namespace import is_isolated
-from laminar.storage.cloud import retries
+from laminar.storage.cloud import conditional_reads, retries
 from tests import no_metadata
 from tests.storage import azurite, gcs_server
 from tests.storage.gcs_gateway import Gateway
@@ -106,6 +106,7 @@ def _isolate(monkeypatch, home):
             monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(home))
     monkeypatch.setattr(retries, "PAUSE_MAX_S", 0.01)
+    monkeypatch.setattr(conditional_reads, "PROBING_S", 600)
 
 
 @pytest.fixture

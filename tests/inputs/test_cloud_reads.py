@@ -15,6 +15,7 @@ from laminar.io.read.listing import has_prefix, list_uri
 from laminar.storage.cloud import conditional_reads
 from laminar.storage.cloud.conditional_reads import conditional_object
 from tests.inputs.clouds import Google, parquet, pytestmark
+from tests.inputs.test_store_faults import failing_first
 from tests.query.workers import run
 
 __all__ = ["pytestmark"]
@@ -106,6 +107,12 @@ def test_arrow_reads_where_obstore_is_refused(cloud):
     cloud.put("t/0.parquet", parquet(id=[7]))
     cloud.relay.intercept = intercept
     assert conditional_object(cloud.uri("t/0.parquet")) is None
+
+
+def test_lost_requests_do_not_leave_the_reads_to_arrow(google):
+    google.put("file", b"rows")
+    google.relay.intercept = failing_first("lost response")
+    assert conditional_object(google.uri("file")) is not None
 
 
 def test_google_may_change_the_format_of_its_tags(google):

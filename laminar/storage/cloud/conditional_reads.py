@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from contextlib import suppress
 from functools import lru_cache, partial
 from importlib.util import find_spec
@@ -57,6 +58,10 @@ _STORE_OPTIONS: Final[dict[str, Any]] = {
     },
     "retry_config": {"max_retries": 0},
 }
+
+PROBES_MAX: Final = 5
+PROBING_S: Final = 3.0
+"""A few lost requests must not leave all reads to Arrow, and a blocked client must not delay it."""
 
 _decisions: dict[object, bool] = {}
 """By service and bucket: whether ``obstore`` reaches it."""
@@ -111,13 +116,19 @@ def _reaches(found: ConditionalObject, uri: str) -> bool:
     filesystem, path = arrow_filesystem(uri)
     # Raises if the object or the store is at fault. On Google, close() would request all of it.
     filesystem.open_input_file(path)
-    try:
-        found.probe()
-    except (OSError, StoreError) as error:
-        if by_words(error) is Failure.BUSY:
-            raise
-        return False
-    return True
+    deadline = time.monotonic() + PROBING_S
+    for _ in range(PROBES_MAX):
+        try:
+            found.probe()
+        except (OSError, StoreError) as error:
+            failure = by_words(error)
+            if failure is Failure.BUSY:
+                raise
+            if failure is not Failure.UNREACHABLE or time.monotonic() > deadline:
+                break
+        else:
+            return True
+    return False
 
 
 def _with_credentials(settings: dict[str, str]) -> dict[str, str]:
