@@ -31,7 +31,7 @@ from laminar.batch.request.options import (
 )
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
-from laminar.compute.function import PackedFunction, identity_of
+from laminar.compute.function import PackedFunction, identity_of, name_of
 from laminar.compute.keys import with_keys
 from laminar.context.catalog import CatalogEntry
 from laminar.context.function_inputs import resolve_function_inputs
@@ -91,7 +91,9 @@ class FunctionCall:
         inputs = with_keys(inputs, self.by, resolved.broadcast_names)
         if self.publishes:
             writing = self.write_options.output_options()
-            self.out = out_or_default(self.out, writing, inputs, resume=self.resume)
+            self.out = out_or_default(
+                self.out, writing, inputs, resume=self.resume, function=name_of(self.function)
+            )
         if self.resume and not self._is_resumable(inputs):
             raise ConfigError("resume requires out, and inputs that are files: write them first")
         pack = partial(PackedFunction.of, self.function, [named.name for named in inputs])

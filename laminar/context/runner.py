@@ -27,7 +27,7 @@ from laminar.compute.program import FunctionProgram
 from laminar.compute.resume.identity import Identity
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import WorkerPools
-from laminar.hosting.user_modules import module_versions
+from laminar.hosting.user_modules import module_sources
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
     from laminar.query.job import QueryPlan, SqlJob
@@ -137,7 +137,7 @@ class JobRunner:
             return
         current: dict[str, object] = {}
         if runs_user_code:
-            current.update(module_versions())
+            current.update(module_sources())
         if not self._is_remote:
             # pytest changes this variable for each test, which would restart a fixture's workers.
             current["os.environ"] = {**os.environ, "PYTEST_CURRENT_TEST": ""}

@@ -57,9 +57,9 @@ def pack_modules(*, is_remote: bool = True) -> str:
     return base64.b64encode(zlib.compress(json.dumps(modules).encode(), 1)).decode()
 
 
-def module_versions() -> dict[str, int]:
-    """A checksum of the source of each module that :func:`pack_modules` would send."""
-    return {name: zlib.crc32(module.source.encode("latin-1")) for name, module in _user_modules()}
+def module_sources() -> dict[str, str]:
+    """The source of each module that :func:`pack_modules` would send."""
+    return {name: module.source for name, module in _user_modules()}
 
 
 @cache

@@ -19,6 +19,9 @@ Arrow, so readers of ``*.parquet`` or ``part-*`` fail instead of reading partial
 STAGED: Final = ".staged"
 """Ends the name of a local file until its commit, so that no glob for data files matches it."""
 
+BLOCK: Final = ".laminar-block"
+"""The extension of a temporary Arrow file beside an output, where globs must not match it."""
+
 CLAIM: Final = ".laminar-run-"
 """Starts the name of the object by which a run owns a prefix in a bucket."""
 
@@ -38,6 +41,9 @@ SUCCESS: Final = "_SUCCESS"
 IN_A_TABLE: Final = "_IN_A_TABLE"
 """An empty file that marks an output as part of a table; :mod:`.outputs` never replaces it."""
 
+TABLE_FOLDER: Final = "laminar-"
+"""Starts the name of the output folder of a job that names only its table."""
+
 LOCK: Final = ".laminar-lock"
 """Ends the name of the file that a run locks while it publishes a folder."""
 
@@ -47,7 +53,7 @@ DELTA_LOG: Final = "_delta_log"
 _PART = re.compile(
     r"(?:part-(?P<partition>\d{5})-[0-9a-f]+(?:-\d{5,})?"
     r"(?:(?P<spark>_(?P=partition)\.c000)|(?P<iceberg>\.iceberg))?"
-    rf"|{UNFINISHED}(?:-[0-9a-f]+)?)\.(?:parquet|arrow)"
+    rf"|{UNFINISHED}(?:-[0-9a-f]+(?:-(?P<depth>\d+))?)?)\.(?:parquet|arrow)"
 )
 _HIDDEN = re.compile(r"\.(?:.+\.)?laminar-(?P<role>staging|old|commit)-(?P<pid>\d+)-[0-9a-f]+")
 
@@ -88,17 +94,24 @@ def partition_of(name: str) -> int | None:
 def is_part(name: str) -> bool:
     """Whether a file of this name, or path, belongs to an output, or marks an unfinished one."""
     *folders, last = name.split("/")
-    return name == MANIFEST or (_PART.fullmatch(last) is not None and all(map(is_values, folders)))
+    match = _PART.fullmatch(last)
+    if match is None:
+        return name == MANIFEST
+    is_of_enclosing_output = int(match["depth"] or 0) > len(folders)
+    return all(map(is_values, folders)) and not is_of_enclosing_output
 
 
 def marker_names(names: Collection[str], run_id: str) -> list[str]:
     """The markers for a commit of these files.
 
     A second marker is among the files, because a glob such as ``*/*.parquet`` skips the top level.
+    Its name has its depth, so that a run into that partition folder does not remove it.
     """
     first = PurePosixPath(min(names, default="part.parquet"))
-    marker = f"{UNFINISHED}-{run_id}{first.suffix}"
-    return list(dict.fromkeys([marker, str(first.with_name(marker))]))
+    markers = [f"{UNFINISHED}-{run_id}{first.suffix}"]
+    if depth := len(first.parts) - 1:
+        markers.append(str(first.with_name(f"{UNFINISHED}-{run_id}-{depth}{first.suffix}")))
+    return markers
 
 
 def is_marker(name: str) -> bool:
@@ -134,6 +147,11 @@ def hidden_role(name: str) -> str | None:
     """The role in a name that :func:`hidden_name` made for any output; else None."""
     match = _HIDDEN.fullmatch(name)
     return match["role"] if match else None
+
+
+def is_table_folder(out: object) -> bool:
+    """Whether Laminar has chosen this output folder or URI for a table."""
+    return re.search(rf"(^|/){TABLE_FOLDER}[0-9a-f]{{16}}(\?|$)", str(out)) is not None
 
 
 def natural_key(name: str) -> tuple[list[str | int], str]:

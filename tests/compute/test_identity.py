@@ -69,17 +69,15 @@ def test_each_value_counts_and_the_process_does_not():
     assert len(set(first)) == 2 * len(VALUES)
 
 
-def test_only_the_variables_that_the_function_names_count(monkeypatch):
-    def function(rows):
-        return os.environ["DAY"]
-
+def test_only_the_variables_that_the_code_names_count(monkeypatch):
+    function = len  # a module can have read the variable when it was imported
     monkeypatch.setenv("DAY", "monday")
     first = Identity.of_function(function)
-    monkeypatch.setenv("TRY_NUMBER", "2")
+    monkeypatch.setenv("try_number".upper(), "2")  # the name must not occur in this module
     assert not list(Identity.of_function(function).changes_since(first))
     monkeypatch.setenv("DAY", "tuesday")
     (change,) = Identity.of_function(function).changes_since(first)
-    assert "environment variable" in change
+    assert "environment variable DAY" in change
 
 
 def test_an_edited_module_counts(tmp_path, monkeypatch):
@@ -91,6 +89,19 @@ def test_an_edited_module_counts(tmp_path, monkeypatch):
     assert list(Identity.of_function(len).changes_since(first)) == [
         "the module daily_rates has changed"
     ]
+
+
+class Member:
+    def __init__(self, group):
+        self.group = group
+        group.add(self)
+
+
+def test_a_set_that_its_members_refer_to_has_a_digest():
+    group = set()
+    members = [Member(group) for _ in range(2000)]
+    first, second = (Identity.of_function(lambda rows: members) for _ in range(2))
+    assert first == second
 
 
 def test_no_argument_or_value_is_stored(monkeypatch):

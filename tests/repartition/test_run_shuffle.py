@@ -73,6 +73,8 @@ def test_the_command_has_the_same_options():
         "save_every": "save_every_s",
         "capacity_timeout": "capacity_timeout_s",
         "csv_skip": "csv_skip_lines",
+        "resume_name": "resume",
+        "replace_only": "replace_partitions",
         "csv_null": "csv_nulls",
     }
     cli_only = {"command", "json", "quiet"}

@@ -5,8 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import secrets
-from collections.abc import Iterable, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import unquote, urlsplit
 
 from laminar.batch.request.inputs import STREAM
@@ -15,9 +14,8 @@ from laminar.batch.request.spec import NamedInput, normalized_resume
 from laminar.errors import ConfigError
 from laminar.io.commit.tables import load_table
 from laminar.io.location import below, display_name, is_uri, location
+from laminar.io.naming import TABLE_FOLDER
 from laminar.io.output_options import OutputOptions
-
-FOLDER: Final = "laminar"
 
 
 def out_or_default(
@@ -26,12 +24,14 @@ def out_or_default(
     inputs: Sequence[NamedInput],
     *,
     resume: bool | str = False,
+    function: str = "",
     query: Iterable[object] = (),
 ) -> str:
     """``out``, or else a folder among the data files of the job's table.
 
-    A prefix of a bucket has one owner at a time. Each job therefore gets its own, which its retries
-    find again; ``query`` has the text and the parameters of a SQL job for that purpose.
+    The folder depends on the named partition and on the name of the ``function``, so different jobs
+    leave each other's unfinished work alone, and a retry finds its own. A prefix of a bucket has
+    one owner at a time, so it also depends on the run's name, the inputs and the ``query``.
 
     Raises :class:`~laminar.errors.ConfigError` and :class:`~laminar.errors.OutputError`.
     """
@@ -43,15 +43,17 @@ def out_or_default(
     table_folder = place if kind == "delta" else load_table(writing).folder
     if table_folder.lower().startswith("file:"):
         table_folder = unquote(urlsplit(table_folder).path)
-    if not is_uri(table_folder):
-        return os.path.join(table_folder, FOLDER)
+    traits: list[object] = [sorted(map(str, writing.named_partition)), function]
+    if is_uri(table_folder):
+        traits.append(normalized_resume(resume) or True)  # the first run need not pass True
+        traits += [*query, *_traits_of(inputs)]
+    digest = hashlib.blake2b(ascii(traits).encode(), digest_size=8).hexdigest()
+    return below(table_folder, f"{TABLE_FOLDER}{digest}")
 
-    run_name = normalized_resume(resume) or True  # the first run need not pass resume=True
-    traits = [run_name, sorted(writing.named_partition), *query]
+
+def _traits_of(inputs: Sequence[NamedInput]) -> Iterator[object]:
     for named_input in inputs:
-        traits.append(named_input.reading.where)
+        yield named_input.reading.where
         for source in named_input.sources:
             is_in_memory = source == STREAM
-            traits.append(secrets.token_hex() if is_in_memory else display_name(location(source)))
-    digest = hashlib.blake2b(ascii(traits).encode(), digest_size=8).hexdigest()
-    return below(table_folder, f"{FOLDER}-{digest}")
+            yield secrets.token_hex() if is_in_memory else display_name(location(source))

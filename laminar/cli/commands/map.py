@@ -77,13 +77,14 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     inputs = with_keys(make_named_inputs(sources, reading, **options), keys, broadcast)
     writing = output_options(arguments)
     resume = arguments.resume_name or arguments.resume
+    query = () if arguments.resume_name else (arguments.sql,)  # a name allows a corrected query
     return JobSpec.of_named(
         inputs,
         arguments.partitions,
         size,
         sizing=sizing_of(arguments),
         spill_dirs=shuffle.worker_options(arguments).spill_dirs,
-        out=out_or_default(arguments.out, writing, inputs, resume=resume),
+        out=out_or_default(arguments.out, writing, inputs, resume=resume, query=query),
         writing=writing,
         output_format=arguments.format,
         compression=arguments.compression,

@@ -12,18 +12,21 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import secrets
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from types import CodeType, SimpleNamespace
 from typing import Any, Final, TypeVar
 
 import msgspec
 
 from laminar.compute.resume.function_digest import digest_of, values_of
-from laminar.hosting.user_modules import module_versions
+from laminar.hosting.user_modules import module_sources
 
 _CLASS_ID: Final = re.compile(r"[0-9a-f]{32}")
 """cloudpickle gives each class that it sends by value a random id."""
+
+_QUOTED_NAME: Final = re.compile(r"""["'](\w+)["']""")
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -34,9 +37,9 @@ class Identity(msgspec.Struct, frozen=True):
     sent: str = ""
     """Everything in the function's pickle."""
     arguments: str = ""
-    environment: str = ""
-    """The environment variables whose names occur in ``code``."""
-    modules: dict[str, int] = {}
+    environment: dict[str, str] = {}
+    """The environment variables whose names occur in the function or in the user's modules."""
+    modules: dict[str, str] = {}
 
     @classmethod
     def of_query(cls, sql: str) -> Identity:
@@ -47,13 +50,15 @@ class Identity(msgspec.Struct, frozen=True):
     def of_function(cls, function: object) -> Identity:
         """The identity of a function that can be pickled, in this program."""
         texts = {value for value in values_of(function) if type(value) is str}
-        variables = sorted(item for item in os.environ.items() if item[0] in texts)
+        sources = module_sources()
+        for source in sources.values():
+            texts.update(_QUOTED_NAME.findall(source))
         return cls(
             digest_of(function),
             _pickle_digest(function),
-            _text_digest(sys.argv[1:]),
-            _text_digest(variables),
-            module_versions(),
+            _text_digest(repr(sys.argv[1:])),
+            {name: _text_digest(os.environ[name]) for name in texts.intersection(os.environ)},
+            {name: _text_digest(source) for name, source in sources.items()},
         )
 
     def changes_since(self, earlier: Identity) -> Iterator[str]:
@@ -66,12 +71,12 @@ class Identity(msgspec.Struct, frozen=True):
                 yield f"the module {name} has changed"
         if (self.code, self.sent) != (earlier.code, earlier.sent):
             yield "the function has changed, or a value that it uses"
-        if self.environment != earlier.environment:
-            yield "an environment variable that the function names has changed"
+        for name in sorted(dict(self.environment.items() ^ earlier.environment.items())):
+            yield f"the environment variable {name} has changed"
 
 
-def _text_digest(values: Iterable[object]) -> str:
-    return hashlib.blake2b(ascii(list(values)).encode(), digest_size=16).hexdigest()
+def _text_digest(text: str) -> str:
+    return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=8).hexdigest()
 
 
 def _pickle_digest(function: object) -> str:
@@ -79,12 +84,17 @@ def _pickle_digest(function: object) -> str:
     import cloudpickle
     import xxhash
 
+    numbered_sets: dict[int, tuple[int, object]] = {}  # holds each set, so its id stays in use
+
     class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         def persistent_id(self, value: Any) -> object:
-            # The only hook that sees sets.
-            if type(value) in (set, frozenset):
-                return type(value).__name__, sorted(value, key=_sort_key)
-            return None
+            # The only hook that sees sets. It bypasses the memo for repeated objects.
+            if type(value) not in (set, frozenset):
+                return None
+            if id(value) in numbered_sets:
+                return numbered_sets[id(value)][0]
+            numbered_sets[id(value)] = (len(numbered_sets), value)
+            return type(value).__name__, sorted(value, key=repr)
 
         def reducer_override(self, value: object) -> object:
             if isinstance(value, CodeType):
@@ -103,16 +113,11 @@ def _pickle_digest(function: object) -> str:
     def write(data: Any) -> None:
         digest.update(data if isinstance(data, bytes | bytearray) else data.raw())
 
-    Pickler(SimpleNamespace(write=write)).dump(function)
-    return digest.hexdigest()
-
-
-def _sort_key(value: object) -> str:
-    """Any order is safe: an unstable one only makes a run start over."""
     try:
-        return repr(value)
-    except Exception:  # noqa: BLE001 - the user's __repr__ must not fail the job
-        return ""
+        Pickler(SimpleNamespace(write=write)).dump(function)
+    except Exception:  # noqa: BLE001 - a user's __repr__, or the depth; the job itself can run
+        return secrets.token_hex(16)  # matches no other run
+    return digest.hexdigest()
 
 
 def _is_class_id(value: object) -> bool:

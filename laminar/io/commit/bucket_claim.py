@@ -17,13 +17,14 @@ from collections.abc import Collection, Iterable
 from itertools import takewhile
 
 from laminar.errors import NotFoundError, StoreError
-from laminar.io.naming import CLAIM, MANIFEST
+from laminar.io.naming import CLAIM, MANIFEST, is_values
 from laminar.storage.cloud.bucket import Bucket
 
 
 def is_run_state(name: str) -> bool:
-    """Whether an object is the claim or the manifest of some run."""
-    return name.startswith((CLAIM, MANIFEST))
+    """Whether an object is the claim or the manifest of a run, here or into a partition."""
+    *folders, last = name.split("/")
+    return last.startswith((CLAIM, MANIFEST)) and all(map(is_values, folders))
 
 
 class Claim:
@@ -76,7 +77,7 @@ class Claim:
 
 
 def _claims_in(names: Iterable[str]) -> set[str]:
-    return {name for name in names if name.startswith(CLAIM)}
+    return {name for name in names if CLAIM in name and is_run_state(name)}
 
 
 def _manifest_of(claim: str) -> str:

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from laminar.errors import OutputError
 from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import rename
 from laminar.io.naming import MANIFEST, STAGED, hidden_name, hidden_pid, partition_of
@@ -74,9 +75,14 @@ class HiddenFolders:
             with suppress(FileNotFoundError, PermissionError):
                 (path / SUPERSEDED).touch()
 
-    def recover(self) -> None:
-        """Undo or finish the commits of killed runs."""
-        self._restore_output()
+    def recover(self, *, overwrites: bool) -> None:
+        """Undo or finish the commits of killed runs.
+
+        Raises :class:`~laminar.errors.OutputError` if two folders may be the output, unless this
+        run ``overwrites`` it anyway.
+        """
+        if not self.is_inside:
+            self._restore_output(overwrites=overwrites)
         for commit in self._abandoned("commit", trusts_lock=True):
             staging, old = self._sibling(commit, "staging"), self._sibling(commit, "old")
             fenced = commit / "staging"
@@ -85,19 +91,30 @@ class HiddenFolders:
                 rename(staging, fenced)
             is_unfinished = self.out.exists() and outputs.is_unfinished(self.out)
             if old.exists() and not is_unfinished:
-                self._retire(old, is_replaced=self.out.exists() and not fenced.exists())
+                has_moved = self.is_inside or not fenced.exists()
+                self._retire(old, is_replaced=has_moved and self._has_files())
             if fenced.exists():
                 hide_files(fenced)
                 rename(fenced, staging.with_name(f"{staging.name}0"))
             if not is_unfinished:
                 shutil.rmtree(commit)
 
-    def _restore_output(self) -> None:
+    def _restore_output(self, *, overwrites: bool) -> None:
         """Bring back an output that a killed run had moved aside, but not replaced yet."""
         for old in self._with_role("old"):
-            is_vacant = not self.out.exists() or not os.listdir(self.out)
-            if is_vacant and self._sibling(old, "staging").exists():
+            if not self._sibling(old, "staging").exists():
+                continue
+            if not self._has_files():
+                _remove_empty_folders(self.out)
                 rename(old, self.out)
+            elif not overwrites:
+                raise OutputError(
+                    f"a killed run has left the files of {self.out} in {old}, and {self.out} has "
+                    "been written since: move the files that you need back, and delete that folder"
+                )
+
+    def _has_files(self) -> bool:
+        return self.out.exists() and any(outputs.files_in(self.out))
 
     def _retire(self, old: Path, *, is_replaced: bool) -> None:
         """Delete an old output. If it may be the only copy, only hide it from readers."""
@@ -146,7 +163,11 @@ def adopt_files(staging: Path) -> None:
     for name in list(outputs.files_in(staging)):
         if name != MANIFEST and not name.endswith(STAGED):
             (staging / name).unlink(missing_ok=True)
-    for folder, _, _ in os.walk(staging, topdown=False):
+    _remove_empty_folders(staging)
+
+
+def _remove_empty_folders(root: Path) -> None:
+    for folder, _, _ in os.walk(root, topdown=False):
         if not os.listdir(folder):
             os.rmdir(folder)
 

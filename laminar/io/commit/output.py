@@ -6,6 +6,7 @@ through :mod:`.part_files`. Cheap to import, like every module that the driver n
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Container, Iterable
 from pathlib import Path
 from types import TracebackType
@@ -13,7 +14,9 @@ from typing import TYPE_CHECKING, Protocol, Self
 
 from laminar.io.commit.output_bucket import BucketOutput
 from laminar.io.commit.output_folder import Staging
+from laminar.io.commit.outputs import EarlierRuns
 from laminar.io.commit.replacement import Removal
+from laminar.io.naming import is_table_folder
 from laminar.io.target import File, Target
 
 if TYPE_CHECKING:
@@ -66,11 +69,10 @@ class Output(Protocol):
         ``partition`` is the one that a job into a folder replaces, if the job names it.
         """
 
-    def add(self, files: Collection[File], record: bytes) -> dict[str, bytes]:
+    def add(self, files: Collection[File], record: bytes) -> EarlierRuns:
         """Store a pending record, and put files for a table beside those of earlier runs.
 
-        No run can resume from them afterwards. Returns the pending records of the runs that can no
-        longer pass :meth:`check_owner`, by name; see :mod:`.table_commit`.
+        No run can resume from them afterwards; see :mod:`.table_commit`.
         """
 
     def check_owner(self) -> None:
@@ -80,11 +82,20 @@ class Output(Protocol):
         """Delete files that :meth:`add` has put in the output."""
 
 
+def _belongs_to_table(target: Target) -> bool:
+    """Whether the folder accepts the table's files without its marker, which a vacuum deletes."""
+    table_format, _, place = str(target.writing.table).partition(":")
+    if table_format == "delta":  # the table has checked that it contains the folder
+        return os.path.abspath(target.out) != os.path.abspath(place)
+    return table_format == "iceberg" and is_table_folder(target.out)
+
+
 def open_output(target: Target, run_id: str) -> Output:
     """Open the output that ``target`` describes."""
     writing = target.writing
     options = {
         "overwrite": target.overwrite,
+        "belongs_to_table": _belongs_to_table(target),
         "resume": target.resume,
         "is_shuffle": target.is_shuffle,
         "for_table": writing.table is not None,

@@ -30,6 +30,7 @@ from laminar.io.naming import (
     MANIFEST,
     PENDING,
     SUCCESS,
+    UNFINISHED,
     is_marker,
     is_part,
     marker_names,
@@ -57,6 +58,7 @@ class BucketOutput:
         resume: bool,
         is_shuffle: bool = True,
         for_table: bool = False,
+        belongs_to_table: bool = False,
     ) -> None:
         self.place: str = out
         self.run_id = run_id
@@ -66,6 +68,7 @@ class BucketOutput:
         self._overwrite = overwrite
         self._resume, self._is_shuffle = resume, is_shuffle
         self._for_table = for_table
+        self._belongs_to_table = belongs_to_table
         self._published = False
         self._manifest: bytes | None = None
         """The manifest that the bucket may have under this run's name."""
@@ -100,6 +103,13 @@ class BucketOutput:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        try:
+            if isinstance(error, outputs.STARTS_OVER):
+                self.check_owner()  # by starting over, a fenced run would fence its successor
+        finally:
+            self._clean_up(error)
+
+    def _clean_up(self, error: BaseException | None) -> None:
         is_interrupted = error is not None and not isinstance(error, Exception)
         # After an error here, the next run cleans up instead.
         with suppress(StoreError), no_retries_once(lambda: is_interrupted):
@@ -149,7 +159,7 @@ class BucketOutput:
             self._bucket.write(SUCCESS, b"")
         return ()
 
-    def add(self, files: Collection[File], record: bytes) -> dict[str, bytes]:
+    def add(self, files: Collection[File], record: bytes) -> outputs.EarlierRuns:
         """See :meth:`.output.Output.add`."""
         records = {}
         with self._failing("publish"):
@@ -169,7 +179,8 @@ class BucketOutput:
                 if name.startswith(PENDING):
                     with suppress(NotFoundError):  # its run has just committed
                         records[name] = self._bucket.read(name)
-        return records
+        earlier_files = {name for name in earlier if partition_of(name) is not None}
+        return outputs.EarlierRuns(earlier_files - {file.name for file in files}, records)
 
     def check_owner(self) -> None:
         """See :meth:`.output.Output.check_owner`."""
@@ -263,11 +274,11 @@ class BucketOutput:
         if is_owner and foreign is None:
             self._claim.check(names)
         contents = [name for name in names if not is_run_state(name)]
-        has_marker = any(map(is_marker, contents))
+        has_marker = any(name.startswith(UNFINISHED) for name in contents)
         # The killed run had begun to publish, so it was allowed to replace these objects.
         continues = self._resume and has_marker and SUCCESS not in contents
         if self._for_table:
-            if not continues:
+            if not (continues or self._belongs_to_table):
                 outputs.check_table_folder(self._display_name, contents)
         elif foreign or contents:
             outputs.check_replaceable(

@@ -26,7 +26,8 @@ from typing import TYPE_CHECKING, Self
 
 from laminar.errors import OutputError
 from laminar.io.commit import outputs
-from laminar.io.commit.file_operations import file_lock, link, rename
+from laminar.io.commit.file_operations import file_lock, rename
+from laminar.io.commit.folder_swap import move_over, move_up
 from laminar.io.commit.hidden_folders import (
     SUPERSEDED,
     HiddenFolders,
@@ -41,7 +42,6 @@ from laminar.io.naming import (
     MANIFEST,
     PENDING,
     STAGED,
-    UNFINISHED,
     is_values,
     marker_names,
 )
@@ -69,6 +69,7 @@ class Staging:
         append: bool = False,
         replace_partitions: bool = False,
         for_table: bool = False,
+        belongs_to_table: bool = False,
     ) -> None:
         try:
             self._out = Path(os.path.realpath(out))
@@ -81,6 +82,7 @@ class Staging:
         self._append = append
         self._replace_partitions = replace_partitions
         self._for_table = for_table
+        self._belongs_to_table = belongs_to_table
         self._initial_files: set[str] = set()
         """The files that the output had before the inputs were listed."""
         self.resumed = False
@@ -166,9 +168,9 @@ class Staging:
                 self._check_publishable(names)
                 with self._marked_unfinished(names):
                     reveal_files(self.place, names, self.place)
-                    old = self._move_up() if self._folders.is_inside else self._move_over(partition)
-                    notes = _delete_old_output(old)
-                self._folders.recover()
+                    self._replace_output(partition)
+                    notes = _delete_old_output(self._hidden("old"))
+                self._folders.recover(overwrites=self._overwrite)
                 self._discard_older_work()
         except OSError as error:
             # If the run failed now, a retry would append the rows again.
@@ -178,7 +180,7 @@ class Staging:
             raise OutputError(f"cannot publish {self._display_name}: {error.strerror}") from error
         return notes
 
-    def add(self, files: Collection[File], record: bytes) -> dict[str, bytes]:
+    def add(self, files: Collection[File], record: bytes) -> outputs.EarlierRuns:
         """See :meth:`.output.Output.add`."""
         names = [file.name for file in files]
         try:
@@ -192,7 +194,8 @@ class Staging:
                 sync_folder(self._out)
                 sync_folder(self._folders.parent)
                 self._discard_older_work()  # this includes the manifest of this run
-                return self._records_of_ended_runs()
+                earlier_files = outputs.parts_in(self._out).difference(names)
+                return outputs.EarlierRuns(earlier_files, self._records_of_ended_runs())
         except OSError as error:
             raise OutputError(f"cannot publish {self._display_name}: {error.strerror}") from error
 
@@ -254,33 +257,23 @@ class Staging:
                 raise
             shutil.rmtree(commit, ignore_errors=True)
 
-    def _move_over(self, partition: Keys) -> Path | None:
-        """Rename the staged folder to the output; returns where the old output is, if any."""
-        old = self._hidden("old")
-        replaced, dropped = self._out.exists(), self._replaced_files(partition)
+    def _replace_output(self, partition: Keys) -> None:
+        if self._folders.is_inside:
+            move_up(self.place, self._out, self._hidden("old"))
+            self._published = True
+            return
+        dropped = None
         if self._append:
+            dropped = self._replaced_files(partition)
             self._check_concurrent_files()
-        if replaced and self._replace_partitions:
-            from laminar.io.commit.file_metadata import removal_of  # loads Arrow
+            if self._replace_partitions and self._out.exists():
+                from laminar.io.commit.file_metadata import removal_of  # loads Arrow
 
-            self.removal = removal_of(self._out / name for name in dropped)
-        if replaced and self._append:
-            self._keep_files(self._out, dropped)
-        sync_folder(self.place)
-        if replaced:
-            rename(self._out, old)
-        try:
-            if replaced and self._append:  # a run without the lock may have added files
-                self._keep_files(old, dropped)
-            rename(self.place, self._out)
-        except OSError:
-            if replaced:
-                rename(old, self._out)
-            raise
+                self.removal = removal_of(self._out / name for name in dropped)
+        move_over(self.place, self._out, self._hidden("old"), dropped=dropped)
         self._published = True
         sync_folder(self._out.parent)
         (self._out / MANIFEST).unlink(missing_ok=True)
-        return old if replaced else None
 
     def _check_concurrent_files(self) -> None:
         """Compare the new files with those that others have published since the planning."""
@@ -318,57 +311,6 @@ class Staging:
             )
         return now
 
-    def _keep_files(self, old: Path, dropped: set[str]) -> None:
-        """Hard-link the files of the old output into the staging folder."""
-        folders = set()
-        for name in outputs.parts_in(old) - dropped:
-            kept = self.place / name
-            if not kept.exists():
-                kept.parent.mkdir(parents=True, exist_ok=True)
-                link(old / name, kept)
-                folders.add(kept.parent)
-        for folder in folders:
-            sync_folder(folder)
-
-    def _move_up(self) -> Path:
-        """Rename the staged files into the output; returns where the old ones are.
-
-        On failure, all moves are rolled back.
-        """
-        old = self._hidden("old")
-        sync_folder(self.place)
-        names = sorted(name for name in os.listdir(self.place) if name != MANIFEST)
-        suffixes = {Path(name).suffix for name in outputs.files_in(self.place)} - {""}
-        marker = self._out / f"{UNFINISHED}{min(suffixes, default='.parquet')}"
-        was_unfinished = marker.exists()
-        _write_durably(marker, outputs.UNFINISHED_TEXT)
-        moves = [(Path(entry.path), old / entry.name) for entry in outputs.entries(self._out)]
-        moves = [move for move in moves if move[0] != marker]
-        moves += [(self.place / name, self._out / name) for name in names]
-        done: list[tuple[Path, Path]] = []
-        try:
-            sync_folder(self._out)
-            old.mkdir(exist_ok=True)
-            for source, target in moves:
-                rename(source, target)
-                done.append((source, target))
-            sync_folder(self._out)
-        except OSError:
-            for source, target in reversed(done):
-                rename(target, source)
-            with suppress(OSError):  # it may not have been created
-                old.rmdir()
-            if not was_unfinished:
-                marker.unlink(missing_ok=True)
-            raise
-        self._published = True
-        marker.unlink(missing_ok=True)
-        (self.place / MANIFEST).unlink(missing_ok=True)
-        with suppress(FileNotFoundError):  # see rename
-            self.place.rmdir()
-        sync_folder(self._out)
-        return old
-
     @contextmanager
     def _locked(self) -> Iterator[None]:
         """Exclude the commits of other runs, and repair those of killed runs.
@@ -385,10 +327,10 @@ class Staging:
                 self._make_parents(out)
                 beside = out.parent / f".{out.name}{LOCK}"
                 locks.enter_context(file_lock(out / LOCK if folders.is_inside else beside))
-                folders.recover()
+                folders.recover(overwrites=self._overwrite and out == self._out)
             if self._out.exists() and (self._overwrite or self._append):
                 for partition in outputs.interrupted_partitions(self._out):
-                    HiddenFolders(partition).recover()
+                    HiddenFolders(partition).recover(overwrites=self._overwrite)
             yield
 
     def _hidden(self, role: str) -> Path:
@@ -409,7 +351,7 @@ class Staging:
 
     def _check_output(self) -> None:
         try:
-            if not self._out.exists():
+            if self._belongs_to_table or not self._out.exists():
                 return
             names = [entry.name for entry in outputs.entries(self._out)]
             if self._for_table:
@@ -476,9 +418,9 @@ class Staging:
         self._folders.remove_abandoned(resume=self._resume)
 
 
-def _delete_old_output(old: Path | None) -> tuple[str, ...]:
+def _delete_old_output(old: Path) -> tuple[str, ...]:
     """Returns a note if that fails."""
-    if old is None:
+    if not old.exists():
         return ()
     try:
         outputs.delete_output(old)
@@ -487,12 +429,3 @@ def _delete_old_output(old: Path | None) -> tuple[str, ...]:
             hide_files(old)
         return (f"cannot delete the previous output, which is left in {old}: {error.strerror}",)
     return ()
-
-
-def _write_durably(path: Path, content: bytes) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644)
-    try:
-        os.write(descriptor, content)
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

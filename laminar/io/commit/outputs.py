@@ -15,7 +15,7 @@ import sys
 from collections.abc import Collection, Container, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from laminar.errors import (
     ColumnTypeError,
@@ -34,6 +34,7 @@ from laminar.io.naming import (
     UNFINISHED,
     hidden_pid,
     hidden_role,
+    is_marker,
     is_part,
     is_values,
     partition_of,
@@ -59,6 +60,14 @@ files of an earlier output may remain. If the job has ended, run it again.
 """
 
 
+class EarlierRuns(NamedTuple):
+    """What other runs have left in the folder of a table's files."""
+
+    files: set[str]
+    records: dict[str, bytes]
+    """The pending records of the runs that can no longer commit, by name."""
+
+
 def check_replaceable(
     place: object,
     foreign: str | None,
@@ -72,6 +81,11 @@ def check_replaceable(
 
     ``foreign`` names an entry that no run of this command wrote.
     """
+    if foreign is not None and is_marker(foreign):
+        raise OutputError(
+            f"{place} is a partition of an output that was not published completely: run the job "
+            "of that output again first"
+        )
     if foreign is not None and (overwrite or append):
         verb = "append to" if append else "replace"
         raise OutputError(

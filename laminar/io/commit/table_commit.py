@@ -19,7 +19,7 @@ from laminar.io.commit.output import Output
 from laminar.io.commit.tables import COMMIT_ATTEMPTS_MAX, Table, commit_with_retries
 from laminar.io.library_errors import library_reason
 from laminar.io.location import display_name
-from laminar.io.naming import PENDING, is_part
+from laminar.io.naming import PENDING, is_part, is_table_folder
 from laminar.io.target import File, Target
 from laminar.storage.cloud.retries import with_retries
 
@@ -35,7 +35,7 @@ def commit_to_table(
     :class:`~laminar.errors.OutputError`; the files then stay.
     """
     names = [file.name for file in files]
-    records = output.add(files, "\n".join([_HEADER, table.state, *names]).encode())
+    earlier_files, records = output.add(files, "\n".join([_HEADER, table.state, *names]).encode())
     own_record = f"{PENDING}{output.run_id}"
     if not (schema or target.writing.named_partition):
         output.delete([own_record])
@@ -47,13 +47,19 @@ def commit_to_table(
         output.delete([*records, own_record])
     except OutputError as error:  # if the run failed, a retry would add the rows again
         return (f"warning: the rows are committed, but Laminar {error}",)
-    if is_complete:
-        return ()
-    note = (
-        f"an earlier run into {display_name(target.out)} was stopped during its commit: the table "
-        "has all of its rows or none, and the table's own clean-up removes unused files"
-    )
-    return (note,)
+    out, notes = display_name(target.out), []
+    if not is_complete:
+        notes.append(
+            f"an earlier run into {out} was stopped during its commit: the table has all of its "
+            "rows or none, and the table's own clean-up removes unused files"
+        )
+    # Up to release 0.5, a used folder was refused, which kept a retry from appending twice.
+    if earlier_files - orphans and not (target.writing.replaces or is_table_folder(target.out)):
+        notes.append(
+            f"warning: an earlier run has also written to {out}, and this run has appended to its "
+            "rows: --replace-only makes a retry safe, and omitting --out avoids this warning"
+        )
+    return tuple(notes)
 
 
 def _commit(

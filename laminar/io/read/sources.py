@@ -16,6 +16,7 @@ import pyarrow.fs as pafs
 from laminar.errors import InputError
 from laminar.io.hive import Keys, keys_of
 from laminar.io.location import is_uri
+from laminar.io.naming import BLOCK
 from laminar.io.read.plan import Rules, SourceFormat
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.clients import ALIASES, arrow_filesystem
@@ -276,6 +277,8 @@ class Kinds:
 def format_of(name: str) -> SourceFormat | None:
     """The format that a file's extension indicates; None if it is unknown."""
     root, last = os.path.splitext(name.lower())
+    if last == BLOCK:
+        return "arrow"
     if last not in COMPRESSED:
         return EXTENSIONS.get(last)
     kind = EXTENSIONS.get(os.path.splitext(root)[1])

@@ -16,6 +16,7 @@ from pyarrow.fs import FileSystem
 
 from laminar.errors import ConfigError, OutputError
 from laminar.io.location import below, display_name, is_uri, location
+from laminar.io.naming import BLOCK
 from laminar.io.read.sources import create_folder, on_filesystem, reason
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.stream_files import small_batches
@@ -80,7 +81,7 @@ def write_block(block: pa.Table, *, folder: str) -> str:
     A retried task writes another file, so read the returned files, not the whole folder.
     """
     schema = physical_schema(block.schema, ()).with_metadata(block.schema.metadata)
-    file = below(folder, f"{secrets.token_hex(16)}.arrow")
+    file = below(folder, f"{secrets.token_hex(16)}{BLOCK}")
     mark_reached(folder)
     with _writing(folder), open_sink(file) as sink, pa.ipc.new_stream(sink, schema) as writer:
         for batch in block.to_batches():

@@ -18,7 +18,6 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.cli.main import main
-from tests.repartition.stopping import checkpointed_file
 
 ROWS = 3_000
 
@@ -324,16 +323,6 @@ def test_an_interrupted_run_prints_a_resume_hint_and_resumes(large, tmp_path):
         r"from there",
         hint,
     )
-    part = checkpointed_file(tmp_path)
-    whole = part.with_name(".whole")
-    part.rename(whole)
-    refused = run(*given, "--resume")
-    assert refused.returncode == 1
-    assert re.fullmatch(
-        r"laminar: cannot resume: .*: No such file or directory", refused.stderr.splitlines()[-1]
-    )
-    (finished,) = tmp_path.glob(".out*")
-    (finished / whole.name).rename(finished / part.name)
     resumed = run(*given, "--resume")
     assert resumed.returncode == 0
     assert f"note: resumed: {rows[1]} rows were already written" in resumed.stderr

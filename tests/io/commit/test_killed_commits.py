@@ -103,13 +103,35 @@ def test_the_next_run_repairs_a_folder(tmp_path, mode, killed, following):
     assert step > 10
 
 
-def test_a_killed_repair_is_repaired(tmp_path):
+@pytest.fixture
+def moved_aside(tmp_path):
+    """An output with the id 1, which a killed run has renamed."""
+    out = tmp_path / "first/out"
     for step in count():
-        shutil.rmtree(tmp_path / "first", ignore_errors=True)
-        run(tmp_path / "first/out", [1])
-        assert is_killed_at(step, tmp_path / "first/out", [2], append=True)
-        if not (tmp_path / "first/out").exists():
+        shutil.rmtree(out.parent, ignore_errors=True)
+        run(out, [1])
+        assert is_killed_at(step, out, [2], append=True)
+        if not out.exists():
             break
+    return out
+
+
+def test_empty_folders_do_not_displace_an_output(moved_aside):
+    (moved_aside / "day=2").mkdir(parents=True)
+    run(moved_aside / "day=2", [3])
+    assert visible(moved_aside.parent) == [1, 3]
+
+
+def test_an_append_does_not_choose_between_two_outputs(moved_aside, tmp_path):
+    run(tmp_path / "backup", [7])
+    (tmp_path / "backup").rename(moved_aside)
+    with pytest.raises(OutputError, match="has been written since"):
+        run(moved_aside, [3], append=True)
+    run(moved_aside, [3], overwrite=True)
+    assert visible(moved_aside.parent) == [3]
+
+
+def test_a_killed_repair_is_repaired(moved_aside, tmp_path):
     for step in count():
         root = shutil.copytree(tmp_path / "first", tmp_path / str(step))
         if not is_killed_at(step, root / "out", [], append=True):

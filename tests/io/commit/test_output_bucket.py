@@ -7,7 +7,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.batch.worker.process_memory import rss_bytes
-from laminar.errors import OutputError
+from laminar.errors import OutputError, ResumeError
 from laminar.io.commit.output_bucket import BucketOutput
 from laminar.io.naming import CLAIM, MANIFEST, SUCCESS
 from laminar.io.target import File
@@ -165,6 +165,29 @@ def test_the_work_of_a_release_without_claims_is_resumed(service, out):
         assert again.saved() == b"manifest"
         again.publish(files)
     assert service.objects(out) == [SUCCESS, OLD]
+
+
+def test_a_fenced_run_does_not_start_over(service, out):
+    first = output(out, resume=True).__enter__()
+    with output(out), pytest.raises(OutputError, match="a later run has taken over"):
+        first.__exit__(ResumeError, ResumeError("other options"), None)
+
+
+def test_a_run_fences_the_runs_into_its_partitions(service, out):
+    with output(f"{out}day=1", overwrite=True) as inner, output(out) as outer:
+        outer.publish(written(outer, f"day=1/{NEW}"))
+        with pytest.raises(OutputError, match="a later run has taken over"):
+            inner.publish(written(inner, OLD))
+    assert service.objects(out) == [SUCCESS, f"day=1/{NEW}"]
+
+
+def test_a_run_into_a_partition_keeps_the_marker_of_the_whole(service, out, monkeypatch):
+    with output(out) as outer:
+        monkeypatch.setattr(outer, "_check_no_other_run", lambda _: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            outer.publish(written(outer, f"day=1/{NEW}"))
+    with pytest.raises(OutputError, match="was not published completely"):
+        output(f"{out}day=1", overwrite=True).__enter__()
 
 
 def test_a_takeover_fences_the_earlier_run(service, out):

@@ -55,6 +55,16 @@ def test_a_delta_table_is_created_and_rewritten(orders, lake, multiset):
     assert DeltaTable(str(lake)).metadata().partition_columns == ["status"]
 
 
+@pytest.mark.parametrize("folder", [None, "daily"])
+def test_an_append_is_repeated_after_a_vacuum(lake, folder):
+    options = {"by": "id", "partitions": 1, "workers": 1, "out": folder and lake / folder}
+    laminar.run_shuffle(pa.table({"id": [1]}), table=f"delta:{lake}", **options)
+    DeltaTable(lake).vacuum(0, full=True, dry_run=False, enforce_retention_duration=False)
+    summary = laminar.run_shuffle(pa.table({"id": [2]}), table=f"delta:{lake}", **options)
+    assert sorted(pa.table(DeltaTable(lake).scan())["id"].to_pylist()) == [1, 2]
+    assert ("has also written" in "".join(summary.notes)) == (folder is not None)
+
+
 def test_a_table_is_not_appended_to_itself(orders, lake):
     table, options = f"delta:{lake}", {"by": "id", "partitions": 2, "workers": 1}
     laminar.run_shuffle(orders, out=lake / "1", **options, table=table)
