@@ -26,7 +26,7 @@ from laminar.storage.cloud.object_store import ObjectStore
 from tests import no_metadata
 from tests.inputs.clouds import pytestmark
 from tests.inputs.test_cloud_faults import FAULT_NAMES
-from tests.inputs.test_store_faults import FAULTS
+from tests.inputs.test_store_faults import FAULTS, error
 from tests.storage import azurite
 from tests.storage.fast_clock import FastClock
 
@@ -231,3 +231,11 @@ def test_a_missing_login_is_explained(azure, login, use, has_extra, monkeypatch)
     monkeypatch.setattr(azure_account, "is_installed", lambda _: has_extra)
     with pytest.raises(LaminarError, match="run az login" if has_extra else "USE_AZURE_CLI=true"):
         use(azure)
+
+
+@pytest.mark.parametrize("use", [checkpoint, output, table, listing])
+def test_a_private_bucket_of_google_is_explained(google, use):
+    google.gateway.is_public = True
+    google.relay.intercept = lambda _: error("401 Unauthorized", "AuthenticationRequired")
+    with pytest.raises(LaminarError, match="set GOOGLE_APPLICATION_CREDENTIALS"):
+        use(google)

@@ -11,6 +11,7 @@ import pytest
 
 import laminar
 from laminar import flow
+from laminar.io.write.uploads import upload
 from laminar.storage.cloud.clients import forget_clients
 from tests.inputs.clouds import Google, parquet, pytestmark
 from tests.inputs.test_store_faults import FAULTS, failing_first
@@ -114,3 +115,13 @@ def test_each_request_fails_in_turn(cloud, jobs, kind):
 def test_all_requests_fail_once(cloud, jobs, kind, fault):
     cloud.relay.intercept = failing_first(fault)
     jobs.check(kind)
+
+
+def test_an_upload_restarts_if_google_has_lost_its_session(google):
+    def intercept(request):
+        is_lost = request.method == "PUT" and next(attempts) == 0
+        return ("404 Not Found", b"") if is_lost else None
+
+    attempts, google.relay.intercept = count(), intercept
+    upload(google.uri("file"), io.BytesIO(b"rows"))
+    assert google.get("file") == b"rows"

@@ -149,3 +149,13 @@ def test_an_object_that_google_decompresses_is_not_truncated(google, client):
     remedy = "Content-Encoding: gzip: upload it" if client == "obstore" else ""
     with pytest.raises(InputError, match=rf"0\.csv.*{remedy}"):
         total(google.uri("t"))
+
+
+def test_variables_of_other_tools_do_not_redirect_a_read(cloud, monkeypatch):
+    for name in ("GOOGLE_BUCKET", "AZURE_CONTAINER_NAME", "AZURE_STORAGE_ACCOUNT_NAME"):
+        monkeypatch.setenv(name, "other")
+    for name in ("GOOGLE_BASE_URL", "AZURE_ENDPOINT"):
+        monkeypatch.setenv(name, f"{cloud.relay.url}/other")
+    cloud.put("file", b"rows")
+    assert conditional_object(cloud.uri("file")) is not None
+    assert not any("/other" in request.target for request in cloud.relay.requests)

@@ -57,7 +57,8 @@ def failing_first(fault):
     """Each distinct request fails the first time. Names that a retry draws anew count as one."""
 
     def intercept(request):
-        target = re.sub(r"uploadId=[^&]*|[0-9a-f]{8}-[0-9a-f-]{27}|snap-\d+", "", request.target)
+        drawn = r"upload(Id|_id)=[^&]*|[0-9a-f]{8}-[0-9a-f-]{27}|snap-\d+"
+        target = re.sub(drawn, "", request.target)
         key = request.method, target, request.headers.get("range")
         return answer(fault, request) if next(seen.setdefault(key, count())) == 0 else None
 

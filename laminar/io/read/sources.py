@@ -128,7 +128,7 @@ class SourceFile:
 def reason(error: BaseException) -> str:
     """The first line of an error of Arrow or the operating system, without its noise."""
     if isinstance(error, OSError) and error.errno:
-        return os.strerror(error.errno)
+        return with_remedy(os.strerror(error.errno), error)
     text = str(error).partition(" error_info={")[0].strip() or type(error).__name__
     for kind, explanation in S3_REASONS.items():
         if f"AWS Error {kind}" in text:

@@ -43,6 +43,7 @@ _WORDS: Final = {
         r"|[Cc]onnection (reset|closed|was closed)|Azure Error: \[\] \D"
         r"|Status\((UNAVAILABLE|DEADLINE_EXCEEDED)"
         r"|AWS Error NO_SUCH_UPLOAD"  # Arrow has repeated a completion whose response was lost
+        r"|Status\(NOT_FOUND.*function=UploadChunk"  # the same on Google
         rf"|{NO_AZURE_TOKEN}"  # Azure's credential chain reports an outage like a refusal
     ),
     Failure.REFUSED: re.compile(
@@ -65,7 +66,7 @@ _REMEDIES: Final = {
     ),
     rf"{NO_GOOGLE_TOKEN}|GCS error.*(token request|{_DENIED})|Unable to open service account"
     r"|Status\((UNAUTHENTICATED|PERMISSION_DENIED)|create a OAuth2 access token"
-    r"|<Code>AuthenticationRequired|have storage\.objects\.": (
+    r"|AuthenticationRequired|have storage\.objects\.": (
         "set GOOGLE_APPLICATION_CREDENTIALS, or run gcloud auth application-default login"
     ),
     r"MicrosoftAzure.*token request": (

@@ -272,7 +272,8 @@ def _reason(error: Exception) -> str:
     """A one-line description of ``error``."""
     if isinstance(error, ClientError):
         details = error.response["Error"]
-        return REASONS.get(details["Code"]) or f"{details.get('Message') or details['Code']}"
+        summary = REASONS.get(details["Code"]) or details.get("Message") or details["Code"]
+        return with_remedy(summary, error)
     if isinstance(error, exceptions.NoCredentialsError):
         return "no credentials: set AWS_PROFILE, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
     if isinstance(error, exceptions.ConnectionError | exceptions.HTTPClientError):
