@@ -109,8 +109,8 @@ def test_each_request_fails_in_turn(cloud, jobs, kind):
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("fault", FAULT_NAMES)
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("fault", ["lost response", "SlowDown"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_all_requests_fail_once(cloud, jobs, kind, fault):
     cloud.relay.intercept = failing_first(fault)

@@ -78,6 +78,8 @@ class Gateway(Relay):
                 else resource
             )
 
+        if request.headers.get("content-range") == "bytes */*":
+            return 308, {}, ""  # fake-gcs-server would end the upload at this status query
         status, headers, body = self._forward(request)
         if "x-goog-generation" in headers:
             headers["etag"] = self.tag(headers["x-goog-generation"])
