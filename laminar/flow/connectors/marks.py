@@ -13,13 +13,15 @@ from typing import Final, NamedTuple
 from laminar.errors import OutputError
 from laminar.flow.connectors.output_check import (
     ALLOW_DUPLICATES_OPTION,
-    NO_COMMIT,
     CommitId,
+    LastCommit,
     OutputCheck,
 )
 from laminar.io.write.segments import SegmentStore
 
 MARKS: Final = "published"
+RECOVERED: Final = ".recovered"
+"""Follows the name of a writer whose pending files a recovery publishes."""
 _ACCEPTED: Final = "accepted"
 
 
@@ -43,9 +45,11 @@ def read_marks(store: SegmentStore) -> list[Mark]:
     return sorted(Mark(CommitId.of(match[0]), match[0], match[1]) for match in found if match)
 
 
-def last_marked(marks: Iterable[Mark]) -> CommitId:
+def last_marked(marks: Iterable[Mark]) -> LastCommit:
     """The latest commit of any writer."""
-    return max((mark.commit for mark in marks), default=NO_COMMIT)
+    if (last := max(marks, default=None)) is None:
+        return LastCommit()
+    return LastCommit(last.commit, "" if last.accepts_loss else last.writer.removesuffix(RECOVERED))
 
 
 def write_mark(store: SegmentStore, writer: str, number: int, marks: Iterable[Mark]) -> None:

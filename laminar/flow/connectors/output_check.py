@@ -12,6 +12,7 @@ which a user's sink delegates.
 
 from __future__ import annotations
 
+import json
 import re
 import secrets
 import time
@@ -25,12 +26,15 @@ from typing import Final, NamedTuple, Protocol, TypeGuard
 import msgspec
 
 from laminar.checkpoint.history import History, owner_of, read_history
+from laminar.checkpoint.inspection import records
 from laminar.checkpoint.log import StoreLog
-from laminar.checkpoint.records import Generation
+from laminar.checkpoint.records import Checkpoint, Generation
 from laminar.config import JobConfig
 from laminar.errors import AlreadyExistsError, JobTakenError, OutputError
 from laminar.flow.connectors.sink_context import SinkContext, sink_prefix
 from laminar.flow.connectors.sources import START_OVER
+from laminar.io.commit.tables import Table
+from laminar.io.output_options import OutputOptions
 from laminar.model import CheckpointId, NodeId
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
@@ -59,6 +63,21 @@ class CommitId(NamedTuple):
 
 
 NO_COMMIT: Final = CommitId()
+
+
+class LastCommit(NamedTuple):
+    """The latest commit that an output shows."""
+
+    id: CommitId = NO_COMMIT
+    writer: str = ""
+    """Starts the name of one of its transactions, and is unique to a run; empty if unknown."""
+
+    @classmethod
+    def among(cls, names: Iterable[str]) -> LastCommit:
+        """The latest of the names that start with ``EPOCH-WRITER-NUMBER``."""
+        return max(
+            (cls(CommitId.of(name), name.rpartition("-")[0]) for name in names), default=cls()
+        )
 
 
 class Receipt(NamedTuple):
@@ -110,7 +129,7 @@ class Registration(NamedTuple):
 class SharedOutput(Protocol):
     """A table or topic, to which several jobs may write. Methods block."""
 
-    def last_commit(self, identity: str) -> CommitId:
+    def last_commit(self, identity: str) -> LastCommit:
         """The latest commit that the sink with this identity has begun."""
 
     def has_rows(self) -> bool:
@@ -137,15 +156,17 @@ class JobCheck:
     """Whether an early release ran last, which could commit several checkpoints in one record."""
     workers: int
     allow_duplicates: bool
+    open_table: Callable[[OutputOptions], Table]
+    """Reuses the tables that were opened to plan the sources."""
     notes: list[str] = field(default_factory=list)
     writes: list[Callable[[], None]] = field(default_factory=list)
     ahead: CommitId = NO_COMMIT
     """The latest commit of an output that the log lacks."""
 
     @contextmanager
-    def planning(self, sink: str) -> Iterator[None]:
+    def planning(self, name: str, sink: object) -> Iterator[None]:
         """Offer the check to the sink of this name."""
-        token = OUTPUT_CHECK.set(OutputCheck(self, sink))
+        token = OUTPUT_CHECK.set(OutputCheck(self, name, is_wrapped=not is_checked(sink)))
         try:
             yield
         finally:
@@ -177,11 +198,12 @@ class JobCheck:
             created_at=time.time(),
             reason="an output was ahead of the store",
         )
+        number = max(self.ahead.record, history.newest) + 1
         try:
-            log.append(self.ahead.record + 1, generation)
+            log.append(number, generation)
         except AlreadyExistsError as error:
             raise taken from error
-        return self.ahead.record + 1
+        return number
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +212,8 @@ class OutputCheck:
 
     run: JobCheck
     sink: str
+    is_wrapped: bool
+    """Whether checkpoints have the transactions of a user's sink, and so no receipts."""
 
     @property
     def transactions(self) -> Sequence[Json]:
@@ -199,14 +223,8 @@ class OutputCheck:
 
     def expected(self, sink: CheckedSink) -> Receipt | None:
         """The last commit to the sink's output that is known to have completed."""
-        checkpoint = self.run.history.checkpoint
-        receipts = [
-            msgspec.convert(position, Receipt)
-            for key, position in (checkpoint.positions if checkpoint else {}).items()
-            if key.startswith(receipt_prefix(self.sink))
-        ]
         output = sink.receipt_for([]).output
-        receipts = [receipt for receipt in receipts if receipt.output == output]
+        receipts = [receipt for receipt in self._receipts() if receipt.output == output]
         if not receipts:  # the job has not written to this location
             return None
         if self.run.is_committed:
@@ -214,10 +232,12 @@ class OutputCheck:
         last = max(receipts)
         return None if last.commit == NO_COMMIT else last
 
-    def check_not_ahead(self, output: object, last: CommitId, *, is_emptied: bool = False) -> None:
+    def check_not_ahead(
+        self, output: object, last: LastCommit, *, is_emptied: bool = False
+    ) -> None:
         """Refuse an output whose ``last`` commit the store does not know."""
         run = self.run
-        if self._is_logged(last):
+        if self._is_logged(last.id) and not self._is_from_another_copy(last):
             return
         if is_emptied:
             run.notes.append(
@@ -226,7 +246,7 @@ class OutputCheck:
             )
         else:
             self._require_consent(output)
-        run.ahead = max(run.ahead, last, key=lambda commit: commit.record)
+        run.ahead = max(run.ahead, last.id, key=lambda commit: commit.record)
 
     def check_shared(self, output: SharedOutput) -> str | None:
         """Check the commits of this job under any identity. Returns its own, if it has one."""
@@ -275,6 +295,30 @@ class OutputCheck:
             return commit.record <= newest
         return run.has_merged_records or owner_of(log)[1] > commit.epoch
 
+    def _is_from_another_copy(self, last: LastCommit) -> bool:
+        """Whether another copy of the store has given this log's numbers to other checkpoints."""
+        if self.is_wrapped or last.writer in json.dumps(self.transactions):
+            return False
+        if any(receipt.commit == last.id for receipt in self._receipts()):
+            return False
+        retained = dict(records(StoreLog(self.run.store, self.run.job)))
+        for number, record in retained.items():
+            is_unreadable = isinstance(record, str)
+            has_accepted = isinstance(record, Generation) and not record.nodes
+            if is_unreadable or (has_accepted and number > last.id.record):
+                return False
+            if isinstance(record, Checkpoint) and last.writer in json.dumps(record.transactions):
+                return False
+        return any(number <= last.id.epoch for number in retained)  # else the evidence is trimmed
+
+    def _receipts(self) -> list[Receipt]:
+        checkpoint = self.run.history.checkpoint
+        return [
+            msgspec.convert(position, Receipt)
+            for key, position in (checkpoint.positions if checkpoint else {}).items()
+            if key.startswith(receipt_prefix(self.sink))
+        ]
+
     def _require_consent(self, output: object) -> None:
         run = self.run
         problem = (
@@ -290,7 +334,9 @@ class OutputCheck:
 
 
 def _has_rows_of(output: SharedOutput, jobs: Sequence[Registration]) -> bool:
-    return any(output.last_commit(job.identity) != NO_COMMIT for job in jobs) and output.has_rows()
+    return (
+        any(output.last_commit(job.identity).id != NO_COMMIT for job in jobs) and output.has_rows()
+    )
 
 
 OUTPUT_CHECK: Final[ContextVar[OutputCheck | None]] = ContextVar("output_check", default=None)

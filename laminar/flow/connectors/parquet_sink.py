@@ -27,6 +27,7 @@ from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.marks import (
     MARKS,
+    RECOVERED,
     is_marked,
     is_settled,
     lacks_rows,
@@ -40,6 +41,7 @@ from laminar.flow.connectors.output_check import (
     NO_COMMIT,
     OUTPUT_CHECK,
     CommitId,
+    LastCommit,
     OutputCheck,
     Receipt,
 )
@@ -141,9 +143,13 @@ class ParquetFolder:
         """Check that the folder is writable, matches the store, and is empty for a new job."""
         sink, check = replace(self, path=absolute(self.path)), OUTPUT_CHECK.get()
         with self.errors():
-            names = [] if resuming else StagedFolder(self.path).names()
+            files = StagedFolder(self.path)
+            names = [] if resuming else files.names()
             is_used = any(not name.startswith(HIDDEN) for name in names)
-            if is_used and not (check and check.run.allow_duplicates):
+            may_repeat = check is not None and check.run.allow_duplicates
+            if is_used and not (
+                may_repeat and (HIDDEN + MARKS in names or any(published_files(files)))
+            ):
                 raise OutputError(
                     f"{self} is not empty, and this job has no checkpoint for it: use an empty "
                     "folder, or the store of the job that wrote it. If that store is lost, run "
@@ -186,7 +192,7 @@ class ParquetFolder:
                 if last.pending:
                     files = [_recover(store, segments, epoch) for segments in last.pending]
                     # Under another name, because other workers commit `last` concurrently.
-                    name, slot = f"{last.writer}.recovered-{last.number}", f"{last.slot}.recovered"
+                    name, slot = f"{last.writer}{RECOVERED}-{last.number}", last.slot + RECOVERED
                     transactions.append(Prepared(name, files, slot=slot))
                     self._publish(store, transactions[-1])
             kept = {file.name for transaction in transactions for file in transaction.files}
@@ -201,7 +207,7 @@ class ParquetFolder:
             ]
             marks = read_marks(store)
             if self.types or self.writing.table:  # the next run compares the latest with its store
-                latest = last_marked(marks)
+                latest = last_marked(marks).id
                 marks = [mark for mark in marks if mark.commit < latest]
             unused += (
                 f"{MARKS}/{mark.name}"
@@ -248,10 +254,9 @@ class ParquetFolder:
         store, run, expected = self.store(), check.run, check.expected(self)
         last = last_marked(read_marks(store))
         # Earlier releases deleted marks, and a copy of the folder may lack them.
-        if last == NO_COMMIT and not is_new:
-            names = map(os.path.basename, published_files(store.files))
-            last = max(map(CommitId.of, names), default=NO_COMMIT)
-        if expected and last < expected.commit:
+        if last.id == NO_COMMIT and not is_new:
+            last = LastCommit.among(map(os.path.basename, published_files(store.files)))
+        if expected and last.id < expected.commit:
             raise lacks_rows(self, store, check)
         check.check_not_ahead(self, last, is_emptied=is_new)
         kept = KeptTypes(run.store, f"{run.job}/types-{self.receipt_for([]).output}-")

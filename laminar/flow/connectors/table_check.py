@@ -9,7 +9,13 @@ from typing import Final, TypeVar
 import pyarrow as pa
 
 from laminar.flow.connectors.marks import lacks_rows, last_marked, read_marks
-from laminar.flow.connectors.output_check import NO_COMMIT, CommitId, OutputCheck, Registration
+from laminar.flow.connectors.output_check import (
+    NO_COMMIT,
+    CommitId,
+    LastCommit,
+    OutputCheck,
+    Registration,
+)
 from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.io.commit.tables import Table, table_errors
 from laminar.io.write.segments import SegmentStore
@@ -57,12 +63,12 @@ class TableCheck:
         if identity is None or expected is None:
             return
         marks = self._marks(identity)
-        accepted = last_marked(mark for mark in marks if mark.accepts_loss)
+        accepted = last_marked(mark for mark in marks if mark.accepts_loss).id
         recorded = self._recorded(expected.slot)
         if max(recorded, accepted) >= expected.commit:
             return
         exists = bool(self._table.schema_for(pa.schema([])))
-        is_recreated = exists and recorded == NO_COMMIT and last_marked(marks) >= expected.commit
+        is_recreated = exists and recorded == NO_COMMIT and last_marked(marks).id >= expected.commit
         if not is_recreated:
             raise lacks_rows(self, self._store_of(identity), self._check)
         self._check.run.notes.append(
@@ -70,14 +76,15 @@ class TableCheck:
             "recreated, it lacks their rows"
         )
 
-    def last_commit(self, identity: str) -> CommitId:
+    def last_commit(self, identity: str) -> LastCommit:
         """See :class:`.SharedOutput`. A mark precedes each commit, and costs less to find."""
         if marks := self._marks(identity):
             return last_marked(marks)
         # Earlier releases deleted marks, and so may the removal of orphan files.
         checkpoint = self._check.run.history.checkpoint
         workers = max(self._check.run.workers, len(checkpoint.nodes) if checkpoint else 0)
-        return max(self._recorded(slot_name(identity, worker)) for worker in range(workers))
+        slots = (slot_name(identity, worker) for worker in range(workers))
+        return LastCommit(max(map(self._recorded, slots)))
 
     def has_rows(self) -> bool:
         """See :class:`.SharedOutput`."""

@@ -77,10 +77,11 @@ class TableSink(ParquetFolder):
 
     def planned(self, *, resuming: bool) -> Sink:
         """Check that the table is writable and matches the store, and adopt its partitioning."""
-        table = load_table(self.writing)
+        check = OUTPUT_CHECK.get()
+        table = check.run.open_table(self.writing) if check else load_table(self.writing)
         sink = replace(self, path=table.folder, writing=table.writing)
         with sink.errors():
-            if (check := OUTPUT_CHECK.get()) is not None:
+            if check is not None:
                 TableCheck(sink, table, sink._store_of, check).run()
             sink._writable()
         return sink

@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
+from functools import cache
 from typing import Final, NamedTuple
 
 import msgspec
@@ -16,7 +17,7 @@ from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import ConfigError, InputError, JobTakenError
 from laminar.flow.connectors.output_check import JobCheck
-from laminar.flow.connectors.source_context import as_first_run, sources_prefix
+from laminar.flow.connectors.source_context import Outputs, as_first_run, sources_prefix
 from laminar.flow.connectors.sources import START_OVER, ResumableSource
 from laminar.flow.control.job_changes import check_changes, check_checkpoint
 from laminar.flow.control.plan_record import (
@@ -35,6 +36,7 @@ from laminar.flow.control.step_matching import Refusal, match_steps
 from laminar.flow.control.traits import registration_of, target_of
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
+from laminar.io.commit.tables import load_table
 from laminar.io.read.plan import without_inode
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
@@ -74,9 +76,12 @@ def prepared(
     plan.available_now = available_now
     plan.is_committed = at is not None and is_committed(store, name, at)
     match = _match(plan, graph, record, name, at) if record else _Match([], graph, 0, [])
-    inputs = _inspect_sources(
-        plan, record.inputs if record else {}, f"{str(store).rstrip('/')}/{name}"
-    )
+    open_table, own_folder = cache(load_table), f"{str(store).rstrip('/')}/{name}"
+    outputs = {
+        source: reached._replace(store=own_folder)
+        for source, reached in outputs_by_source(plan, open_table).items()
+    }
+    inputs = _inspect_sources(plan, record.inputs if record else {}, outputs)
     check = JobCheck(
         store,
         name,
@@ -88,6 +93,7 @@ def prepared(
         has_merged_records=record is not None and record.format < COMMIT_ORDER_FORMAT,
         workers=workers,
         allow_duplicates=allow_duplicates,
+        open_table=open_table,
     )
     _inspect_sinks(plan, _sinks(match.before), check, resuming=bool(record and record.inputs))
     if record is None:
@@ -119,7 +125,7 @@ def check_finished(job: Job, store: Store, name: str, at: Checkpoint | None) -> 
     record = read_record(store, name)
     plan, graph = _plan_of(job, record)
     _match(plan, graph, record, name, at)
-    _inspect_sources(plan, record.inputs)
+    _inspect_sources(plan, record.inputs, outputs_by_source(plan))
     return [
         f"{stage.source.kind} source {target_of(stage.source) or stage.name!r}"
         for stage in plan.sources
@@ -168,16 +174,16 @@ def _sinks(graph: Graph) -> set[str]:
 
 
 def _inspect_sources(
-    plan: Plan, known: Mapping[str, Json], store: str | None = None
+    plan: Plan, known: Mapping[str, Json], outputs: Mapping[str, Outputs]
 ) -> dict[str, Json]:
     """Plan the sources. Returns what each source planned on its first run."""
-    inputs, outputs = dict(known), outputs_by_source(plan)
+    inputs = dict(known)
     for reading in plan.sources:
         # Only the plans of 0.1 are not shared.
         with as_first_run(
             known.get(reading.name),
             legacy=not plan.shared,
-            outputs=outputs[reading.name]._replace(store=store),
+            outputs=outputs[reading.name],
             available_now=plan.available_now,
         ):
             reading.source, facts = reading.source.planned()
@@ -223,7 +229,7 @@ def _redacted(facts: Json) -> Json:
 def _with_planned_sink(branch: Branch, check: JobCheck, resuming: bool) -> Branch:
     if branch.sink is None:
         return branch
-    with check.planning(branch.name):
+    with check.planning(branch.name, branch.sink):
         return replace(branch, sink=branch.sink.planned(resuming=resuming))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
 from typing import Literal
@@ -18,16 +18,19 @@ from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.steps import Filter, Fold, Map
 from laminar.io.commit.tables import Table, load_table
 from laminar.io.nested import is_text
+from laminar.io.output_options import OutputOptions
 
 
-def outputs_by_source(plan: Plan) -> dict[str, Outputs]:
+def outputs_by_source(
+    plan: Plan, open_table: Callable[[OutputOptions], Table] = load_table
+) -> dict[str, Outputs]:
     """Opens the tables that the job writes to."""
 
     @cache
     def table(name: str) -> Table | None:
         sink = sinks.get(name)
         try:
-            return load_table(sink.writing) if isinstance(sink, TableSink) else None
+            return open_table(sink.writing) if isinstance(sink, TableSink) else None
         except OutputError:  # planning the sink reports it
             return None
 

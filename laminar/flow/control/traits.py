@@ -9,8 +9,8 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import platform
 import re
-import socket
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
@@ -64,7 +64,7 @@ def registration_of(job: str, store: Store, sources: Sequence[tuple[Source, Json
     if not is_uri(place) and any(
         isinstance(source, Folder) and not source.is_remote for source, _ in sources
     ):
-        place += socket.gethostname()  # each machine may load its own folder into one table
+        place += platform.node()  # each machine may load its own folder into one table
     is_known = all(target_of(source) for source, _ in sources)
     return Registration(digest(repr([job, *sorted(described)])), digest(place) if is_known else "")
 

@@ -13,8 +13,7 @@ from confluent_kafka import KafkaException, TopicPartition
 
 from laminar.errors import OutputError
 from laminar.flow.connectors.output_check import (
-    NO_COMMIT,
-    CommitId,
+    LastCommit,
     OutputCheck,
     Receipt,
     Registration,
@@ -40,20 +39,20 @@ class TopicCheck:
         One that is behind gets a warning, since its consumers may have all its messages.
         """
         identity = check.check_shared(self)
-        if identity and expected and self.last_commit(identity) < expected.commit:
+        if identity and expected and self.last_commit(identity).id < expected.commit:
             check.run.notes.append(
                 f"warning: the topic {self._commit_topic!r} has no record of this job's last "
                 f"commit: if {self} was lost or restored too, it lacks rows"
             )
 
-    def last_commit(self, identity: str) -> CommitId:
+    def last_commit(self, identity: str) -> LastCommit:
         """See :class:`.SharedOutput`."""
         names = (
             decode_commit(value, self._commit_topic).name
             for key, value in self._values.items()
             if key.startswith(f"laminar-{identity}-")
         )
-        return max(map(CommitId.of, names), default=NO_COMMIT)
+        return LastCommit.among(names)
 
     def has_rows(self) -> bool:
         """See :class:`.SharedOutput`. Messages that have expired count too."""

@@ -100,13 +100,40 @@ def test_a_restored_or_missing_store_is_refused_until_duplicates_are_allowed(kin
     job.refused()
 
 
+@pytest.mark.parametrize("kind", ["parquet", "delta"])
+def test_a_longer_log_of_another_copy_of_the_store_is_refused(kind, request):
+    job, once = Loader(kind, request), {"checkpoint_every_s": 3600}
+    job.run(**once)
+    shutil.copytree("state", "copy")
+    Path("in/empty.csv").touch()
+    job.run(**once)  # adds records, but no rows
+    swap("state", "copy")
+    job.run("a", **once)
+    swap("state", "copy")
+    job.refused()
+    job.run(allow_duplicates=True)
+    job.check("aa")
+    assert job.run().workers == 0
+
+
+@pytest.mark.parametrize("kind", ["parquet", "delta"])
+def test_one_missing_checkpoint_is_noticed_even_without_marks(kind, request):
+    job = Loader(kind, request)
+    for value in "ab":
+        job.run(value, checkpoint_every_s=3600)
+    max(Path("state/job/log").iterdir()).unlink()
+    job.refused()
+    shutil.rmtree(next(Path("out").rglob(".flow-published")))  # as earlier releases could
+    job.refused()
+
+
 def test_a_backup_from_the_middle_of_a_run_loses_no_pending_row(request):
     job, checkpoints = Loader("delta", request, file_age_s=3600), set()
 
     def stop(progress):
         if progress.rows_read == 1:
             checkpoints.add(progress.checkpoint)
-        if len(checkpoints) > 2:
+        if len(checkpoints) > 2 and not Path("in/b.csv").exists():
             Path("in/.b").write_text("value\nb\n")
             Path("in/.b").rename("in/b.csv")
         if progress.rows_read == 2:

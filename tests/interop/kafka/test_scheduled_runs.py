@@ -1,12 +1,13 @@
 """Scheduled runs on a real broker."""
 
 import json
+import shutil
 from functools import partial
 
 import pytest
 
 from laminar import flow
-from laminar.errors import JobError
+from laminar.errors import JobError, OutputError
 from laminar.flow import kafka
 from tests.flow.interrupting import output
 from tests.flow.scheduled.divided_jobs import check_divided_jobs
@@ -76,3 +77,23 @@ def test_a_finished_job_warns_of_unread_messages(broker, tmp_path):
     assert f"{topic.topic!r} has unread input" in events[-1]
     assert "available_now=True" in events[-1]
     assert output(tmp_path / "out")["n"].to_pylist() == [1]
+
+
+def test_a_restored_or_missing_store_is_refused_until_duplicates_are_allowed(broker, tmp_path):
+    topic, target, store = TopicInput(broker, 1), broker.create(), tmp_path / "state"
+    sink = kafka.sink(broker.servers, target, format=kafka.json({"n": "int64"}))
+    run = partial(
+        flow.run, flow.read(topic.source).write(sink), workers=1, store=store, available_now=True
+    )
+    for number in (1, 2):
+        topic.add(0, [number])
+        run()
+        shutil.copytree(store, tmp_path / f"backup-{number}")
+    shutil.rmtree(store)
+    with pytest.raises(OutputError, match="allow_duplicates"):
+        run()
+    shutil.copytree(tmp_path / "backup-1", store, dirs_exist_ok=True)
+    with pytest.raises(OutputError, match="allow_duplicates"):
+        run()
+    run(allow_duplicates=True)
+    assert sorted(json.loads(sent.value())["n"] for sent in broker.messages(target)) == [1, 2, 2]
