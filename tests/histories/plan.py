@@ -22,8 +22,10 @@ from tests.histories.steps import (
     Target,
 )
 
-OPERATIONS_MAX = {"any": 70, "call": 4, "saved": 12, "publish": 24, "table": 3}
+OPERATIONS_MAX = {"any": 120, "call": 4, "saved": 30, "publish": 40, "table": 10}
 """About the most operations that a run has in each phase. A later fault never strikes."""
+
+BUCKET_OPERATIONS_MAX = OPERATIONS_MAX | {"any": 80, "saved": 20, "publish": 14}
 
 
 def uses_bucket(seed):
@@ -51,6 +53,7 @@ class Planner:
 
     def __init__(self, random, target, basic_api):
         self.random, self.target, self.basic_api = random, target, basic_api
+        self._operations_max = BUCKET_OPERATIONS_MAX if target.in_bucket else OPERATIONS_MAX
 
     def chance(self, probability):
         return self.random.random() < probability
@@ -61,7 +64,7 @@ class Planner:
     def fault(self, action=None):
         action = action or self.weighted({"kill": 3, "fail": 2, "outage": 1})
         phase = self.weighted(self.phases() | {"table": 2 if self.target.is_table else 0})
-        limit = OPERATIONS_MAX[phase]
+        limit = self._operations_max[phase]
         if phase != "call" and self.chance(0.5):  # most runs are shorter than the longest
             limit //= 3
         return Fault(action, phase, self.random.randrange(limit))
@@ -92,7 +95,7 @@ class Planner:
         phases = [phase for phase in self.phases() if phase != "any"]
         phase = "call" if "call" in phases and self.chance(0.5) else self.random.choice(phases)
         for _ in range(2):
-            index = self.random.randint(1, OPERATIONS_MAX[phase] // 2)
+            index = self.random.randint(1, self._operations_max[phase] // 2)
             yield self.start(Fault("pause", phase, index))
         yield FinishAll()
 

@@ -1,6 +1,7 @@
 """Invariant: after any history, readers see what the successful runs would have published."""
 
 from dataclasses import replace
+from itertools import count
 
 import pytest
 
@@ -33,6 +34,27 @@ LOAD_NEW_FILE = Change("add_file"), Start(StreamJob())
 )
 def test_generated_history(check, seed):
     check(history_of(seed))
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("action", ["pause", "kill", "fail"])
+@pytest.mark.parametrize(
+    ("target", "mode"),
+    [
+        pytest.param(Target(in_bucket=True), "overwrite", id="bucket", marks=needs_minio),
+        pytest.param(Target(has_sibling=True), "append", id="folder"),
+        pytest.param(Target("delta"), "append", id="delta"),
+    ],
+)
+def test_a_second_try_follows_a_fault_at_each_operation_of_the_commit(check, target, mode, action):
+    first = replace(MAP, mode=mode, partitions=2)
+    job = replace(first, version=1)
+    for index in count():
+        steps = [Start(first), Start(job, Fault(action, "publish", index)), Start(job), FinishAll()]
+        if f"{action} at publish" not in check(History(target, steps)):
+            break
+    assert index > 0
 
 
 @pytest.mark.parametrize("target", [pytest.param(Target(in_bucket=True), marks=needs_minio)])
