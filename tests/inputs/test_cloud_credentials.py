@@ -212,7 +212,8 @@ def login(azure, monkeypatch, tmp_path):
     return log_in
 
 
-def test_az_login_reaches_checkpoints_and_delta_and_is_renewed(azure, login):
+def test_az_login_reaches_checkpoints_and_delta_and_is_renewed(azure, login, monkeypatch):
+    FastClock(monkeypatch)
     login("first")
     for use in (checkpoint, scan, append, append):
         use(azure)
@@ -239,3 +240,17 @@ def test_a_private_bucket_of_google_is_explained(google, use):
     google.relay.intercept = lambda _: error("401 Unauthorized", "AuthenticationRequired")
     with pytest.raises(LaminarError, match="set GOOGLE_APPLICATION_CREDENTIALS"):
         use(google)
+
+
+def test_an_interrupt_during_a_request_for_a_token_stays_one(google, monkeypatch):
+    def interrupted(*_, **__):
+        raise KeyboardInterrupt
+
+    google.put("file", b"rows")
+    opened = InputFile(google.uri("file"))
+    google.gateway.tokens.clear()
+    monkeypatch.setattr(google_http, "send", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        opened.last(1)
+    with pytest.raises(KeyboardInterrupt):
+        checkpoint(google)

@@ -212,12 +212,13 @@ def open_obstore(uri: str) -> Any:
         "config": settings or None,
         "client_options": {"allow_http": True} if http else None,
         "retry_config": {"max_retries": 0} if uri.lower().startswith(_BUCKETS) else None,
-        "credential_provider": provide if _temporary_credentials(uri) else _token_provider(uri),
+        "credential_provider": provide if _temporary_credentials(uri) else token_provider(uri),
     }
     return from_url(_plain(uri), **options)
 
 
-def _token_provider(uri: str) -> Callable[[], Any] | None:
+def token_provider(uri: str) -> Callable[[], Any] | None:
+    """The credential provider of :func:`open_obstore` on Google or Azure, if it needs one."""
     if is_azure_account(uri) and needs_azure_token(azure_place(uri)):
         return provide_azure_token
     return provide_google_token if _is_gcs(uri) and needs_google_token(uri) else None

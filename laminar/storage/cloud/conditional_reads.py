@@ -152,14 +152,17 @@ def _azure_store(place: AzurePlace) -> Any:
     endpoint = place.endpoint or f"https://{place.account}.blob{DOMAIN}"
     settings = azure_settings(place) | {"azure_storage_endpoint": endpoint}
     provider = None if place.key or place.token else provide_azure_token
-    if provider and not is_installed("azure.identity"):
-        raise StoreError("only Arrow can look for credentials")
+    if provider:
+        if not is_installed("azure.identity"):
+            raise StoreError("only Arrow can look for credentials")
+        provider()
     return _store(f"az://{place.container}", tuple(settings.items()), provider, client_context())
 
 
 def _gcs_store(root: str, bucket: str) -> Any:
     settings = (("google_base_url", gcs_endpoint(root) or DEFAULT_ENDPOINT),)
     provider = provide_no_token if is_anonymous(root) else provide_google_token
+    provider()
     return _store(f"gs://{bucket}", settings, provider, None)
 
 

@@ -14,7 +14,7 @@ from uuid import uuid4
 import pyarrow as pa
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
-from laminar.storage.cloud.clients import open_obstore
+from laminar.storage.cloud.clients import open_obstore, token_provider
 from laminar.storage.cloud.failures import Failure, by_words, with_remedy
 from laminar.storage.cloud.retries import mark_reached, with_retries
 from laminar.storage.store import Data, check_name, check_same, parts_of
@@ -47,6 +47,7 @@ class ObjectStore:
         self._failed: tuple[type[Exception], ...] = (BaseError, OSError)
         self._display_name = without_secrets(str(bucket)).rstrip("/")
         self._uri = bucket if isinstance(bucket, str) else f"obstore://{uuid4().hex}"
+        self._fetch_token = token_provider(self._uri)
         self._is_reached = False
         """A copy in a worker knows by this that the address is right."""
         if isinstance(bucket, str):
@@ -109,10 +110,15 @@ class ObjectStore:
             self._call("delete", check_name(name), partial(self._api.delete, self._bucket, name))
 
     def _call(self, action: str, name: str, request: Callable[[], T]) -> T:
+        def attempt() -> T:
+            if self._fetch_token:
+                self._fetch_token()
+            return request()
+
         if self._is_reached:
             mark_reached(self._uri)
         try:
-            result = with_retries(self._uri, request, _failure)
+            result = with_retries(self._uri, attempt, _failure)
         except FileNotFoundError as error:
             raise NotFoundError(f"{self}/{name} does not exist") from error
         except self._failed as error:

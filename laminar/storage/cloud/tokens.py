@@ -2,6 +2,8 @@
 
 Each service's own library finds the credentials, because ``obstore`` and ``deltalake`` know only
 some kinds. A token is fetched within the request that needs it, and is retried with that request.
+
+Call a provider before ``obstore`` does: it would turn an interrupt during the fetch into an error.
 """
 
 from __future__ import annotations
