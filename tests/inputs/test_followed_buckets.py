@@ -237,3 +237,7 @@ def test_objects_are_filtered_and_a_moved_one_is_named(bucket, tmp_path, caplog,
     bucket.s3.delete_object(Bucket=bucket.name, Key="in/a.csv")
     assert stream.ids() == [0]
     assert "done/a.csv is read as a new file. If it was moved from a.csv" in caplog.text
+    stream.restart()
+    assert stream.ids() == []
+    bucket.put("in/a.csv", "id\n0\n")
+    assert stream.ids() == []

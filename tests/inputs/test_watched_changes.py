@@ -95,7 +95,7 @@ def test_what_vanishes_is_remembered_for_seven_days(kind, clock):
         assert stream.ids() == expected
 
 
-def test_a_file_that_is_delivered_again_is_read_only_under_another_name(caplog):
+def test_a_file_that_is_delivered_again_is_read_and_named(caplog):
     stream, file = Stream(flow.folder("in"), "state"), Path("in/a.csv")
     file.write_text("id\n1\n")
     os.utime(file, (1, 1))
@@ -104,10 +104,27 @@ def test_a_file_that_is_delivered_again_is_read_only_under_another_name(caplog):
     stream.restart()
     assert stream.ids() == []
     file.write_text("id\n1\n")
-    assert stream.ids() == []
-    assert "a.csv is back with the content that was read before" in caplog.text
-    shutil.copy(file, "in/b.csv")
     assert stream.ids() == [1]
+    assert "a.csv is back with the content that was read before" in caplog.text
+    file.write_text("id\n1\n2\n")
+    file.rename("in/grown.csv")
+    stream.restart(2)
+    assert stream.ids() == [1, 2]
+    assert "grown.csv is read as a new file. If it was moved from a.csv" in caplog.text
+
+
+def test_a_delta_table_that_was_restored_from_a_backup_stops_a_stream():
+    table, stream = tables.Delta("in", IDS, ()), Stream(flow.folder("in"), "state")
+    shutil.copytree("in", "backup")
+    table.append([{"id": 1}])
+    assert stream.ids() == [1]
+    shutil.rmtree("in")
+    Path("backup").rename("in")
+    for number in (2, 3):
+        table.append([{"id": number}])
+        stream.restart()
+        with pytest.raises(InputError, match="version 1 has changed"):
+            stream.poll()
 
 
 def test_the_files_of_a_table_whose_log_is_missing_are_not_new():
@@ -120,6 +137,11 @@ def test_the_files_of_a_table_whose_log_is_missing_are_not_new():
     Path("hidden").rename("in/_delta_log")
     stream.restart()
     assert stream.ids() == []
+    shutil.rmtree("in")
+    Path("in").mkdir()
+    assert stream.ids() == []
+    put("plain.parquet", {"id": 2})
+    assert stream.ids() == [2]
 
 
 def test_a_file_is_read_once_it_matches_and_is_old_enough(clock):

@@ -6,6 +6,7 @@ empty files; polars would refuse others, even if they are hidden.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
@@ -13,10 +14,13 @@ from typing import Final, NamedTuple
 from laminar.errors import OutputError
 from laminar.flow.connectors.output_check import (
     ALLOW_DUPLICATES_OPTION,
+    NO_COMMIT,
+    CheckedSink,
     CommitId,
     LastCommit,
     OutputCheck,
 )
+from laminar.flow.connectors.output_types import published_files
 from laminar.io.write.segments import SegmentStore
 
 MARKS: Final = "published"
@@ -79,6 +83,23 @@ def number_in_file(store: SegmentStore, writer: str) -> int:
             return int(file.read())
     except FileNotFoundError:
         return -1
+
+
+def check_folder(
+    sink: CheckedSink, store: SegmentStore, check: OutputCheck, *, is_new: bool
+) -> None:
+    """Compare a Parquet folder with the job's store; see :mod:`.output_check`."""
+    last, expected = last_marked(read_marks(store)), check.expected(sink)
+    names = map(os.path.basename, published_files(store.files))
+    is_emptied = is_new
+    if not is_new and last.id == NO_COMMIT:  # earlier releases deleted marks
+        last = LastCommit.among(names)
+    elif check.run.history.checkpoint and not (check.receipts() or check.is_wrapped):
+        # An earlier release may have started over beside the marks of its predecessor.
+        is_emptied = not any(name.startswith(last.writer) for name in names)
+    if expected and last.id < expected.commit:
+        raise lacks_rows(sink, store, check)
+    check.check_not_ahead(sink, last, is_emptied=is_emptied)
 
 
 def lacks_rows(output: object, store: SegmentStore, check: OutputCheck) -> OutputError:

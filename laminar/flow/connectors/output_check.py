@@ -13,9 +13,11 @@ which a user's sink delegates.
 from __future__ import annotations
 
 import json
+import platform
 import re
 import secrets
 import time
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -34,6 +36,7 @@ from laminar.errors import AlreadyExistsError, JobTakenError, OutputError
 from laminar.flow.connectors.sink_context import SinkContext, sink_prefix
 from laminar.flow.connectors.sources import START_OVER
 from laminar.io.commit.tables import Table
+from laminar.io.location import is_uri
 from laminar.io.output_options import OutputOptions
 from laminar.model import CheckpointId, NodeId
 from laminar.state.snapshot import Json
@@ -224,7 +227,7 @@ class OutputCheck:
     def expected(self, sink: CheckedSink) -> Receipt | None:
         """The last commit to the sink's output that is known to have completed."""
         output = sink.receipt_for([]).output
-        receipts = [receipt for receipt in self._receipts() if receipt.output == output]
+        receipts = [receipt for receipt in self.receipts() if receipt.output == output]
         if not receipts:  # the job has not written to this location
             return None
         if self.run.is_committed:
@@ -242,39 +245,44 @@ class OutputCheck:
         if is_emptied:
             run.notes.append(
                 f"warning: a job has written to {output} before, and the store {run.store} has no "
-                "record of that: the job starts over, and may repeat rows that were moved away"
+                "record of that: this job may repeat rows that were moved away"
             )
         else:
             self._require_consent(output)
         run.ahead = max(run.ahead, last.id, key=lambda commit: commit.record)
 
-    def check_shared(self, output: SharedOutput) -> str | None:
+    def check_shared(self, output: SharedOutput, *, is_remote: bool) -> str | None:
         """Check the commits of this job under any identity. Returns its own, if it has one."""
         run, identity = self.run, self._context(self.sink).stored_identity()
         if identity is not None:
             self.check_not_ahead(output, output.last_commit(identity))
         own = run.registration._replace(identity=identity or "")
+        if own.store and is_remote and not is_uri(str(run.store)):
+            # Several machines may each have a store of this path, and write to one output.
+            own = own._replace(store=f"{own.store}{zlib.crc32(platform.node().encode()):08x}")
         known = output.registrations()
         outdated = [other for other in known if other.identity == identity and other != own]
         alike = [other for other in known if other.job == own.job and other.identity != identity]
-        lost = [other for other in alike if own.store and other.store == own.store]
-        if lost:
+        if alike:
             siblings = self._identities()
-            lost = [other for other in lost if other.identity not in siblings]
+            alike = [other for other in alike if other.identity not in siblings]
+        lost = [other for other in alike if own.store and other.store == own.store]
         if _has_rows_of(output, lost):
             self._require_consent(output)
-        elif run.history.checkpoint is None and _has_rows_of(output, alike):
+        elif (run.history.checkpoint is None or own not in known) and _has_rows_of(output, alike):
             run.notes.append(
                 f"warning: {output} has rows of a job with the same name and sources, which the "
                 f"store {run.store} has no record of: if that was this job, its rows now repeat"
             )
         if own not in known or outdated or lost:
-            run.writes.append(partial(self._register, output, [*outdated, *lost]))
+            run.writes.append(partial(self._register, output, own, [*outdated, *lost]))
         return identity
 
-    def _register(self, output: SharedOutput, removed: Sequence[Registration]) -> None:
+    def _register(
+        self, output: SharedOutput, own: Registration, removed: Sequence[Registration]
+    ) -> None:
         identity = self._context(self.sink).identity()
-        output.register(self.run.registration._replace(identity=identity), removed)
+        output.register(own._replace(identity=identity), removed)
 
     def _context(self, sink: str) -> SinkContext:
         return SinkContext(self.run.store, sink_prefix(self.run.job, sink), 0, 1, 0)
@@ -299,7 +307,7 @@ class OutputCheck:
         """Whether another copy of the store has given this log's numbers to other checkpoints."""
         if self.is_wrapped or last.writer in json.dumps(self.transactions):
             return False
-        if any(receipt.commit == last.id for receipt in self._receipts()):
+        if any(receipt.commit == last.id for receipt in self.receipts()):
             return False
         retained = dict(records(StoreLog(self.run.store, self.run.job)))
         for number, record in retained.items():
@@ -311,7 +319,8 @@ class OutputCheck:
                 return False
         return any(number <= last.id.epoch for number in retained)  # else the evidence is trimmed
 
-    def _receipts(self) -> list[Receipt]:
+    def receipts(self) -> list[Receipt]:
+        """The sink's receipts in the last checkpoint."""
         checkpoint = self.run.history.checkpoint
         return [
             msgspec.convert(position, Receipt)

@@ -6,6 +6,7 @@ remembers the types, so the folder's files are opened only if a column arrives w
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -29,6 +30,8 @@ from laminar.io.nested import (
 from laminar.io.schema import as_decimal128, without
 from laminar.io.write.staged_folder import StagedFolder
 
+_FILE: Final = re.compile(r"\d{6,}-.+-\d{6,}(_\d+)?[mr]?\.parquet")
+
 REMEDY: Final = (
     "cast the column in a map(); or, to change its type, move the published files out of the "
     "folder and run the job again"
@@ -44,10 +47,14 @@ class OutputTypes:
         """The types of earlier runs, whose files may be gone."""
 
     def adopt_files(self) -> None:
-        """Take the types from the latest file, unless the store has them."""
-        if not self._kept.schema and (schema := next(self._file_schemas(), None)):
-            self._kept.propose(extended(pa.schema([]), schema))
-            self._earlier = self._kept.schema
+        """Forget the types of an emptied folder; take the latest file's if the store has none."""
+        files = StagedFolder(self._path)
+        if not self._kept.schema:
+            if schema := next(self._file_schemas(), None):
+                self._kept.propose(extended(pa.schema([]), schema))
+        elif not (any(published_files(files)) or any(map(files.size, self._staged))):
+            self._kept.propose(pa.schema([]))
+        self._earlier = self._kept.schema
 
     def fitted(self, schema: pa.Schema, folders: Sequence[str]) -> tuple[pa.Schema, list[str]]:
         """``schema`` with the folder's types, and warnings. ``folders`` are partition columns.
@@ -79,7 +86,7 @@ class OutputTypes:
         kept = self._kept.schema
         changed = _conflicts(kept, columns)
         unused = {field.name for field in self._earlier if field.name in changed and field in kept}
-        self._earlier = without(self._earlier, unused)
+        self._earlier = without(self._earlier, columns.names)  # this run now writes them
         for schema in self._file_schemas() if unused else ():
             unused -= _conflicts(schema, columns)
             if not unused:
@@ -100,7 +107,7 @@ def published_files(files: StagedFolder, folder: str = "") -> Iterator[str]:
     for name in sorted(files.names(folder), reverse=True):
         if "=" in name:
             yield from published_files(files, f"{folder}{name}/")
-        elif name.endswith(".parquet") and name[:6].isdigit() and name.count("-") > 1:
+        elif _FILE.fullmatch(name):
             yield folder + name
 
 

@@ -28,9 +28,9 @@ from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.marks import (
     MARKS,
     RECOVERED,
+    check_folder,
     is_marked,
     is_settled,
-    lacks_rows,
     last_marked,
     number_in_file,
     read_marks,
@@ -41,7 +41,6 @@ from laminar.flow.connectors.output_check import (
     NO_COMMIT,
     OUTPUT_CHECK,
     CommitId,
-    LastCommit,
     OutputCheck,
     Receipt,
 )
@@ -157,12 +156,15 @@ class ParquetFolder:
                 )
             if check is not None:
                 sink = sink._checked(check, is_new=not (resuming or is_used))
-            self._writable()
+            if not (check and check.expected(sink)):  # else the job has written there before
+                self._writable()
         return sink
 
     def receipt_for(self, prepared: Sequence[Json]) -> Receipt:
         """See :class:`~laminar.flow.connectors.output_check.CheckedSink`."""
-        output = f"{zlib.crc32(os.fsencode(str(self).rstrip('/'))):08x}"
+        # A catalog may give a recreated table another location.
+        place = str(self.writing.table if self.kind == "iceberg" else self).rstrip("/")
+        output = f"{zlib.crc32(os.fsencode(place)):08x}"
         published = [transaction for transaction in _in_order(prepared) if transaction.files]
         if not published:
             return Receipt(NO_COMMIT, output)
@@ -251,19 +253,13 @@ class ParquetFolder:
         return fitted
 
     def _checked(self, check: OutputCheck, *, is_new: bool) -> ParquetFolder:
-        store, run, expected = self.store(), check.run, check.expected(self)
-        last = last_marked(read_marks(store))
-        # Earlier releases deleted marks, and a copy of the folder may lack them.
-        if last.id == NO_COMMIT and not is_new:
-            last = LastCommit.among(map(os.path.basename, published_files(store.files)))
-        if expected and last.id < expected.commit:
-            raise lacks_rows(self, store, check)
-        check.check_not_ahead(self, last, is_emptied=is_new)
+        check_folder(self, self.store(), check, is_new=is_new)
+        run = check.run
         kept = KeptTypes(run.store, f"{run.job}/types-{self.receipt_for([]).output}-")
         # A user's sink may have nested the names of the segments in its own transactions.
         staged = re.findall(r'"(\d{6,}-[\w.-]+)"', json.dumps(check.transactions))
         types = OutputTypes(self.path, kept, [HIDDEN + name for name in staged])
-        if not is_new:
+        if kept.schema or not is_new:
             run.writes.append(self.errors()(types.adopt_files))
         return replace(self, types=types)
 

@@ -38,8 +38,10 @@ class Outputs(NamedTuple):
     """The text columns of the tables that the job writes to."""
     places: tuple[str, ...] = ()
     """The folders and tables that the rows reach, through any steps."""
+    plain_folders: tuple[str, ...] = ()
+    """Those of the ``places`` that are no tables, and so may have an input in a subfolder."""
     is_filtered: bool = False
-    """Whether a filter or a stateful step may drop rows on their way."""
+    """Whether a filter, a function or a stateful step may drop rows on their way."""
     store: str | None = None
     """The job's folder in its store."""
     order: Literal["direct", "indirect"] | None = None

@@ -59,7 +59,8 @@ class TableCheck:
 
     def run(self) -> None:
         """Raises :class:`~laminar.errors.OutputError` if the table is ahead or behind."""
-        identity, expected = self._check.check_shared(self), self._check.expected(self._sink)
+        identity = self._check.check_shared(self, is_remote=not self._files.is_local)
+        expected = self._check.expected(self._sink)
         if identity is None or expected is None:
             return
         marks = self._marks(identity)

@@ -83,7 +83,8 @@ class TableSink(ParquetFolder):
         with sink.errors():
             if check is not None:
                 TableCheck(sink, table, sink._store_of, check).run()
-            sink._writable()
+            if not (check and check.expected(sink)):  # else the job has written there before
+                sink._writable()
         return sink
 
     def attached(self, context: SinkContext) -> Sink:

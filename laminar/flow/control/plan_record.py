@@ -32,7 +32,7 @@ from laminar.support.format_versions import check_version
 FORMAT: Final = 7
 """Since format 5, the positions of a watched folder may name objects in the store. Since format 6,
 they list the files of a table that were read beyond its cursor. Since format 7, they say since when
-a file or table is missing, and each sink has receipts among the positions."""
+a file or table is missing, a Delta cursor has a checksum, and sinks have receipts among them."""
 COMMIT_ORDER_FORMAT: Final = 5
 """From this format on, each checkpoint has a log record of its own."""
 GRAPH_FORMAT: Final = 4

@@ -58,7 +58,7 @@ def outputs_by_source(
         ]
         is_only = len(direct) == 1 == len(source.outputs)
         stages = _downstream(plan, source)
-        branches = (branch for stage in stages for branch in (*stage.outputs, *stage.late.values()))
+        branches = [branch for stage in stages for branch in (*stage.outputs, *stage.late.values())]
         places = tuple(
             place for branch in branches for place in _places(branch, table(branch.name))
         )
@@ -67,6 +67,9 @@ def outputs_by_source(
             (columns(direct[0]) or None) if is_only else None,
             texts,
             places,
+            plain_folders=tuple(
+                branch.sink.path for branch in branches if type(branch.sink) is ParquetFolder
+            ),
             is_filtered=_is_filtered(source, stages),
             order=_order(source, stages),
         )
@@ -97,7 +100,7 @@ def _downstream(plan: Plan, source: SourceStage) -> list[Stage]:
 
 def _is_filtered(source: SourceStage, stages: list[Stage]) -> bool:
     operations = (operation for branch in source.outputs for operation in branch.operations)
-    has_filter = any(isinstance(operation, Filter) for operation in operations)
+    has_filter = any(isinstance(operation, Filter | Map) for operation in operations)
     return has_filter or any(stage.operator is not None for stage in stages)
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import platform
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -61,10 +60,6 @@ def registration_of(job: str, store: Store, sources: Sequence[tuple[Source, Json
         files = facts if isinstance(source, Files) else None
         traits = traits_of(source) if target_of(source) else source.kind
         described.append(json.dumps([traits, files], sort_keys=True))
-    if not is_uri(place) and any(
-        isinstance(source, Folder) and not source.is_remote for source, _ in sources
-    ):
-        place += platform.node()  # each machine may load its own folder into one table
     is_known = all(target_of(source) for source, _ in sources)
     return Registration(digest(repr([job, *sorted(described)])), digest(place) if is_known else "")
 

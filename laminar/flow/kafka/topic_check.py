@@ -38,7 +38,7 @@ class TopicCheck:
 
         One that is behind gets a warning, since its consumers may have all its messages.
         """
-        identity = check.check_shared(self)
+        identity = check.check_shared(self, is_remote=True)
         if identity and expected and self.last_commit(identity).id < expected.commit:
             check.run.notes.append(
                 f"warning: the topic {self._commit_topic!r} has no record of this job's last "

@@ -75,6 +75,16 @@ def test_only_a_difference_that_readers_see_is_reported(tmp_path, caplog):
         write(worker(tmp_path), amount=[True])
 
 
+def test_the_workers_of_an_emptied_folder_agree_on_a_new_type(tmp_path):
+    write(worker(tmp_path), amount=[1])
+    next(tmp_path.glob("out/*.parquet")).unlink()
+    worker(tmp_path).types.adopt_files()
+    one, other = worker(tmp_path), worker(tmp_path)
+    one.begin(2, "a-1").write(pa.record_batch({"amount": [5]}))
+    with pytest.raises(OutputError, match="does not fit"):
+        write(other, amount=[2.75])
+
+
 def test_no_unpublished_file_has_the_suffix_of_a_data_file(tmp_path):
     sink = flow.parquet(tmp_path, partition_by="p", file_age_s=60).planned(resuming=False)
     for number in (1, 2):

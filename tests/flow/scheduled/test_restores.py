@@ -206,7 +206,7 @@ def test_a_watched_folder_skips_the_output_and_the_store_inside_it(kind, request
     assert job.run(store="in/state").workers == 0
     job.check("a")
     assert "skipped" not in caplog.text
-    for out in ("in", "."):
+    for out in ("in", ".") if kind == "delta" else ("in",):
         with pytest.raises(ConfigError, match="is the job's own output"):
             Loader(kind, request, out=out).run()
 

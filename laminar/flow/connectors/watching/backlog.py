@@ -75,7 +75,7 @@ class BacklogReader:
         lane.begun.pop(file.name, None)
         lane.done[file.name] = opened.version
         self._compact(lane)
-        if held.num_rows:
+        if held.num_rows or opened.warning:  # a new file may take the name that a skipped one had
             yield self._item(file, held, after_file)
 
     def _item(self, file: UnreadFile, batch: pa.RecordBatch, unread_from: int) -> Item:

@@ -21,7 +21,7 @@ from laminar.io.hive import keys_of
 from laminar.state.snapshot import Json
 
 RECENT_KEYS_MAX: Final = 200_000
-"""Bounds what a running job keeps about files that depart. Each has two keys."""
+"""Bounds what a running job keeps about files that depart. Each has up to three keys."""
 
 
 class Origin(NamedTuple):
@@ -29,6 +29,12 @@ class Origin(NamedTuple):
 
     name: str
     is_certain: bool
+
+
+class _Departed(NamedTuple):
+    name: str
+    version: Json = None
+    """None if only another worker knows it."""
 
 
 class Departures:
@@ -43,8 +49,8 @@ class Departures:
     ) -> None:
         self._watcher, self._lanes = watcher, lanes
         self._context, self._segments = context, segments
-        self._at_start: dict[Hashable, str] | None = None
-        self._recent: OrderedDict[Hashable, str] = OrderedDict()
+        self._at_start: dict[Hashable, _Departed] | None = None
+        self._recent: OrderedDict[Hashable, _Departed] = OrderedDict()
         self._checkpointed: dict[str, Lane | None] = {}
         """Lanes of other workers, as they were loaded since the last listing."""
 
@@ -52,7 +58,7 @@ class Departures:
         """Call after each listing, before its files are read."""
         if self._at_start is None:
             self._at_start = {
-                key: name
+                key: _Departed(name, version)
                 for lane in (*self._lanes.values(), *self._restored_others())
                 for name, version in lane.done.items()
                 if version
@@ -62,9 +68,11 @@ class Departures:
         self._checkpointed = {}
         for name, stamp in self._watcher.departed.items():
             if (lane := self._lanes.get(lane_of(name))) is None:
-                self._recent.update(dict.fromkeys(_listing_keys(name, stamp), name))
+                self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
             elif version := lane.done.get(name):
-                self._recent.update(dict.fromkeys(_content_keys(name, version), name))
+                self._recent.update(
+                    dict.fromkeys(_content_keys(name, version), _Departed(name, version))
+                )
         while len(self._recent) > RECENT_KEYS_MAX:
             self._recent.popitem(last=False)
 
@@ -72,22 +80,28 @@ class Departures:
         """Where an unread file was before, if it seems to have been moved."""
         if not (self._at_start or self._recent):
             return None
-        same_file, same_content = _content_keys(name, version)
-        if inode_of(version) and (earlier := self._find(same_file)):
-            return Origin(earlier, is_certain=True)
-        for earlier in filter(None, map(self._find, _listing_keys(name, version))):
+        same_file, same_content, same_inode = _content_keys(name, version)
+        if inode_of(version) and (found := self._find(same_file)):
+            return Origin(found.name, is_certain=True)
+        for earlier, _ in filter(None, map(self._find, _listing_keys(name, version))):
             read = self._checkpointed_version(earlier)
             if read and inode_of(read) and _content_keys(earlier, read)[0] == same_file:
                 return Origin(earlier, is_certain=True)
             # Without a version, the other worker may have read it since the last checkpoint.
             if earlier not in self._watcher and (not read or read[-1] == version[-1]):
                 return Origin(earlier, is_certain=False)
-        earlier = self._find(same_content)
-        return (
-            Origin(earlier, is_certain=False) if earlier and earlier not in self._watcher else None
-        )
+        if found := self._find(same_content):
+            return Origin(found.name, is_certain=False)
+        found = self._find(same_inode) if inode_of(version) else None
+        if (
+            found
+            and 0 < found.version[0] < version[0]
+            and self._watcher.has_grown_from(name, found.version)
+        ):
+            return Origin(found.name, is_certain=False)
+        return None
 
-    def _find(self, key: Hashable) -> str | None:
+    def _find(self, key: Hashable) -> _Departed | None:
         return self._recent.get(key) or (self._at_start or {}).get(key)
 
     def _restored_others(self) -> list[Lane]:
@@ -127,9 +141,13 @@ def lane_positions(positions: Json) -> Iterator[Json]:
             yield from lane_positions(value)
 
 
-def _content_keys(name: str, version: Json) -> tuple[Hashable, Hashable]:
-    """Identify a file's rows, which include its partition values; and only its content."""
-    return (*version[:2], inode_of(version), version[-1], keys_of(name)), version[-1]
+def _content_keys(name: str, version: Json) -> tuple[Hashable, Hashable, Hashable]:
+    """Identify a file's rows, which include its partition values; its content; and its inode."""
+    return (
+        (*version[:2], inode_of(version), version[-1], keys_of(name)),
+        version[-1],
+        inode_of(version),
+    )
 
 
 def _listing_keys(name: str, stamp: Json) -> tuple[Hashable, Hashable]:

@@ -62,6 +62,9 @@ class FileFilter:
             problem = f"{display_name(location(root))} is watched, but is the job's own output"
             # A job may add rows to its input if it reads only one partition, or filters them out.
             is_partition = "=" in watched.removeprefix(place)
+            is_subfolder = watched != place and not is_partition
+            if is_subfolder and place in map(_as_prefix, outputs.plain_folders):
+                continue
             if not (is_partition or (watched == place and outputs.is_filtered)):
                 raise ConfigError(f"{problem}, or inside it: write to another folder or table")
             _log.warning("%s: the job reads the rows that it writes there", problem)

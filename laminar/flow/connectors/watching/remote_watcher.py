@@ -32,6 +32,8 @@ class RemoteWatcher(Watcher):
         self._root = root
         self._stamps: dict[str, tuple[int, int]] = {}
         """The size and modification time of each object that is an input."""
+        self._others: set[str] = set()
+        """The objects that are no input now, but may have been with another pattern."""
         is_table = root.startswith("iceberg:") or table_at(root, Kinds()) is not None
         self._tables = {"."} if is_table else set()
 
@@ -53,6 +55,7 @@ class RemoteWatcher(Watcher):
         self._tables = set(_table_roots(listed))
         before = self._stamps
         self._stamps = {name: stamp for name, stamp in listed.items() if self._is_input(name)}
+        self._others = listed.keys() - self._stamps.keys() if self._wanted.pattern else set()
         changed = [
             name
             for name, stamp in self._stamps.items()
@@ -65,7 +68,7 @@ class RemoteWatcher(Watcher):
 
     def exists(self, name: str) -> bool:
         """See :class:`.Watcher`."""
-        return name in self._stamps
+        return name in self._stamps or name in self._others
 
     def stamp(self, name: str) -> list[int]:
         """See :class:`.Watcher`."""

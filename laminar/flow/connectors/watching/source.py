@@ -24,7 +24,7 @@ from laminar.flow.connectors.source_context import (
     Outputs,
     SourceContext,
 )
-from laminar.flow.connectors.sources import START_OVER, FolderItem, Item, Source, WatchedSource
+from laminar.flow.connectors.sources import FolderItem, Item, Source, WatchedSource
 from laminar.flow.connectors.watching.backlog import NO_ROWS, BacklogReader
 from laminar.flow.connectors.watching.departures import Departures, lane_positions
 from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
@@ -310,8 +310,8 @@ class _Reading:
             place = below(self._folder.display, file.name)
             if MISSING_SINCE not in file.lane.tables[key]:
                 raise InputError(
-                    f"{place} is in a followed table whose log is missing: restore the log, or "
-                    f"{START_OVER}"
+                    f"{place} is in a followed table whose log is missing: restore the log. If "
+                    "plain files have replaced the table, run the job once without them"
                 )
             _log.warning("%s is where a followed table was, so its rows may repeat", place)
 

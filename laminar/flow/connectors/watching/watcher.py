@@ -11,9 +11,10 @@ import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
-from hashlib import file_digest
+from hashlib import file_digest, sha256
 from typing import Final
 
 from laminar.errors import InputError
@@ -88,6 +89,10 @@ class Watcher(ABC):
     def identified(self, name: str) -> tuple[SourceFile, Json] | None:
         """A file as it is now, with the version that ``Lane.done`` records; None if it is gone."""
 
+    def has_grown_from(self, name: str, version: Json) -> bool:
+        """Whether a file is known to start with the content of ``version``."""
+        return False
+
     def take_notes(self) -> tuple[str, ...]:
         """The notes that a shuffle has on files that it skips, once for each kind of file."""
         skipped, self._skipped = self._skipped, Kinds(self._format)
@@ -158,6 +163,15 @@ class FolderWatcher(Watcher):
             status = os.fstat(file.fileno())
             content = file_digest(file, "sha256").hexdigest()[:16]
         return described, [status.st_size, status.st_mtime_ns, status.st_ino, content]
+
+    def has_grown_from(self, name: str, version: Json) -> bool:
+        """See :class:`Watcher`."""
+        digest, remaining = sha256(), version[0]
+        with suppress(FileNotFoundError), open(self._root + name, "rb") as file:  # moved again
+            while block := file.read(min(remaining, 1 << 20)):
+                digest.update(block)
+                remaining -= len(block)
+        return digest.hexdigest().startswith(version[-1])
 
     @property
     def tables(self) -> list[str]:

@@ -1,9 +1,14 @@
-"""The commits of a Delta table. A version is the table's id and the version number."""
+"""The commits of a Delta table.
+
+A version is the table's id, the version number and, if known, a checksum of that commit: a table
+that was restored from a backup gives the same numbers to other commits.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import zlib
 from collections.abc import Collection
 from functools import partial
 from typing import Any
@@ -26,9 +31,11 @@ class DeltaLog:
         local_stamp = None if is_uri(table) else self._stamp_of_log()
         self._opened = DeltaVersion(table)
         self.latest: Version = [self._opened.id, self._opened.number]
-        if until is not None and until[0] == self._opened.id:
-            self.latest = min(self.latest, until)
-        self._stamp = local_stamp or self._stamp_of_log()
+        if until is not None and until[0] == self._opened.id and until[1] <= self.latest[1]:
+            self.latest = until[:2]
+        file = self._commit_file(self.latest[1])
+        self.latest += [_checksum(file)] if file else []
+        self._stamp = local_stamp or (file and file.fingerprint())
         self._latest_files: dict[str, tuple[int, SourceFile]] | None = None
         self._same_columns_since = 0
         """No commit that was read after this version has changed the table's metadata."""
@@ -74,6 +81,12 @@ class DeltaLog:
     def _check(self, version: Version) -> None:
         if version[0] != self.latest[0] or version[1] > self.latest[1]:
             raise HistoryError("it was replaced by another table")
+        is_comparable = len(version) > 2 and version != self.latest
+        file = self._commit_file(version[1]) if is_comparable else None
+        if file and _checksum(file) != version[2]:
+            raise HistoryError(
+                f"version {version[1]} has changed, as after a restore from a backup"
+            )
 
     def _commit(self, number: int, actions: list[dict[str, Any]] | None) -> Commit:
         if actions is None:
@@ -149,3 +162,7 @@ class DeltaLog:
             return file and file.fingerprint()
         status = os.stat(os.path.join(self._table, DELTA_LOG))
         return status.st_ino, status.st_ctime_ns
+
+
+def _checksum(file: InputFile) -> int:
+    return zlib.crc32(file.last(file.size))
