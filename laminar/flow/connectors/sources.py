@@ -133,6 +133,8 @@ class WatchedSource:
     """Marks a source that yields a :class:`FolderItem` when it is given :class:`EventTimes`."""
 
     __slots__ = ()
+    has_one_reader: bool
+    """Whether one worker reads all splits, to keep the order of a table's commits."""
 
 
 class EventTimes(NamedTuple):

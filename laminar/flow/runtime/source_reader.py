@@ -10,8 +10,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.flow.connectors.sources import Backlog, FixedSource, GrowingSource, Item
-from laminar.flow.connectors.watching.source import Folder
+from laminar.flow.connectors.sources import Backlog, FixedSource, GrowingSource, Item, WatchedSource
 from laminar.flow.execution_plan import Branch, Plan, SourceStage
 from laminar.flow.operators.row_functions import Evaluation
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
@@ -205,7 +204,7 @@ class SourceReader:
     def _share(self, checkpointed: Iterable[str]) -> list[str]:
         source = self.stage.source
         planned = source.splits()
-        if isinstance(source, Folder) and source.has_one_reader:
+        if isinstance(source, WatchedSource) and source.has_one_reader:
             return list(planned) if self._worker == 0 else []
         own = list(planned[self._worker :: self._workers])
         if isinstance(source, GrowingSource):

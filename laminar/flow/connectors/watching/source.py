@@ -98,7 +98,6 @@ class Folder(WatchedSource):
     available: Available | None = None
     wanted: FileFilter = ALL_FILES
     has_one_reader: bool = False
-    """Whether one worker reads all splits, to keep the order of a table's commits."""
 
     @property
     def is_remote(self) -> bool:
