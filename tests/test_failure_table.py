@@ -114,11 +114,30 @@ TESTS = {
             flow/control/test_failover.py::test_another_node_takes_over_when_the_coordinator_dies""",
     },
 }
+HISTORIES = [
+    "histories/test_histories.py::test_overlapping_tries_keep_the_published_files",
+    "histories/test_histories.py::test_tuesday_does_not_resume_the_failed_rerun_of_monday",
+    "histories/test_histories.py::test_the_files_of_a_failed_map_are_invisible_to_globs",
+    "io/commit/test_killed_commits.py::test_the_next_run_deletes_only_files_that_were_never_committed",
+    "io/commit/test_named_partition.py::test_exactly_the_named_partition_is_replaced",
+    "histories/test_histories.py::test_a_restored_store_loses_no_rows_of_a_delta_table",
+    "histories/test_histories.py::test_a_changed_file_does_not_repeat_its_rows_in_silence",
+    "histories/test_histories.py::test_a_changed_type_does_not_round_the_values_of_a_parquet_sink",
+]
+
+
+def table_lines(section):
+    text = (ROOT / "docs/failures.md").read_text().split("\n## ")[section]
+    return re.findall(r"^\| (.*) \|$", text, re.MULTILINE)
+
+
+def test_each_history_has_a_test_in_ci():
+    assert len(table_lines(1)) == 1 + len(HISTORIES)
+    assert not any(map(is_nightly, HISTORIES))
 
 
 def test_the_table_has_these_cells():
-    lines = re.findall(r"^\| (.*) \|$", (ROOT / "docs/failures.md").read_text(), re.MULTILINE)
-    (_, *jobs), *rows = (line.split(" | ") for line in lines)
+    (_, *jobs), *rows = (line.split(" | ") for line in table_lines(0))
     affected = {
         event: [job for job, cell in zip(jobs, cells, strict=True) if cell != NOT_AFFECTED]
         for event, *cells in rows

@@ -47,5 +47,5 @@ def test_a_job_adds_at_most_five_requests(job, tmp_path, monkeypatch):
             pq.write_table(pa.table({"id": [run], "day": [1]}), tmp_path / f"in/{run}.parquet")
             before = requests_of(release("6048c75"), "s3://lake/before", run)
             now = requests_of(Release(PROJECT), "s3://lake/now", run)
-            print(f"{job}: {before} requests before, {now} now")
+            print(f"{job}: {before} requests before, {now} now")  # noqa: T201 - for pytest -s
             assert 5 < now <= before + 5
