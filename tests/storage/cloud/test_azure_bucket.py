@@ -47,6 +47,19 @@ def test_an_upload_becomes_visible_when_another_client_completes_it(lake):
         open_bucket("az://none")
 
 
+@azurite.missing
+@pytest.mark.slow
+def test_a_deleted_upload_cannot_be_completed(lake):
+    """Azure cannot abort an upload, so this is what fences a paused commit."""
+    bucket = open_bucket(f"{lake}/fenced")
+    upload = bucket.begin("late")
+    tag = bucket.send(upload, 1, io.BytesIO(b"x"))
+    bucket.delete(["late"])
+    with pytest.raises(StoreError):
+        bucket.complete(upload, [tag])
+    assert list(bucket.names()) == []
+
+
 def test_the_account_comes_from_the_uri_or_azure_variables(monkeypatch):
     for name in ("CONNECTION_STRING", "ACCOUNT", "ACCOUNT_NAME", "KEY", "ACCOUNT_KEY"):
         monkeypatch.delenv(f"AZURE_STORAGE_{name}", raising=False)
