@@ -152,7 +152,7 @@ class BucketOutput:
                     self._roll_back(names - earlier, markers)
                 raise
             self._published = True
-            all_results(self._bucket.abort, unused)
+            all_results(self._bucket.revoke, unused)
             earlier_markers = set(filter(is_marker, earlier))
             self._bucket.delete(replaced - earlier_markers - {SUCCESS, self._claim.name})
             self._bucket.delete([*earlier_markers, *markers, self._claim.name])

@@ -88,6 +88,10 @@ class AzureBucket:
     def abort(self, upload: Upload) -> None:
         """Do nothing: Azure deletes uncommitted blocks after a week."""
 
+    def revoke(self, upload: Upload) -> None:
+        """A commit discards the blocks that it does not list."""
+        self.complete(upload, [])
+
     def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
         """See :meth:`.Bucket.missing`."""
         found = set(self.uploads())

@@ -78,6 +78,9 @@ class Bucket(Protocol):
     def abort(self, upload: Upload) -> None:
         """Delete the parts of an upload, if it exists."""
 
+    def revoke(self, upload: Upload) -> None:
+        """Make sure that no client completes an upload. That can leave an empty object."""
+
     def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
         """The ``uploads`` that are no longer in progress."""
 

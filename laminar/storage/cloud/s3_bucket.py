@@ -160,6 +160,10 @@ class S3Bucket:
             if not _is_gone(error.__cause__):
                 raise
 
+    def revoke(self, upload: Upload) -> None:
+        """See :meth:`laminar.storage.cloud.bucket.Bucket.revoke`."""
+        self.abort(upload)
+
     def uploads(self) -> Iterator[Upload]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.uploads`."""
         # MinIO lists the uploads of one exact key or of the whole bucket, not of a prefix.

@@ -32,7 +32,7 @@ class Store:
     def __init__(self, rng):
         self.objects, self.open_uploads = {}, set()
         self._rng = rng
-        self._is_azure = rng.random() < 0.3  # there, a deletion discards an upload, and no abort
+        self._is_azure = rng.random() < 0.3  # which cannot abort an upload
 
     def _request(self):
         threading.current_thread().before_request()
@@ -62,8 +62,6 @@ class Store:
         for name in self._rng.sample(names, len(names)):
             self._request()
             self.objects.pop(name, None)
-            if self._is_azure:
-                self.open_uploads.discard(name)
 
     def begin(self, name):
         self._request()
@@ -71,7 +69,7 @@ class Store:
 
     def complete(self, upload, parts):
         self._request()
-        if upload.name not in self.open_uploads and upload.name not in self.objects:
+        if upload.name not in self.open_uploads and not self.objects.get(upload.name):
             raise StoreError("no such upload")
         self.open_uploads.discard(upload.name)
         self.objects[upload.name] = b"rows"
@@ -80,6 +78,12 @@ class Store:
         self._request()
         if not self._is_azure:
             self.open_uploads.discard(upload.name)
+
+    def revoke(self, upload):
+        self._request()
+        self.open_uploads.discard(upload.name)
+        if self._is_azure:
+            self.objects[upload.name] = b""
 
     def uploads(self):
         self._request()
@@ -162,7 +166,7 @@ def check_history(seed, monkeypatch):
             run.step()
             if run.has_succeeded:
                 outdated |= ended_before[run]
-            visible = {name for name in store.objects if name.endswith(".parquet")}
+            visible = {name for name, data in store.objects.items() if data and "part-" in name}
             if not any("unfinished" in name for name in visible):
                 allowed = [other.published for other in runs if other not in outdated]
                 assert visible in allowed, f"seed {seed}"

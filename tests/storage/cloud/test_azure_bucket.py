@@ -49,11 +49,12 @@ def test_an_upload_becomes_visible_when_another_client_completes_it(lake):
 
 @azurite.missing
 @pytest.mark.slow
-def test_a_deleted_upload_cannot_be_completed(lake):
+def test_a_revoked_upload_cannot_be_completed(lake):
     """Azure cannot abort an upload, so this is what fences a paused commit."""
     bucket = open_bucket(f"{lake}/fenced")
     upload = bucket.begin("late")
     tag = bucket.send(upload, 1, io.BytesIO(b"x"))
+    bucket.revoke(upload)
     bucket.delete(["late"])
     with pytest.raises(StoreError):
         bucket.complete(upload, [tag])
