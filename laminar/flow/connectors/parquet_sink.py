@@ -46,7 +46,7 @@ from laminar.flow.connectors.output_check import (
 )
 from laminar.flow.connectors.output_types import REMEDY, OutputTypes, published_files
 from laminar.flow.connectors.sinks import Sink, Transaction
-from laminar.io.commit.delta_schema import delta_partition
+from laminar.io.commit.delta.schema import delta_partition
 from laminar.io.dialects.categories import widened
 from laminar.io.dialects.metadata import for_file
 from laminar.io.hive import check_folders

@@ -112,10 +112,10 @@ def load_table(writing: OutputOptions) -> Table:
     kind, _, place = str(writing.table).partition(":")
     with table_errors(writing):
         if kind == "delta":
-            from laminar.io.commit.delta_table import DeltaTable
+            from laminar.io.commit.delta.table import DeltaTable
 
             return with_retries(place, partial(DeltaTable, place, writing))
-        from laminar.io.commit.iceberg_table import IcebergTable
+        from laminar.io.commit.iceberg.table import IcebergTable
 
         return with_retries(str(writing.table), partial(IcebergTable, place, writing))
 

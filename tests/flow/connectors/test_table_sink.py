@@ -16,7 +16,7 @@ from laminar import flow
 from laminar.errors import OutputError
 from laminar.flow.connectors import parquet_sink
 from laminar.flow.connectors.sink_context import SinkContext
-from laminar.io.commit import iceberg_retention
+from laminar.io.commit.iceberg import retention as iceberg_retention
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.opening import open_store
 from tests.iceberg_catalog import catalog

@@ -8,7 +8,7 @@ import pytest
 from deltalake import DeltaTable, QueryBuilder
 
 from laminar.errors import InputError, OutputError
-from laminar.io.commit.delta_table import DeltaTable as Target
+from laminar.io.commit.delta.table import DeltaTable as Target
 from laminar.io.output_options import OutputOptions
 from tests.io.copying import copy
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from pyiceberg.table.refs import SnapshotRef
 from pyiceberg.table.snapshots import Operation, Snapshot, Summary
 
-from laminar.io.commit.iceberg_retention import MARK, expirable
+from laminar.io.commit.iceberg.retention import MARK, expirable
 from tests.seeds import seeds
 
 DAY_MS = 86_400_000

@@ -16,8 +16,8 @@ import pyarrow as pa
 from deltalake.transaction import AddAction, create_table_with_add_actions
 
 from laminar.errors import LaminarError, OutputError
-from laminar.io.commit import delta_schema
-from laminar.io.commit.delta_files import live_files, partition_of, removal_arguments
+from laminar.io.commit.delta import schema as delta_schema
+from laminar.io.commit.delta.files import live_files, partition_of, removal_arguments
 from laminar.io.commit.named_partition import spelled
 from laminar.io.commit.replacement import EMPTY, LiveFile, Removal, check_removable, replaced_files
 from laminar.io.commit.statistics import read_statistics
@@ -37,7 +37,7 @@ from laminar.storage.collapsed_uri import check_not_collapsed
 
 
 class DeltaTable:
-    """A table in a folder or at a URI, which need not exist yet; see :class:`.tables.Table`."""
+    """A table in a folder or at a URI, which need not exist yet; see :class:`..tables.Table`."""
 
     def __init__(self, place: str, writing: OutputOptions) -> None:
         check_not_collapsed(place, "the location of a Delta table")
@@ -56,28 +56,28 @@ class DeltaTable:
 
     @property
     def state(self) -> str:
-        """See :attr:`.tables.Table.state`."""
+        """See :attr:`..tables.Table.state`."""
         if self._table is None:
             return f"absent {_address(self.folder)[1]!r}"
         return f"{self._table.metadata().id} {self._version()}"
 
     def check_folder(self, folder: Path | str) -> None:
-        """See :meth:`.tables.Table.check_folder`."""
+        """See :meth:`..tables.Table.check_folder`."""
         self._prefix(str(folder))
 
     def schema_for(self, schema: pa.Schema) -> pa.Schema:
-        """See :meth:`.tables.Table.schema_for`."""
+        """See :meth:`..tables.Table.schema_for`."""
         return arrow_schema(self._schema(schema))
 
     def create(self, schema: pa.Schema) -> None:
-        """See :meth:`.tables.Table.create`."""
+        """See :meth:`..tables.Table.create`."""
         self._refresh()
         if self._table is None:
             self._attempt(lambda: self._create(schema, [], _properties()))
             self._refresh()
 
     def live_files(self) -> list[LiveFile]:
-        """See :meth:`.tables.Table.live_files`."""
+        """See :meth:`..tables.Table.live_files`."""
         return [] if self._table is None else list(live_files(self._table, self.folder))
 
     def add(
@@ -87,7 +87,7 @@ class DeltaTable:
         schema: pa.Schema | None,
         confirm: Callable[[], None],
     ) -> bool:
-        """See :meth:`.tables.Table.add`."""
+        """See :meth:`..tables.Table.add`."""
         self._refresh()
         once = _properties(deltalake.Transaction(self._run, 1))
         if self._table is None:
@@ -104,18 +104,18 @@ class DeltaTable:
         return self._attempt(lambda: self._commit(folder, files, once, removed))
 
     def committed_version(self, writer: str) -> int:
-        """See :meth:`.tables.Table.committed_version`."""
+        """See :meth:`..tables.Table.committed_version`."""
         return 0 if self._table is None else int(self._table.transaction_version(writer) or 0)
 
     def has(self, writer: str, version: int) -> bool:
-        """See :meth:`.tables.Table.has`."""
+        """See :meth:`..tables.Table.has`."""
         self._refresh()
         if self._table is None:
             raise OutputError("the table no longer exists")
         return self.committed_version(writer) >= version
 
     def accepts(self, files: Sequence[File]) -> bool:
-        """See :meth:`.tables.Table.accepts`."""
+        """See :meth:`..tables.Table.accepts`."""
         try:
             self._actions(self.folder, files, self._table.schema())
         except (OutputError, KeyError, pa.ArrowInvalid):  # the last two are from partition values
@@ -123,7 +123,7 @@ class DeltaTable:
         return True
 
     def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
-        """See :meth:`.tables.Table.add_once`."""
+        """See :meth:`..tables.Table.add_once`."""
         if self.has(writer, version):
             return True
         once = _properties(deltalake.Transaction(writer, version))

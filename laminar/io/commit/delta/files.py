@@ -11,7 +11,7 @@ import pyarrow as pa
 from deltalake.transaction import RemoveAction
 
 from laminar.errors import OutputError
-from laminar.io.commit.delta_schema import partition_value
+from laminar.io.commit.delta.schema import partition_value
 from laminar.io.commit.replacement import LiveFile, Partition
 from laminar.io.dialects.delta import arrow_schema
 from laminar.io.location import below, is_uri

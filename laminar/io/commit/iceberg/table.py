@@ -21,9 +21,9 @@ from pyiceberg.typedef import Record
 from pyiceberg.types import DoubleType, FloatType
 
 from laminar.errors import OutputError
-from laminar.io.commit import iceberg_retention
-from laminar.io.commit.iceberg_catalog import VerifyingCatalog, has_any
-from laminar.io.commit.iceberg_partitions import (
+from laminar.io.commit.iceberg import retention as iceberg_retention
+from laminar.io.commit.iceberg.catalog import VerifyingCatalog, has_any
+from laminar.io.commit.iceberg.partitions import (
     folder_name,
     named_folders,
     named_partition,
@@ -49,7 +49,7 @@ _log = logging.getLogger(__name__)
 
 
 class IcebergTable:
-    """The table ``CATALOG.NAMESPACE.TABLE`` of PyIceberg's settings; see :class:`.tables.Table`."""
+    """The table ``CATALOG.NAMESPACE.TABLE`` of PyIceberg; see :class:`..tables.Table`."""
 
     def __init__(self, name: str, writing: OutputOptions) -> None:
         catalog, _, self._identifier = name.partition(".")
@@ -103,24 +103,24 @@ class IcebergTable:
 
     @property
     def state(self) -> str:
-        """See :attr:`.tables.Table.state`. A rollback repeats a snapshot, but not a file."""
+        """See :attr:`..tables.Table.state`. A rollback repeats a snapshot, but not a file."""
         metadata_file = self._table.metadata_location.rpartition("/")[2]
         return f"{self._table.metadata.table_uuid} {self._version()} {metadata_file}"
 
     def check_folder(self, folder: Path | str) -> None:
-        """See :meth:`.tables.Table.check_folder`. Manifests have absolute locations."""
+        """See :meth:`..tables.Table.check_folder`. Manifests have absolute locations."""
         if isinstance(folder, Path) and {"#", "?"} & set(str(folder.resolve())):
             raise OutputError(f"Iceberg cannot refer to a folder with # or ? in its path: {folder}")
 
     def schema_for(self, schema: pa.Schema) -> pa.Schema:
-        """See :meth:`.tables.Table.schema_for`."""
+        """See :meth:`..tables.Table.schema_for`."""
         return pa.schema(self._table.schema().as_arrow())
 
     def create(self, schema: pa.Schema) -> None:
-        """See :meth:`.tables.Table.create`. An Iceberg table must exist already."""
+        """See :meth:`..tables.Table.create`. An Iceberg table must exist already."""
 
     def live_files(self) -> list[LiveFile]:
-        """See :meth:`.tables.Table.live_files`."""
+        """See :meth:`..tables.Table.live_files`."""
         return list(self._live_files(self._table.current_snapshot(), self._table.spec()))
 
     def add(
@@ -130,7 +130,7 @@ class IcebergTable:
         schema: pa.Schema | None,
         confirm: Callable[[], None],
     ) -> bool:
-        """See :meth:`.tables.Table.add`."""
+        """See :meth:`..tables.Table.add`."""
         for path, field in walk(schema or ()):  # release 0.1 wrote the ids of the input
             if (number := tag(field, FIELD_ID)) and int(number) != self._planned_ids.get(path):
                 raise OutputError(f"column {'.'.join(path)!r} has a field id of another table")
@@ -141,16 +141,16 @@ class IcebergTable:
         return self._commit(folder, files, {}, {})
 
     def committed_version(self, writer: str) -> int:
-        """See :meth:`.tables.Table.committed_version`."""
+        """See :meth:`..tables.Table.committed_version`."""
         return int(self._table.properties.get(writer, 0))
 
     def has(self, writer: str, version: int) -> bool:
-        """See :meth:`.tables.Table.has`. A table property outlasts expired snapshots."""
+        """See :meth:`..tables.Table.has`. A table property outlasts expired snapshots."""
         self._load()
         return self.committed_version(writer) >= version
 
     def accepts(self, files: Sequence[File]) -> bool:
-        """See :meth:`.tables.Table.accepts`. Only a table that was recreated does not."""
+        """See :meth:`..tables.Table.accepts`. Only a table that was recreated does not."""
         specs = [
             [field.field_id for field in _effective(spec)] for spec in self._table.specs().values()
         ]
@@ -165,7 +165,7 @@ class IcebergTable:
         )
 
     def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
-        """See :meth:`.tables.Table.add_once`."""
+        """See :meth:`..tables.Table.add_once`."""
         if self.has(writer, version):
             return True
         properties = iceberg_retention.missing_properties(self._table.properties)
