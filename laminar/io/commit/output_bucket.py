@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from pathlib import PurePosixPath
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
@@ -275,8 +276,10 @@ class BucketOutput:
             self._claim.check(names)
         contents = [name for name in names if not is_run_state(name)]
         has_marker = any(name.startswith(UNFINISHED) for name in contents)
-        # The killed run had begun to publish, so it was allowed to replace these objects.
-        continues = self._resume and has_marker and SUCCESS not in contents
+        # Only the same job inherits the killed run's permission to replace an earlier output.
+        is_same_job = self.resumed if is_owner else any(name.startswith(MANIFEST) for name in names)
+        is_interrupted = self._resume and has_marker and SUCCESS not in contents
+        continues = is_interrupted and (is_same_job or _is_unpublished(contents))
         if self._for_table:
             if not (continues or self._belongs_to_table):
                 outputs.check_table_folder(self._display_name, contents)
@@ -315,3 +318,11 @@ class BucketOutput:
             yield
         except StoreError as error:
             raise OutputError(f"cannot {action} {error}") from error
+
+
+def _is_unpublished(names: Collection[str]) -> bool:
+    """Whether all these objects are from runs whose markers are among them."""
+    run_ids = [
+        PurePosixPath(name).stem.removeprefix(UNFINISHED) for name in filter(is_marker, names)
+    ]
+    return all(any(run_id and run_id in name for run_id in run_ids) for name in names)

@@ -362,14 +362,11 @@ class Staging:
             raise OutputError(f"cannot access {self._display_name}: {error.strerror}") from error
 
     def _check_replaceable(self) -> None:
-        is_unfinished = outputs.is_unfinished(self._out)
-        # The killed run had begun to publish, so it was allowed to replace these files.
-        continues = is_unfinished and self._resume and not self._append
         outputs.check_replaceable(
             self._display_name,
             outputs.foreign(self._out),
-            is_unfinished,
-            overwrite=self._overwrite or continues,
+            outputs.is_unfinished(self._out),
+            overwrite=self._overwrite,
             resume=self._resume,
             append=self._append,
         )

@@ -1,6 +1,7 @@
 """Staging and publishing of outputs in a bucket."""
 
 import secrets
+from contextlib import suppress
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -188,6 +189,20 @@ def test_a_run_into_a_partition_keeps_the_marker_of_the_whole(service, out, monk
             outer.publish(written(outer, f"day=1/{NEW}"))
     with pytest.raises(OutputError, match="was not published completely"):
         output(f"{out}day=1", overwrite=True).__enter__()
+
+
+@pytest.mark.parametrize("was_published", [False, True])
+def test_resume_alone_replaces_no_published_file(service, out, monkeypatch, was_published):
+    out += f"{was_published}/"
+    if was_published:
+        service.client.put_object(Bucket="lake", Key=out + OLD)
+    with output(out, overwrite=True) as killed:
+        monkeypatch.setattr(killed, "_check_no_other_run", lambda _: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            killed.publish(written(killed, f"part-00000-{killed.run_id}.parquet"))
+    with suppress(OutputError), output(out, resume=True) as retry:
+        retry.publish(written(retry, NEW))
+    assert {OLD, NEW}.intersection(service.objects(out)) == {OLD if was_published else NEW}
 
 
 def test_a_takeover_fences_the_earlier_run(service, out):
