@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import importlib.util
+import inspect
 import json
 import logging
 import pkgutil
@@ -23,7 +24,7 @@ log = logging.getLogger(__name__)
 
 SOURCE_BYTES_MAX: Final = 32 << 20
 _IMPORT: Final = re.compile(
-    r"^[ \t]*(?:from +(\w+)[\w.]* +import\b|import +([\w., ]+))", re.MULTILINE
+    r"^[ \t]*(?:from +(\w[\w.]*) +import\b|import +([\w., ]+))", re.MULTILINE
 )
 
 
@@ -116,11 +117,29 @@ def _read(file: str) -> str | None:
 
 
 def _imports(source: str) -> Iterator[ModuleSpec | None]:
-    """The top-level modules that ``source`` has yet to import, for example inside a function."""
+    """The modules that ``source`` has yet to import, for example inside a function."""
     for package, listed in _IMPORT.findall(source):
-        for name in re.findall(r"(?:^|,) *(\w+)", package or listed):
+        for name in re.findall(r"(?:^|,) *(\w[\w.]*)", package or listed):
             if name not in sys.modules:
-                yield importlib.util.find_spec(name)
+                yield from _along_path(name)
+
+
+def _along_path(dotted_name: str) -> Iterator[ModuleSpec | None]:
+    """A module and its packages, without an import. ``pkgutil`` lists no namespace package."""
+    name, *children = dotted_name.split(".")
+    if name in sys.modules:
+        spec = inspect.getattr_static(sys.modules[name], "__spec__", None)
+    else:
+        spec = importlib.util.find_spec(name)
+        yield spec
+    for child in children:
+        if not isinstance(spec, ModuleSpec) or not _is_users(spec):
+            return
+        name = f"{name}.{child}"
+        finders = filter(None, map(pkgutil.get_importer, spec.submodule_search_locations or ()))
+        spec = next(filter(None, [finder.find_spec(name, None) for finder in finders]), None)
+        if name not in sys.modules:
+            yield spec
 
 
 def _is_users(spec: ModuleSpec) -> bool:

@@ -80,15 +80,26 @@ def test_only_the_variables_that_the_code_names_count(monkeypatch):
     assert "environment variable DAY" in change
 
 
-def test_an_edited_module_counts(tmp_path, monkeypatch):
+def test_a_variable_counts_behind_a_large_table(monkeypatch):
+    table = [*range(30_000), ["run_date".upper()]]
+    monkeypatch.setenv(table[-1][0], "monday")
+    assert table[-1][0] in Identity.of_function(lambda rows: table).environment
+
+
+def test_an_edited_module_counts_before_it_is_imported(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
-    (tmp_path / "daily_rates.py").write_text("RATE = 1")
-    monkeypatch.setitem(sys.modules, "daily_rates", __import__("daily_rates"))
-    first = Identity.of_function(len)
-    (tmp_path / "daily_rates.py").write_text("RATE = 2")
-    assert list(Identity.of_function(len).changes_since(first)) == [
-        "the module daily_rates has changed"
-    ]
+    rates = tmp_path / "pricing/tables/rates.py"
+    rates.parent.mkdir(parents=True)
+    rates.write_text("RATE = 1")
+    (tmp_path / "daily_job.py").write_text("def f():\n    from pricing.tables.rates import RATE")
+    function = __import__("daily_job").f
+    try:
+        first = Identity.of_function(function)
+        rates.write_text("RATE = 2")
+        (change,) = Identity.of_function(function).changes_since(first)
+    finally:
+        del sys.modules["daily_job"]
+    assert change == "the module pricing.tables.rates has changed"
 
 
 class Member:

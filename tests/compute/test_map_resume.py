@@ -24,7 +24,10 @@ from laminar.compute.resume.manifest import MapManifest
 from laminar.errors import FunctionError, InputError, NewerFormatError
 from laminar.io.commit.output_bucket import BucketOutput
 from laminar.io.naming import MANIFEST
+from tests.iceberg_catalog import catalog
 from tests.storage import moto_server
+
+__all__ = ["catalog"]
 
 IDS = list(range(1000))
 
@@ -222,6 +225,18 @@ def test_a_named_run_starts_over_if_the_function_returns_other_columns(job):
     assert "other columns" in job.run(resume="mon").notes[0]
     assert job.ids == IDS
     assert {len(pq.read_schema(path)) for path in job.out.iterdir()} == {1}
+
+
+@pytest.mark.slow
+def test_work_for_other_field_ids_of_a_table_is_discarded(job, catalog):
+    table = catalog.create_table("shop.t", pq.read_schema(job.source / "a.parquet"))
+    options = {"out": None, "table": "iceberg:lake.shop.t"}
+    job.stop(**options)
+    table.update_schema().rename_column("odd", "was_odd").commit()
+    table.update_schema().add_column("odd", table.schema().find_type("id")).commit()
+    assert "columns of the table have changed" in job.run(**options).notes[0]
+    rows = table.refresh().scan().to_arrow().sort_by("id")
+    assert rows["odd"].to_pylist() == [number % 2 for number in IDS]
 
 
 @everywhere

@@ -199,7 +199,8 @@ def _named_partition(replace_partitions: object) -> tuple[tuple[str, str | None]
     """The values of a mapping as text, which is parsed once the columns' types are known."""
     usage = 'replace_partitions takes True, or one value per column, as in {"day": "2026-03-01"}'
     if not isinstance(replace_partitions, Mapping):
-        if "=" in str(replace_partitions) or isinstance(replace_partitions, list | tuple):
+        # A partition's value must not pass for True.
+        if replace_partitions and str(replace_partitions).lower() not in ("true", "yes", "1"):
             raise ConfigError(f"{usage}, got {replace_partitions!r}")
         return ()
     if not replace_partitions:

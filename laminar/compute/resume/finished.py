@@ -95,11 +95,12 @@ class FinishedPartitions:
             with anyio.CancelScope(shield=True):
                 await anyio.to_thread.run_sync(partial(saver.close, is_interrupted=is_interrupted))
             if failure is not None and saver.partitions and not isinstance(failure, STARTS_OVER):
-                is_named = self._spec.resume_name is not None
-                option = "a run with the same name" if is_named else "resume=True or --resume"
+                condition = "it passes resume, and the program and its arguments are unchanged"
+                if self._spec.resume_name is not None:
+                    condition = "it has the same name"
                 self._job.announce(
                     f"{saver.partitions:,} of {plan.partitions:,} partitions are kept: "
-                    f"{option} continues from there"
+                    f"the next run continues from there if {condition}"
                 )
 
     def add(self, partition: int, result: TaskFiles) -> None:
@@ -110,6 +111,9 @@ class FinishedPartitions:
             if not any(resumed.rows for resumed in self.resumed.values()):
                 raise
             raise ResumeError("the function now returns other columns or types") from error
+        is_stored_alike = not result.rows or result.schema == self._agreement.reference.schema
+        if self.resumed and self._spec.writing.table and not is_stored_alike:
+            raise ResumeError("the columns of the table have changed")
         self.numbers.add(partition)
         if self._saver is not None:
             self._saver.add(partition, result)

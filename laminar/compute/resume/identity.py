@@ -49,13 +49,15 @@ class Identity(msgspec.Struct, frozen=True):
     @classmethod
     def of_function(cls, function: object) -> Identity:
         """The identity of a function that can be pickled, in this program."""
-        texts = {value for value in values_of(function) if type(value) is str}
+        sent, texts = _inspect_pickle(function)
+        # An installed function is sent by its name alone.
+        texts.update(value for value in values_of(function) if type(value) is str)
         sources = module_sources()
         for source in sources.values():
             texts.update(_QUOTED_NAME.findall(source))
         return cls(
             digest_of(function),
-            _pickle_digest(function),
+            sent,
             _text_digest(repr(sys.argv[1:])),
             {name: _text_digest(os.environ[name]) for name in texts.intersection(os.environ)},
             {name: _text_digest(source) for name, source in sources.items()},
@@ -79,15 +81,21 @@ def _text_digest(text: str) -> str:
     return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=8).hexdigest()
 
 
-def _pickle_digest(function: object) -> str:
-    """Hash a pickle without the order of sets, the ids of classes, and line numbers."""
+def _inspect_pickle(function: object) -> tuple[str, set[str]]:
+    """The digest of a pickle, and the names of environment variables that occur in it.
+
+    The digest ignores the order of sets, the ids of classes, and line numbers.
+    """
     import cloudpickle
     import xxhash
 
+    variables, named_variables = set(os.environ), set()
     numbered_sets: dict[int, tuple[int, object]] = {}  # holds each set, so its id stays in use
 
     class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         def persistent_id(self, value: Any) -> object:
+            if type(value) is str and value in variables:
+                named_variables.add(value)
             # The only hook that sees sets. It bypasses the memo for repeated objects.
             if type(value) not in (set, frozenset):
                 return None
@@ -116,8 +124,8 @@ def _pickle_digest(function: object) -> str:
     try:
         Pickler(SimpleNamespace(write=write)).dump(function)
     except Exception:  # noqa: BLE001 - a user's __repr__, or the depth; the job itself can run
-        return secrets.token_hex(16)  # matches no other run
-    return digest.hexdigest()
+        return secrets.token_hex(16), named_variables  # matches no other run
+    return digest.hexdigest(), named_variables
 
 
 def _is_class_id(value: object) -> bool:

@@ -12,7 +12,7 @@ import laminar
 from laminar.cli.main import main
 from laminar.errors import ConfigError, OutputError
 from tests.iceberg_catalog import catalog
-from tests.io.commit.test_replacement import VALUES
+from tests.io.commit.test_replacement import VALUES, edit_adds
 from tests.seeds import seeds
 
 __all__ = ["catalog"]
@@ -119,10 +119,32 @@ def test_a_time_partition_of_iceberg_is_named_as_it_is_displayed(catalog, transf
     assert sorted(table.refresh().scan().to_arrow()["id"].to_pylist()) == sorted([2, *left])
 
 
-@pytest.mark.parametrize("value", [{}, {"a": [1, 2]}, {"a": 1.5}, "a=1", ["a"]])
+@pytest.mark.parametrize("value", [{}, {"a": [1, 2]}, {"a": 1.5}, "a=1", ["a"], "2026-03-01"])
 def test_anything_but_one_partition_is_refused(tmp_path, value):
     with pytest.raises(ConfigError, match="one value per column"):
         laminar.run_shuffle(DAYS, out=tmp_path, partition_by="a", replace_partitions=value)
+
+
+def test_a_partition_with_deletion_vectors_and_a_null_below_it_is_replaced(tmp_path):
+    lake = Lake("delta", DAYS.set_column(2, "b", pa.array(["x", "x", None])), tmp_path, None)
+
+    def add_vector(add):
+        if add["partitionValues"]["a"] == "2":
+            vector = {"storageType": "u", "pathOrInlineDv": "ab^-aqEH.-t@S}K{vb[*k^", "offset": 4}
+            add["deletionVector"] = {**vector, "sizeInBytes": 40, "cardinality": 1}
+
+    features = {"readerFeatures": ["deletionVectors"], "writerFeatures": ["deletionVectors"]}
+    edit_adds(tmp_path / "lake", add_vector, minReaderVersion=3, minWriterVersion=7, **features)
+    lake.replace(DAYS[:0], {"a": 2})
+    assert lake.ids == [1]
+
+
+def test_a_compaction_must_read_the_whole_named_partition(tmp_path):
+    lake = Lake("folder", DAYS, tmp_path, None)
+    with pytest.raises(OutputError, match=r"would delete .*a=2/b=y"):
+        lake.replace(tmp_path / "lake/a=2/b=x", {"a": 2})
+    lake.replace(tmp_path / "lake/a=2", {"a": 2})
+    assert lake.ids == [1, 2, 3]
 
 
 @pytest.mark.slow

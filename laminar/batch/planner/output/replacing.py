@@ -34,7 +34,7 @@ def replacement_notes(spec: JobSpec, inputs: Iterable[str]) -> tuple[str, ...]:
         return ()
     input_files = set(map(_comparable_name, inputs))
     if writing.table is None:
-        _check_reads_whole_folders(Path(canonical_path(str(spec.out))), input_files)
+        _check_reads_whole_folders(spec, input_files)
         return ()
 
     with table_errors(writing):
@@ -90,12 +90,19 @@ def _unread_rows_warning(spec: JobSpec, unread_rows: int) -> str:
     )
 
 
-def _check_reads_whole_folders(out: Path, input_files: Container[str]) -> None:
-    """Raise if the job reads only some files of a partition folder in ``out``."""
-    files = [out / name for name in sorted(parts_in(out))]
-    read_folders = {file.parent for file in files if str(file) in input_files}
-    for file in files:
-        if file.parent in read_folders and str(file) not in input_files:
+def _check_reads_whole_folders(spec: JobSpec, input_files: Container[str]) -> None:
+    """Raise if the job reads only some files of a partition of its output."""
+    out = Path(canonical_path(str(spec.out)))
+    named_columns = dict(spec.writing.named_partition)
+    partitions = {}
+    for name in sorted(parts_in(out)):
+        keys = keys_of(name)
+        if named_columns:
+            keys = tuple(key for key in keys if key[0] in named_columns)
+        partitions[str(out / name)] = keys
+    read_partitions = {keys for file, keys in partitions.items() if file in input_files}
+    for file, keys in partitions.items():
+        if keys in read_partitions and file not in input_files:
             raise OutputError(
                 f"--replace-partitions would delete {file}, which the run does not read: use the "
                 "whole partition folder as the input"

@@ -65,10 +65,13 @@ def partition_of(keys: Iterable[tuple[str, str | None]]) -> Partition:
     return frozenset((name, text or None) for name, text in keys)
 
 
-def removal_arguments(table: Any, files: Sequence[LiveFile]) -> tuple[list[Any], Any]:
+def removal_arguments(
+    table: Any, files: Sequence[LiveFile], named_columns: Collection[str]
+) -> tuple[list[Any], Any]:
     """Actions that remove whole partitions, or else a filter for the mode ``overwrite``.
 
-    An action cannot name a file's deletion vector, and the filter can only be a conjunction.
+    An action cannot name a file's deletion vector, and the filter can only be a conjunction. If the
+    job names its partition, the ``named_columns`` alone select the files.
     """
     if all(file.deletion_vector is None for file in files):
         now_ms = round(time.time() * 1000)
@@ -76,7 +79,8 @@ def removal_arguments(table: Any, files: Sequence[LiveFile]) -> tuple[list[Any],
         entries = (file.entry for file in files)
         return [RemoveAction(path, True, now_ms, *details) for path, *details in entries], None
     partitions = [dict(file.partition) for file in files]
-    terms = [_term(name, {partition[name] for partition in partitions}) for name in partitions[0]]
+    columns = named_columns or partitions[0]
+    terms = [_term(name, {partition[name] for partition in partitions}) for name in columns]
     if len(table.file_uris(file_pruning_predicate=terms)) != len(files):
         raise OutputError(
             "deltalake cannot replace this combination of partitions while their files have "

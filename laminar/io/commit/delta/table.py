@@ -215,7 +215,10 @@ class DeltaTable:
         self, folder: str, files: Sequence[File], properties: Any, removed: Sequence[LiveFile] = ()
     ) -> None:
         schema, is_whole = self._table.schema(), self.writing.replace_rows
-        removals, filters = ([], None) if is_whole else removal_arguments(self._table, removed)
+        named = dict(self.writing.named_partition)
+        removals, filters = (
+            ([], None) if is_whole else removal_arguments(self._table, removed, named)
+        )
         self._table.create_write_transaction(
             [*removals, *self._actions(folder, files, schema)],
             "overwrite" if is_whole or filters else "append",
