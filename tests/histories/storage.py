@@ -3,6 +3,7 @@
 import os
 import shutil
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
@@ -47,6 +48,8 @@ class Folder:
             (self._root / target).parent.mkdir(parents=True, exist_ok=True)
             (self._root / source).rename(self._root / target)
 
+    move_with_times = move
+
     def remove_unfinished_work(self, folder):
         """Remove hidden folders, as a job that cleans up the disk would."""
         for path in list((self._root / folder).glob("**/.*/")):
@@ -68,9 +71,7 @@ class Bucket:
         return f"s3://{self._name}/{name}"
 
     def listing(self, folder):
-        entries = self._s3.list_objects_v2(Bucket=self._name, Prefix=folder).get("Contents", ())
-        tags = {entry["Key"]: entry["ETag"] for entry in entries}
-        return {key: tag for key, tag in tags.items() if f"{key}/".startswith(f"{folder}/")}
+        return {entry["Key"]: entry["ETag"] for entry in self._entries(folder)}
 
     def write(self, name, content):
         self._s3.put_object(Bucket=self._name, Key=name, Body=content)
@@ -86,6 +87,18 @@ class Bucket:
 
     def move(self, source, target):
         self.copy(source, target)
+        self.remove(source)
+
+    def move_with_times(self, source, target):
+        """An object that is only hidden keeps its time, which MinIO lets an upload state."""
+        self.remove(target)
+        for entry in self._entries(source):
+            keep_time = partial(_set_time, entry["LastModified"])
+            self._s3.meta.events.register("before-sign.s3.PutObject", keep_time)
+            try:
+                self.write(target + entry["Key"].removeprefix(source), self._read(entry["Key"]))
+            finally:
+                self._s3.meta.events.unregister("before-sign.s3.PutObject", keep_time)
         self.remove(source)
 
     def remove_unfinished_work(self, folder):
@@ -109,5 +122,13 @@ class Bucket:
         self._mirrored = listing
         return self._mirror.local_view(folder)
 
+    def _entries(self, folder):
+        entries = self._s3.list_objects_v2(Bucket=self._name, Prefix=folder).get("Contents", ())
+        return [entry for entry in entries if f"{entry['Key']}/".startswith(f"{folder}/")]
+
     def _read(self, key):
         return self._s3.get_object(Bucket=self._name, Key=key)["Body"].read()
+
+
+def _set_time(modified, request, **_):
+    request.headers["X-Minio-Source-Mtime"] = modified.isoformat()

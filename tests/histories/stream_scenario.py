@@ -45,26 +45,26 @@ class StreamScenario(Scenario):
 
     def hide_file(self, position):
         name = self._file_at(position)
-        self.storage.move(name, "hidden.csv")
+        self.storage.move_with_times(name, "hidden.csv")
         self._hidden_file = name, self.model.files.pop(name)
 
     def reveal_file(self):
         name, ids = self._hidden_file
-        self.storage.move("hidden.csv", name)
+        self.storage.move_with_times("hidden.csv", name)
         self.model.files[name] = ids
 
     def hide(self, role):
         """Before a run has succeeded, a missing store or output can be a fresh start."""
         if not self.model.recorded or (role == "input" and self._folders[role] == LAKE):
             return False
-        self.storage.move(self._folders[role], "hidden")
+        self.storage.move_with_times(self._folders[role], "hidden")
         self.model.hidden = role
         return True
 
     def reveal(self):
         if self.model.hidden is None:
             return False
-        self.storage.move("hidden", self._folders[self.model.hidden])
+        self.storage.move_with_times("hidden", self._folders[self.model.hidden])
         self.model.hidden = None
         return True
 

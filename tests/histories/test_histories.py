@@ -86,6 +86,12 @@ def test_a_changed_file_does_not_repeat_its_rows_in_silence(check, change):
     check(History(Target(), [*LOAD_NEW_FILE, Change(change, 0), Start(StreamJob())]))
 
 
+@pytest.mark.parametrize("target", [pytest.param(Target(in_bucket=True), marks=needs_minio)])
+def test_a_hidden_object_does_not_repeat_its_rows(check, target):
+    steps = [Change("hide_file", 0), Start(StreamJob()), Change("reveal_file"), Start(StreamJob())]
+    check(History(target, [*LOAD_NEW_FILE, *steps]))
+
+
 def test_a_changed_type_does_not_round_the_values_of_a_parquet_sink(check):
     steps = [*LOAD_NEW_FILE, Change("add_file"), Start(StreamJob(has_fractions=True))]
     check(History(Target(), [*steps, Start(StreamJob())]))

@@ -240,4 +240,9 @@ def test_objects_are_filtered_and_a_moved_one_is_named(bucket, tmp_path, caplog,
     stream.restart()
     assert stream.ids() == []
     bucket.put("in/a.csv", "id\n0\n")
-    assert stream.ids() == []
+    assert stream.ids() == [0]
+    assert "in/a.csv is back with the content that was read before" in caplog.text
+    with patch.object(remote_watcher, "objects_below", return_value={}):
+        stream.restart()
+        assert stream.ids() == []
+    assert stream.ids() == []  # objects that were only hidden have kept their times

@@ -113,6 +113,20 @@ def test_a_file_that_is_delivered_again_is_read_and_named(caplog):
     assert "grown.csv is read as a new file. If it was moved from a.csv" in caplog.text
 
 
+def test_a_new_delivery_is_read_although_a_run_has_found_it_too_young(clock):
+    stream = Stream(flow.folder("in", min_age_s=600), "state")
+    put("a.csv", {"id": 1})
+    os.utime("in/a.csv", (1, 1))
+    assert stream.ids() == [1]
+    Path("in/a.csv").unlink()
+    stream.restart()
+    assert stream.ids() == []
+    put("a.csv", {"id": 1})
+    for clock.ahead_s, expected in ((0, []), (601, [1]), (602, [])):
+        stream.restart()
+        assert stream.ids() == expected
+
+
 def test_a_delta_table_that_was_restored_from_a_backup_stops_a_stream():
     table, stream = tables.Delta("in", IDS, ()), Stream(flow.folder("in"), "state")
     shutil.copytree("in", "backup")

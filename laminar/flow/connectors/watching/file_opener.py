@@ -16,7 +16,7 @@ from laminar.flow.connectors.piece_reader import PieceReader
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.departures import Departures
 from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping, Typed
-from laminar.flow.connectors.watching.lanes import UnreadFile, inode_of, missing_since
+from laminar.flow.connectors.watching.lanes import UnreadFile, missing_since
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import outer_keys
 from laminar.io.location import below
@@ -34,10 +34,6 @@ from laminar.support.redaction import without_secrets
 PREFETCHED_BYTES_MAX: Final = 8 << 20
 """The estimated size in memory of a small remote file whose rows are read ahead."""
 
-_RETURNED: Final = (
-    "is back with the content that was read before, so it is skipped: to read it again, copy it "
-    "to another name"
-)
 _DELIVERED_AGAIN: Final = (
     "is back with the content that was read before, but with a new modification time: it is read "
     "as a new delivery, so its rows repeat"
@@ -143,8 +139,7 @@ class FileOpener:
         if file.content == version[-1]:  # only its time has changed
             if not before or missing_since(before) is None:
                 return True, ""
-            # A local file that was only away keeps its time. An object cannot.
-            return (False, _DELIVERED_AGAIN) if inode_of(version) else (True, _RETURNED)
+            return False, _DELIVERED_AGAIN  # a file that was only hidden keeps its time
         origin = self._departures.origin_of(file.name, version)
         if origin and origin.is_certain:
             return True, f"is skipped, because it was read under its earlier name {origin.name}"

@@ -14,7 +14,7 @@ import re
 import secrets
 import zlib
 from collections import ChainMap
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
@@ -24,6 +24,7 @@ from laminar.errors import CorruptObjectError
 from laminar.flow.connectors.piece_reader import LANES
 from laminar.flow.connectors.source_context import SourceContext
 from laminar.flow.connectors.sources import Item
+from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.read.plan import without_inode
 from laminar.io.read.sources import SourceFile
 from laminar.state.snapshot import Json
@@ -108,18 +109,19 @@ class Lane:
         self._reported = self.position
         return self.name, self._reported, batch
 
-    def review_files(self, exists: Callable[[str], bool], now_s: int) -> set[str]:
+    def review_files(self, watcher: Watcher, now_s: int) -> set[str]:
         """Record which files are missing or back. Returns those to :meth:`forget`."""
         has_missing_table = any(MISSING_SINCE in cursor for cursor in self.tables.values())
         expired = set()
         for name, version in dict(self.done).items():
             if version is None:
-                if not (has_missing_table or exists(name)):
+                if not (has_missing_table or watcher.exists(name)):
                     expired.add(name)
                 continue
             since_s = missing_since(version)
-            if exists(name):
-                if since_s is not None:
+            if watcher.exists(name):
+                # A new delivery may not be read yet, and must not pass for a touched file later.
+                if since_s is not None and watcher.is_unchanged(name, version):
                     self.done[name] = _with_missing_since(version, None)
             elif since_s is None:
                 self.done[name] = _with_missing_since(version, now_s)

@@ -170,11 +170,7 @@ class Folder(WatchedSource):
         for lane in lanes.values():  # a run must also record what is missing
             lane.tables |= {key: {"version": version} for key, version in versions.items()}
             lane.review_tables(versions, now_s)
-            if (
-                lane.begun
-                or lane.review_files(watcher.exists, now_s)
-                or lane.has_unreported_changes
-            ):
+            if lane.begun or lane.review_files(watcher, now_s) or lane.has_unreported_changes:
                 return True
         return False
 
@@ -254,7 +250,7 @@ class _Reading:
         if time.monotonic() >= self._review_at:
             self._review_at = time.monotonic() + REVIEW_INTERVAL_S
             for lane in self._lanes.values():
-                lane.forget(lane.review_files(self._watcher.exists, int(time.time())))
+                lane.forget(lane.review_files(self._watcher, int(time.time())))
                 compact(lane)
         if self._times is not None:
             any_lane = next(iter(self._lanes.values()))

@@ -89,6 +89,10 @@ class Watcher(ABC):
     def identified(self, name: str) -> tuple[SourceFile, Json] | None:
         """A file as it is now, with the version that ``Lane.done`` records; None if it is gone."""
 
+    def is_unchanged(self, name: str, version: Json) -> bool:
+        """Whether the last poll has seen a file with the size and time of ``version``."""
+        return name in self and self.stamp(name) == version[:2]
+
     def has_grown_from(self, name: str, version: Json) -> bool:
         """Whether a file is known to start with the content of ``version``."""
         return False
