@@ -224,6 +224,15 @@ def test_the_scheduled_job_of_the_guide_runs_three_times_with_a_kill(bucket, tmp
     assert bucket.delta("sales").version() == version
 
 
+def test_a_former_output_below_the_prefix_is_skipped(bucket, tmp_path, caplog):
+    source, outputs = flow.folder(f"{bucket.uri}/in"), Outputs(excluded={})
+    bucket.put("in/out/a.csv", "id\n1\n")
+    bucket.put("in/outer.csv", "id\n2\n")
+    for places in ((f"{bucket.uri}/in/out",), ()):
+        assert Stream(source, tmp_path, outputs=outputs._replace(places=places)).ids() == [2]
+        assert ("out/ is skipped" in caplog.text) == (not places)
+
+
 def test_objects_are_filtered_and_a_moved_one_is_named(bucket, tmp_path, caplog, monkeypatch):
     source = flow.folder(f"{bucket.uri}/in", pattern="a*", min_age_s=600)
     outputs = Outputs(places=(f"{bucket.uri}/in/out",))

@@ -62,6 +62,8 @@ class PlanRecord(_Header, omit_defaults=True):
     """For the next new step or link. Checkpoints keep the positions of removed ones."""
     steps: list[str | Entry] = []
     """Up to format 3, instead of the graph."""
+    excluded: dict[str, dict[str, list[str]]] = {}
+    """By source; see :attr:`.Outputs.excluded`."""
 
     def graph_at(self, checkpoint: int | None, plan: Plan, job: str) -> Graph:
         """The steps of ``checkpoint``. A record of format 2 is only compared with ``plan``."""

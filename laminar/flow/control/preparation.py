@@ -77,11 +77,15 @@ def prepared(
     plan.is_committed = at is not None and is_committed(store, name, at)
     match = _match(plan, graph, record, name, at) if record else _Match([], graph, 0, [])
     open_table, own_folder = cache(load_table), f"{str(store).rstrip('/')}/{name}"
+    known = record.excluded if record else {}
     outputs = {
-        source: reached._replace(store=own_folder)
+        source: reached._replace(store=own_folder, excluded=dict(known.get(source, {})))
         for source, reached in outputs_by_source(plan, open_table).items()
     }
     inputs = _inspect_sources(plan, record.inputs if record else {}, outputs)
+    excluded = known | {
+        source: reached.excluded for source, reached in outputs.items() if reached.excluded
+    }
     check = JobCheck(
         store,
         name,
@@ -101,15 +105,17 @@ def prepared(
             raise JobTakenError(f"another process has started the job {name!r} meanwhile")
         for left in store.names(sources_prefix(name)):  # by a run that ended before any checkpoint
             store.delete(left)
-        write_record(store, name, PlanRecord(FORMAT, inputs, plan.shared, graph))
+        updated = PlanRecord(FORMAT, inputs, plan.shared, graph)
     elif match.now != record.graph:
         superseded = None if at is None else Superseded(at.id, match.before)
         first = match.first_new_number
-        write_record(
-            store, name, PlanRecord(FORMAT, inputs, plan.shared, match.now, superseded, first)
-        )
+        updated = PlanRecord(FORMAT, inputs, plan.shared, match.now, superseded, first)
     elif record.format < FORMAT:  # an older release would misread the state that this one writes
-        write_record(store, name, msgspec.structs.replace(record, format=FORMAT, inputs=inputs))
+        updated = msgspec.structs.replace(record, format=FORMAT, inputs=inputs)
+    else:
+        updated = record
+    if updated is not record or excluded != known:
+        write_record(store, name, msgspec.structs.replace(updated, excluded=excluded))
     plan.newest_record = check.settle()
     if on_note is not None:
         for note in (*match.notes, *check.notes):

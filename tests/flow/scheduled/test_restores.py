@@ -211,6 +211,21 @@ def test_a_watched_folder_skips_the_output_and_the_store_inside_it(kind, request
             Loader(kind, request, out=out).run()
 
 
+@pytest.mark.parametrize("kind", ["parquet", "delta"])
+def test_a_removed_sink_inside_the_watched_folder_does_not_become_input(kind, request, caplog):
+    Path("in/a.csv").write_text("value\na\n")
+    job, rows = Loader("parquet", request), flow.read(flow.folder("in"))
+    both = flow.combine(rows.write(job.sink), rows.write(getattr(flow, kind)("in/clean")))
+    flow.run(both, workers=1, available_now=True)
+    job.run("b")
+    assert job.run().workers == 0
+    job.check("ab")
+    assert "clean/ is skipped, because it was an output of this job" in caplog.text
+    Path("in/clean").rename("in/wanted")
+    job.run()
+    job.check("aab")
+
+
 def test_a_column_of_a_parquet_folder_keeps_its_type_across_runs():
     def run(value):
         Path(f"in/{value}.csv").write_text(f"text\nv{value}\n")

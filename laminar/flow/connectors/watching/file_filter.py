@@ -25,6 +25,8 @@ class FileFilter:
     min_age_s: float = 0.0
     excluded: tuple[str, ...] = ()
     """The folders that the job itself writes to, each with a trailing slash."""
+    former_outputs: tuple[str, ...] = ()
+    """Likewise, those that only earlier runs wrote to."""
 
     def __post_init__(self) -> None:
         pattern: object = self.pattern
@@ -43,10 +45,6 @@ class FileFilter:
         """Whether a name without folders matches the pattern."""
         return self.pattern is None or fnmatchcase(file_name, self.pattern)
 
-    def is_excluded(self, name: str) -> bool:
-        """Whether a file or folder is the job's own output."""
-        return f"{name}/".startswith(self.excluded)
-
     def is_too_young(self, modified_ns: int) -> bool:
         """Whether a file may still be growing."""
         return bool(self.min_age_s) and time.time() - modified_ns / 1e9 < self.min_age_s
@@ -54,6 +52,7 @@ class FileFilter:
     def excluding(self, root: str, outputs: Outputs) -> FileFilter:
         """Without the outputs that the rows of the folder ``root`` reach, and the job's store.
 
+        Records them in ``outputs.excluded``, so that they stay excluded when a sink is removed.
         Raises :class:`~laminar.errors.ConfigError` if the job would read its rows for ever.
         """
         watched = _as_prefix(root)
@@ -70,7 +69,13 @@ class FileFilter:
             _log.warning("%s: the job reads the rows that it writes there", problem)
         places += [_as_prefix(outputs.store)] if outputs.store else []
         inside = (place for place in places if place.startswith(watched) and place != watched)
-        return replace(self, excluded=tuple(place.removeprefix(watched) for place in inside))
+        excluded = tuple(place.removeprefix(watched) for place in inside)
+        recorded = {} if outputs.excluded is None else outputs.excluded
+        key = display_name(location(root)).rstrip("/")
+        former = tuple(folder for folder in recorded.get(key, ()) if folder not in excluded)
+        if excluded:
+            recorded[key] = sorted({*excluded, *former})
+        return replace(self, excluded=excluded, former_outputs=former)
 
 
 def _as_prefix(place: str) -> str:

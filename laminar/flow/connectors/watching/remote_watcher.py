@@ -50,8 +50,8 @@ class RemoteWatcher(Watcher):
         if "." in self._tables:
             return []
         listed = objects_below(self._root)
-        if self._wanted.excluded:
-            listed = {name: listed[name] for name in listed if not self._wanted.is_excluded(name)}
+        if self._wanted.excluded or self._wanted.former_outputs:
+            listed = {name: listed[name] for name in listed if not self._is_output(name)}
         self._tables = set(_table_roots(listed))
         before = self._stamps
         self._stamps = {name: stamp for name, stamp in listed.items() if self._is_input(name)}

@@ -111,6 +111,18 @@ class Watcher(ABC):
             )
         return True
 
+    def _is_output(self, name: str) -> bool:
+        """Whether a file or folder is where the job writes, or has written."""
+        if f"{name}/".startswith(self._wanted.excluded):
+            return True
+        former = next(filter(f"{name}/".startswith, self._wanted.former_outputs), None)
+        if former and self._is_new(former):
+            self._skipped.other_notes.add(
+                f"{former} is skipped, because it was an output of this job: to read its files, "
+                "give it another name"
+            )
+        return former is not None
+
     def _is_wanted(self, name: str) -> bool:
         if not self._wanted.matches(name):
             return False
@@ -241,7 +253,7 @@ class FolderWatcher(Watcher):
         directory.children = [
             entry.path
             for entry in visible
-            if entry.is_dir() and not self._wanted.is_excluded(entry.path.removeprefix(self._root))
+            if entry.is_dir() and not self._is_output(entry.path.removeprefix(self._root))
         ]
         self._skipped.commit_logs.update(filter(self._is_new, UNREAD_LOGS.intersection(entries)))
         return {
