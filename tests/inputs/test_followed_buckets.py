@@ -24,6 +24,7 @@ from laminar.storage.cloud.request_threads import all_results
 from tests.flow.interrupting import output
 from tests.inputs.readers import Stream, poll_at_once
 from tests.inputs.test_object_storage import pytestmark
+from tests.inputs.test_watched_changes import name_for
 from tests.interop.test_minio import PASSWORD, STATIC, USER, minio
 from tests.storage.aws_profiles import only_profile
 from tests.storage.relay import RESET, Relay
@@ -231,6 +232,18 @@ def test_a_former_output_below_the_prefix_is_skipped(bucket, tmp_path, caplog):
     for places in ((f"{bucket.uri}/in/out",), ()):
         assert Stream(source, tmp_path, outputs=outputs._replace(places=places)).ids() == [2]
         assert ("out/ is skipped" in caplog.text) == (not places)
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_running_job_names_a_rotated_object(workers, bucket, tmp_path, caplog):
+    current, rotated = name_for(0, "current"), name_for(1, "day")
+    bucket.put(f"in/{current}", "id\n1\n")
+    stream = Stream(flow.folder(f"{bucket.uri}/in"), tmp_path / "state", workers)
+    assert stream.ids() == [1]
+    bucket.put(f"in/{rotated}", "id\n1\n")
+    bucket.put(f"in/{current}", "id\n22\n")
+    assert stream.ids() == [1, 22]
+    assert f"{rotated} is read as a new file. If it was moved from {current}" in caplog.text
 
 
 def test_objects_are_filtered_and_a_moved_one_is_named(bucket, tmp_path, caplog, monkeypatch):

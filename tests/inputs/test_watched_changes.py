@@ -127,6 +127,63 @@ def test_a_new_delivery_is_read_although_a_run_has_found_it_too_young(clock):
         assert stream.ids() == expected
 
 
+def name_for(worker, stem):
+    """A name that this one of two workers reads."""
+    names = (f"{stem}{number}.csv" for number in count())
+    return next(name for name in names if int(lanes.lane_of(name)) % 2 == worker)
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_rotated_file_is_skipped_although_another_worker_has_read_its_successor(crashes, caplog):
+    current, rotated = name_for(0, "current"), name_for(1, "day")
+    stream = Stream(flow.folder("in"), "state", workers=2)
+    put(current, {"id": 1})
+    assert stream.ids() == [1]
+    Path("in", current).rename(f"in/{rotated}")
+    put(current, {"id": 2})
+    assert stream.ids() == [2]
+    if crashes:  # after a checkpoint that has only the first worker's progress
+        del stream.positions[lanes.lane_of(rotated)]
+        stream.restart(2)
+        assert stream.ids() == []
+    assert (
+        f"{rotated} is skipped, because it was read under its earlier name {current}\n"
+        in caplog.text
+    )
+
+
+def test_the_previous_version_of_a_file_is_read_when_it_is_put_back():
+    stream = Stream(flow.folder("in"), "state")
+    put("a.csv", {"id": 1})
+    assert stream.ids() == [1]
+    Path("in/a.csv").rename("previous")
+    put("a.csv", {"id": 22})
+    assert stream.ids() == [22]
+    Path("previous").replace("in/a.csv")
+    stream.restart()
+    assert stream.ids() == [1]
+
+
+@pytest.mark.parametrize("is_checkpointed", [False, True])
+@pytest.mark.parametrize("min_age_s", [0, 600])
+def test_a_running_job_names_a_file_that_grew_and_moved_to_another_worker(
+    is_checkpointed, min_age_s, clock, caplog
+):
+    current, rotated = name_for(0, "current"), name_for(1, "day")
+    stream = Stream(flow.folder("in", min_age_s=min_age_s), "state", workers=2)
+    put(current, {"id": 1})
+    os.utime(f"in/{current}", (1, 1))
+    assert stream.ids() == [1]
+    if not is_checkpointed:
+        stream.positions.clear()
+    Path("in", current).write_text("id\n1\n2\n")
+    Path("in", current).rename(f"in/{rotated}")
+    early = [number for _ in range(3) for number in stream.ids()]
+    clock.ahead_s = 601
+    assert early + stream.ids() == [1, 2]
+    assert f"{rotated} is read as a new file. If it was moved from {current}" in caplog.text
+
+
 def test_a_delta_table_that_was_restored_from_a_backup_stops_a_stream():
     table, stream = tables.Delta("in", IDS, ()), Stream(flow.folder("in"), "state")
     shutil.copytree("in", "backup")

@@ -72,8 +72,7 @@ class BacklogReader:
                     in_file = index.after(lane.begun[file.name])
                 yield self._item(file, held, min(in_file, after_file))
             lane.begun[file.name], held = position, batch
-        lane.begun.pop(file.name, None)
-        lane.done[file.name] = opened.version
+        lane.complete(file.name, opened.version)
         self._compact(lane)
         if held.num_rows or opened.warning:  # a new file may take the name that a skipped one had
             yield self._item(file, held, after_file)

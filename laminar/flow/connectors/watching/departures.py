@@ -7,6 +7,7 @@ file with the content of a departed one may be new data, so it is read, with a w
 from __future__ import annotations
 
 import json
+import math
 import os
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator, Mapping
@@ -15,7 +16,15 @@ from typing import Final, NamedTuple
 
 from laminar.errors import NotFoundError
 from laminar.flow.connectors.source_context import SourceContext
-from laminar.flow.connectors.watching.lanes import Lane, Segments, inode_of, lane_of, restored_lanes
+from laminar.flow.connectors.watching.lanes import (
+    REPLACED,
+    Lane,
+    Segments,
+    inode_of,
+    lane_of,
+    missing_since,
+    restored_lanes,
+)
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import keys_of
 from laminar.state.snapshot import Json
@@ -51,21 +60,31 @@ class Departures:
         self._context, self._segments = context, segments
         self._at_start: dict[Hashable, _Departed] | None = None
         self._recent: OrderedDict[Hashable, _Departed] = OrderedDict()
+        self._former_names: dict[str, list[str]] = {}
+        """See :class:`.Watcher`. Kept until the file is read, which ``min_age_s`` may delay."""
         self._checkpointed: dict[str, Lane | None] = {}
         """Lanes of other workers, as they were loaded since the last listing."""
 
     def update(self) -> None:
         """Call after each listing, before its files are read."""
         if self._at_start is None:
-            self._at_start = {
-                key: _Departed(name, version)
+            departed = [
+                _Departed(name.removesuffix(REPLACED), version)
                 for lane in (*self._lanes.values(), *self._restored_others())
                 for name, version in lane.done.items()
-                if version
-                and not (name in self._watcher and self._watcher.stamp(name) == version[:2])
-                for key in _content_keys(name, version)
-            }
+                if version and not self._watcher.is_unchanged(name, version)
+            ]
+            # Inodes are reused, so the latest file must win.
+            departed.sort(
+                key=lambda file: (missing_since(file.version) or math.inf, file.version[1])
+            )
+            self._at_start = {key: file for file in departed for key in _content_keys(*file)}
         self._checkpointed = {}
+        self._former_names = {
+            name: former
+            for name, former in (self._former_names | self._watcher.former_names).items()
+            if lane_of(name) in self._lanes and name in self._watcher
+        }
         for name, stamp in self._watcher.departed.items():
             if (lane := self._lanes.get(lane_of(name))) is None:
                 self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
@@ -78,28 +97,49 @@ class Departures:
 
     def origin_of(self, name: str, version: Json) -> Origin | None:
         """Where an unread file was before, if it seems to have been moved."""
+        former_names = self._former_names.pop(name, [])
         if not (self._at_start or self._recent):
             return None
         same_file, same_content, same_inode = _content_keys(name, version)
         if inode_of(version) and (found := self._find(same_file)):
             return Origin(found.name, is_certain=True)
-        for earlier, _ in filter(None, map(self._find, _listing_keys(name, version))):
-            read = self._checkpointed_version(earlier)
-            if read and inode_of(read) and _content_keys(earlier, read)[0] == same_file:
-                return Origin(earlier, is_certain=True)
-            # Without a version, the other worker may have read it since the last checkpoint.
-            if earlier not in self._watcher and (not read or read[-1] == version[-1]):
-                return Origin(earlier, is_certain=False)
+        if origin := self._origin_in_other_lanes(name, version, former_names):
+            return origin
         if found := self._find(same_content):
             return Origin(found.name, is_certain=False)
         found = self._find(same_inode) if inode_of(version) else None
-        if (
-            found
-            and 0 < found.version[0] < version[0]
-            and self._watcher.has_grown_from(name, found.version)
-        ):
+        if found and self._has_rows_of(name, version, found.version):
             return Origin(found.name, is_certain=False)
         return None
+
+    def _origin_in_other_lanes(
+        self, name: str, version: Json, former_names: list[str]
+    ) -> Origin | None:
+        """Reads the last checkpoint, but only if the listings suggest a move."""
+        alike = [file.name for file in map(self._find, _listing_keys(name, version)) if file]
+        same_file, inode = _content_keys(name, version)[0], inode_of(version)
+        for earlier in (*former_names, *alike):
+            if lane_of(earlier) in self._lanes:
+                continue
+            versions = self._checkpointed_versions(earlier)
+            if inode and any(_content_keys(earlier, read)[0] == same_file for read in versions):
+                return Origin(earlier, is_certain=True)
+            if any(self._has_rows_of(name, version, read) for read in versions):
+                return Origin(earlier, is_certain=False)
+            # The other worker may have read it since the last checkpoint.
+            if earlier in former_names:
+                is_unknown = inode not in map(inode_of, versions)
+            else:
+                is_unknown = not (versions or earlier in self._watcher)
+            if is_unknown:
+                return Origin(earlier, is_certain=False)
+        return None
+
+    def _has_rows_of(self, name: str, version: Json, read: Json) -> bool:
+        """Whether a file has, or starts with, the content of the version ``read``."""
+        if read[-1] == version[-1]:
+            return True
+        return 0 < read[0] < version[0] and self._watcher.has_grown_from(name, read)
 
     def _find(self, key: Hashable) -> _Departed | None:
         return self._recent.get(key) or (self._at_start or {}).get(key)
@@ -115,12 +155,12 @@ class Departures:
             return list(restored_lanes(positions, self._segments).values())
         return []
 
-    def _checkpointed_version(self, name: str) -> Json:
+    def _checkpointed_versions(self, name: str) -> list[Json]:
         split = lane_of(name)
         if split not in self._checkpointed:
             self._checkpointed[split] = self._checkpointed_lane(split)
         lane = self._checkpointed[split]
-        return None if lane is None else lane.done.get(name)
+        return [*filter(None, map(lane.done.get, (name, name + REPLACED)))] if lane else []
 
     def _checkpointed_lane(self, split: str) -> Lane | None:
         retained = self._context.retained_positions() if self._context else None

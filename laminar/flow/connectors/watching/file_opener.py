@@ -141,7 +141,7 @@ class FileOpener:
                 return True, ""
             return False, _DELIVERED_AGAIN  # a file that was only hidden keeps its time
         origin = self._departures.origin_of(file.name, version)
-        if origin and origin.is_certain:
+        if origin and origin.is_certain and origin.name != file.name:
             return True, f"is skipped, because it was read under its earlier name {origin.name}"
         if before and before[0]:  # an empty file had no rows to repeat
             return False, _CHANGED

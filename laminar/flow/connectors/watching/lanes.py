@@ -33,6 +33,8 @@ from laminar.storage.cloud.request_threads import all_results
 REMEMBERED_S: Final = 7 * 86_400
 """How long a file or table is remembered after it was found missing: it may only be hidden."""
 MISSING_SINCE: Final = "missing_since"
+REPLACED: Final = "/"
+"""Follows a name in :attr:`Lane.done` for its previous version, which counts as a missing file."""
 
 _SEGMENT: Final = re.compile(r"\b(\d+)-(\d+)-([0-9a-f]{8})([0-9a-f]{4})\b")
 """The lane, a number that increases, the checksum, and a random part."""
@@ -40,7 +42,7 @@ _SEGMENT: Final = re.compile(r"\b(\d+)-(\d+)-([0-9a-f]{8})([0-9a-f]{4})\b")
 
 def lane_of(name: str) -> str:
     """The split that reads the file of this name."""
-    return str(zlib.crc32(name.encode()) % LANES)
+    return str(zlib.crc32(name.removesuffix(REPLACED).encode()) % LANES)
 
 
 def inode_of(version: Json) -> int:
@@ -109,6 +111,21 @@ class Lane:
         self._reported = self.position
         return self.name, self._reported, batch
 
+    def complete(self, name: str, version: Json) -> None:
+        """Record a file as read.
+
+        The one that it replaces may have been renamed, which another worker has yet to record.
+        """
+        self.begun.pop(name, None)
+        before = self.done.get(name)
+        if (
+            before
+            and version
+            and (inode_of(before), before[-1]) != (inode_of(version), version[-1])
+        ):
+            self.done[name + REPLACED] = before
+        self.done[name] = version
+
     def review_files(self, watcher: Watcher, now_s: int) -> set[str]:
         """Record which files are missing or back. Returns those to :meth:`forget`."""
         has_missing_table = any(MISSING_SINCE in cursor for cursor in self.tables.values())
@@ -119,7 +136,7 @@ class Lane:
                     expired.add(name)
                 continue
             since_s = missing_since(version)
-            if watcher.exists(name):
+            if not name.endswith(REPLACED) and watcher.exists(name):
                 # A new delivery may not be read yet, and must not pass for a touched file later.
                 if since_s is not None and watcher.is_unchanged(name, version):
                     self.done[name] = _with_missing_since(version, None)

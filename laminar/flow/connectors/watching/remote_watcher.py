@@ -61,7 +61,13 @@ class RemoteWatcher(Watcher):
             for name, stamp in self._stamps.items()
             if before.get(name) != stamp or name in self._young
         ]
-        self.departed = {name: list(before[name]) for name in before.keys() - self._stamps.keys()}
+        self._begin_poll()
+        for name, stamp in before.items():
+            if self._stamps.get(name) != stamp:
+                self._record_departure(name, list(stamp), stamp[0])
+        for name in changed:
+            if name not in before:
+                self._record_arrival(name, self._stamps[name][0])
         self._young = {name for name in changed if self._is_too_young(name, self._stamps[name][1])}
         ready = (name for name in changed if name not in self._young)
         return sorted(ready, key=lambda name: (self._stamps[name][1], natural_key(name)))

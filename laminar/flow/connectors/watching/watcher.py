@@ -26,6 +26,7 @@ from laminar.io.read.sources import Kinds, SourceFile
 from laminar.state.snapshot import Json
 
 NOTES_MAX: Final = 100
+FORMER_NAMES_MAX: Final = 16
 CLOCK_SKEW_S_MAX: Final = 60.0
 RECHECKS_PER_POLL: Final = 64
 SETTLE_S: Final = 2.0
@@ -50,6 +51,14 @@ class Watcher(ABC):
     def __init__(self, input_format: SourceFormat | None, wanted: FileFilter) -> None:
         self.departed: dict[str, list[int]] = {}
         """The former stamps of the files that the last poll found to be gone or replaced."""
+        self.former_names: dict[str, list[str]] = {}
+        """For files that the last poll has found, the departed ones that they may be."""
+        self._traces: dict[int, list[str]] = {}
+        self._earlier_traces: dict[int, list[str]] = {}
+        """The files that departed in the last poll, and in the one before, by their trace.
+
+        A trace is what a move preserves: the inode of a file, or the size of an object.
+        """
         self._wanted = wanted
         self._young: set[str] = set()
         """The files that a later poll will report, once they are old enough."""
@@ -101,6 +110,19 @@ class Watcher(ABC):
         """The notes that a shuffle has on files that it skips, once for each kind of file."""
         skipped, self._skipped = self._skipped, Kinds(self._format)
         return skipped.notes
+
+    def _begin_poll(self) -> None:
+        self.departed, self.former_names = {}, {}
+        self._earlier_traces, self._traces = self._traces, {}  # a listing is not atomic
+
+    def _record_departure(self, name: str, stamp: list[int], trace: int) -> None:
+        self.departed[name] = stamp
+        if len(names := self._traces.setdefault(trace, [])) < FORMER_NAMES_MAX:
+            names.append(name)
+
+    def _record_arrival(self, name: str, trace: int) -> None:
+        if names := self._traces.get(trace) or self._earlier_traces.get(trace):
+            self.former_names[name] = names
 
     def _is_too_young(self, name: str, modified_ns: int) -> bool:
         if not self._wanted.is_too_young(modified_ns):
@@ -199,7 +221,8 @@ class FolderWatcher(Watcher):
         """See :class:`Watcher`."""
         self._rechecks = self._rechecks or list(self._stamps)
         suspects = {*self._rechecks[-RECHECKS_PER_POLL:], *self._young}
-        self._young, self.departed = set(), {}
+        self._young = set()
+        self._begin_poll()
         del self._rechecks[-RECHECKS_PER_POLL:]
         changed, resolved = [], cache(self._resolved)
         try:
@@ -207,6 +230,8 @@ class FolderWatcher(Watcher):
             for path in sorted(filter(self._stamps.__contains__, suspects)):
                 status = _status(path)
                 stamp = status and (status.st_mtime_ns, status.st_size, status.st_ino)
+                if stamp and self._stamps[path] is None:
+                    self._record_arrival(path.removeprefix(self._root), stamp[2])
                 if stamp and self._is_too_young(path, stamp[0]):
                     self._young.add(path)
                     continue
@@ -276,9 +301,9 @@ class FolderWatcher(Watcher):
         return new
 
     def _note_departure(self, path: str) -> None:
-        if self._stamps.get(path):
+        if known := self._stamps.get(path):
             name = path.removeprefix(self._root)
-            self.departed[name] = self.stamp(name)
+            self._record_departure(name, self.stamp(name), known[2])
 
     def _resolved(self, path: str) -> str:
         """``path`` without the links below the root."""
