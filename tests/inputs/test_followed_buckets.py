@@ -13,12 +13,13 @@ from uuid import uuid4
 
 import pyarrow as pa
 import pytest
-from deltalake import DeltaTable, write_deltalake
+from deltalake import CommitProperties, DeltaTable, Transaction, write_deltalake
 
 from laminar import flow
 from laminar.errors import InputError
 from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.watching import file_filter, remote_watcher
+from laminar.io.read.tables.delta_transactions import transaction_versions
 from laminar.storage.cloud.clients import delta_options, iceberg_properties
 from laminar.storage.cloud.request_threads import all_results
 from tests.flow.interrupting import output
@@ -223,6 +224,23 @@ def test_the_scheduled_job_of_the_guide_runs_three_times_with_a_kill(bucket, tmp
     version = bucket.delta("sales").version()
     subprocess.run(command, cwd=tmp_path, check=True)
     assert bucket.delta("sales").version() == version
+
+
+def test_the_transactions_of_all_writers_cost_less_than_loading_the_table(bucket):
+    uri, expected = f"{bucket.uri}/t", {}
+    options = {"mode": "append", "storage_options": delta_options(uri)["storage_options"]}
+    for version, writer in enumerate("abcdab"):
+        once = CommitProperties(app_transactions=[Transaction(writer, version)])
+        write_deltalake(uri, pa.table({"id": [1]}), commit_properties=once, **options)
+        expected[writer] = version
+        if writer == "d":
+            bucket.delta("t").create_checkpoint()
+        bucket.relay.requests.clear()
+        bucket.delta("t")
+        loading = len(bucket.relay.requests)
+        bucket.relay.requests.clear()
+        assert transaction_versions(uri, version, [*"abcd"]) == expected
+        assert len(bucket.relay.requests) <= loading
 
 
 def test_a_former_output_below_the_prefix_is_skipped(bucket, tmp_path, caplog):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from laminar.errors import OutputError
@@ -19,6 +19,7 @@ from laminar.flow.connectors.output_check import (
     CommitId,
     LastCommit,
     OutputCheck,
+    Receipt,
 )
 from laminar.flow.connectors.output_types import published_files
 from laminar.io.write.segments import SegmentStore
@@ -89,7 +90,8 @@ def check_folder(
     sink: CheckedSink, store: SegmentStore, check: OutputCheck, *, is_new: bool
 ) -> None:
     """Compare a Parquet folder with the job's store; see :mod:`.output_check`."""
-    last, expected = last_marked(read_marks(store)), check.expected(sink)
+    marks = read_marks(store)
+    last, expected = last_marked(marks), check.expected(sink)
     names = map(os.path.basename, published_files(store.files))
     is_emptied = is_new
     if not is_new and last.id == NO_COMMIT:  # earlier releases deleted marks
@@ -97,9 +99,15 @@ def check_folder(
     elif check.run.history.checkpoint and not (check.receipts() or check.is_wrapped):
         # An earlier release may have started over beside the marks of its predecessor.
         is_emptied = not any(name.startswith(last.writer) for name in names)
-    if expected and last.id < expected.commit:
+    if expected and (last.id < expected.commit or _lacks_writer(marks, expected)):
         raise lacks_rows(sink, store, check)
     check.check_not_ahead(sink, last, is_emptied=is_emptied)
+
+
+def _lacks_writer(marks: Sequence[Mark], expected: Receipt) -> bool:
+    if not marks or is_settled(expected.commit, marks):
+        return False
+    return not all(is_marked(marks, writer, expected.commit.number) for writer in expected.writers)
 
 
 def lacks_rows(output: object, store: SegmentStore, check: OutputCheck) -> OutputError:

@@ -23,6 +23,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple, Protocol, TypeGuard
 
 import msgspec
@@ -89,15 +90,25 @@ class Receipt(NamedTuple):
     commit: CommitId
     output: str
     """Identifies the output's location."""
-    slot: str = ""
-    """The writer, as a table records it."""
+    writers: tuple[str, ...] = ()
+    """Each publishes its part on its own. Named as in a folder's marks, or as a table's slots."""
+
+    def merged(self, others: Iterable[Receipt]) -> Receipt:
+        """The latest commit to this output, with all its writers. Earlier commits are complete."""
+        receipts = [self, *(other for other in others if other.output == self.output)]
+        commit = max(receipt.commit for receipt in receipts)
+        latest = (receipt.writers for receipt in receipts if receipt.commit == commit)
+        return Receipt(commit, self.output, tuple(sorted(set(chain.from_iterable(latest)))))
 
 
 class CheckedSink(Protocol):
     """A built-in sink, which notices if its output loses commits."""
 
-    def receipt_for(self, prepared: Sequence[Json]) -> Receipt:
-        """For the latest of these transactions that publishes rows, or for :data:`NO_COMMIT`."""
+    def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
+        """For the latest of these transactions that publishes rows, or for :data:`NO_COMMIT`.
+
+        The pending rows of restored transactions count too, since the recovery publishes them.
+        """
 
 
 def is_checked(sink: object) -> TypeGuard[CheckedSink]:
@@ -226,13 +237,10 @@ class OutputCheck:
 
     def expected(self, sink: CheckedSink) -> Receipt | None:
         """The last commit to the sink's output that is known to have completed."""
-        output = sink.receipt_for([]).output
-        receipts = [receipt for receipt in self.receipts() if receipt.output == output]
-        if not receipts:  # the job has not written to this location
+        output, receipts = sink.receipt_for([]).output, self.receipts()
+        if all(receipt.output != output for receipt in receipts):  # a new location
             return None
-        if self.run.is_committed:
-            receipts.append(sink.receipt_for(self.transactions))
-        last = max(receipts)
+        last = sink.receipt_for(self.transactions if self.run.is_committed else []).merged(receipts)
         return None if last.commit == NO_COMMIT else last
 
     def check_not_ahead(

@@ -20,14 +20,12 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, count
 from typing import Final, Literal, TypeAlias, get_args
 
-import msgspec
 import pyarrow as pa
 
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.marks import (
     MARKS,
-    RECOVERED,
     check_folder,
     is_marked,
     is_settled,
@@ -45,6 +43,7 @@ from laminar.flow.connectors.output_check import (
     Receipt,
 )
 from laminar.flow.connectors.output_types import REMEDY, OutputTypes, published_files
+from laminar.flow.connectors.prepared_files import Prepared, epoch_of, in_order, recoveries
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.io.commit.delta.schema import delta_partition
 from laminar.io.dialects.categories import widened
@@ -61,59 +60,12 @@ from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore, Segm
 from laminar.io.write.staged_folder import COPY_BYTES_MAX, StagedFolder
 from laminar.state.snapshot import Json
 from laminar.storage.collapsed_uri import check_not_collapsed
-from laminar.support.format_versions import check_version
 
 _log = logging.getLogger(__name__)
 
 Codec: TypeAlias = Literal["snappy", "zstd", "lz4", "gzip", "brotli", "none"]
 
 HIDDEN: Final = ".flow-"
-
-FORMAT: Final = 3
-
-
-class Prepared(msgspec.Struct, frozen=True):
-    """What a checkpoint stores of a transaction. Format 1 is only the name of its one file."""
-
-    name: str
-    """``EPOCH-WRITER-NUMBER``."""
-    files: list[Segment]
-    """To publish."""
-    merged: list[str] = []
-    """Segments whose rows are in ``files``: to delete."""
-    pending: list[list[Segment]] = []
-    """The segments of the writer's files that are not rolled yet."""
-    slot: str = ""
-    """For a table: a name of the writer that is the same in every epoch."""
-    version: int = FORMAT
-
-    @property
-    def writer(self) -> str:
-        """Identifies one worker in one epoch."""
-        return self.name.rpartition("-")[0]
-
-    @property
-    def number(self) -> int:
-        """Increases with each transaction of the writer."""
-        return int(self.name.rpartition("-")[2])
-
-    def encode(self) -> Json:
-        """The oldest format that holds the transaction; None if there is nothing to commit."""
-        if not (self.files or self.pending):
-            return None
-        if [file[:2] for file in self.files] == [(self.name, "")] and not (
-            self.pending or self.slot
-        ):
-            return self.name
-        return msgspec.json.decode(msgspec.json.encode(self))
-
-    @classmethod
-    def decode(cls, stored: Json) -> Prepared:
-        """The inverse of :meth:`encode`."""
-        if isinstance(stored, str):
-            return cls(stored, [Segment(stored, "", 0, 0)])
-        check_version("file sink", "the checkpoint", stored["version"], FORMAT)
-        return msgspec.convert(stored, cls)
 
 
 @dataclass(frozen=True)
@@ -160,15 +112,17 @@ class ParquetFolder:
                 self._writable()
         return sink
 
-    def receipt_for(self, prepared: Sequence[Json]) -> Receipt:
+    def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
         """See :class:`~laminar.flow.connectors.output_check.CheckedSink`."""
         # A catalog may give a recreated table another location.
         place = str(self.writing.table if self.kind == "iceberg" else self).rstrip("/")
         output = f"{zlib.crc32(os.fsencode(place)):08x}"
-        published = [transaction for transaction in _in_order(prepared) if transaction.files]
-        if not published:
-            return Receipt(NO_COMMIT, output)
-        return Receipt(CommitId.of(published[-1].name), output, published[-1].slot)
+        published = [transaction for transaction in in_order(prepared) if transaction.files]
+        published += recoveries(prepared) if is_restored else []
+        return Receipt(NO_COMMIT, output).merged(
+            Receipt(CommitId.of(part.name), output, (part.slot or part.writer,))
+            for part in published
+        )
 
     def begin(self, epoch: int, name: str) -> Transaction:
         """Begin a transaction; ``name`` ends with its number."""
@@ -181,22 +135,19 @@ class ParquetFolder:
     def commit(self, prepared: Sequence[Json]) -> None:
         """Publish the files that were rolled."""
         with self.errors():
-            for transaction in _in_order(prepared):
+            for transaction in in_order(prepared):
                 if transaction.files:
                     self._publish(self.store(), transaction)
 
     def abandon(self, epoch: int, prepared: Sequence[Json]) -> None:
         """Publish the pending files of former writers, and delete uncommitted segments."""
-        transactions = _in_order(prepared)
+        transactions = in_order(prepared)
         with self.errors():
             store = self.store()
-            for last in {transaction.writer: transaction for transaction in transactions}.values():
-                if last.pending:
-                    files = [_recover(store, segments, epoch) for segments in last.pending]
-                    # Under another name, because other workers commit `last` concurrently.
-                    name, slot = f"{last.writer}{RECOVERED}-{last.number}", last.slot + RECOVERED
-                    transactions.append(Prepared(name, files, slot=slot))
-                    self._publish(store, transactions[-1])
+            for recovery in recoveries(prepared):
+                files = [_recover(store, segments, epoch) for segments in recovery.pending]
+                transactions.append(Prepared(recovery.name, files, slot=recovery.slot))
+                self._publish(store, transactions[-1])
             kept = {file.name for transaction in transactions for file in transaction.files}
             writers = {transaction.writer for transaction in transactions}
             for writer in writers:
@@ -434,13 +385,6 @@ def _is_at_least(value: object, least: int) -> bool:
     return isinstance(value, int | float) and value >= least
 
 
-def _in_order(prepared: Sequence[Json]) -> list[Prepared]:
-    return sorted(
-        map(Prepared.decode, prepared),
-        key=lambda transaction: (epoch_of(transaction.name), transaction.number),
-    )
-
-
 def _columns(schema: pa.Schema) -> str:
     return ", ".join(
         f"{column.name} {column.type}{'' if column.nullable else ' not null'}" for column in schema
@@ -450,11 +394,6 @@ def _columns(schema: pa.Schema) -> str:
 def published_name(segment: Segment) -> str:
     """The path of a published file in the output."""
     return f"{segment.folder}{segment.name}.parquet"
-
-
-def epoch_of(name: str) -> int:
-    """The epoch in which a transaction or segment was begun."""
-    return int(name.partition("-")[0])
 
 
 def absolute(path: str) -> str:

@@ -8,16 +8,18 @@ from typing import Final, TypeVar
 
 import pyarrow as pa
 
-from laminar.flow.connectors.marks import lacks_rows, last_marked, read_marks
+from laminar.flow.connectors.marks import RECOVERED, lacks_rows, last_marked, read_marks
 from laminar.flow.connectors.output_check import (
     NO_COMMIT,
     CommitId,
     LastCommit,
     OutputCheck,
+    Receipt,
     Registration,
 )
 from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.io.commit.tables import Table, table_errors
+from laminar.io.read.tables.delta_transactions import transaction_versions
 from laminar.io.write.segments import SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
@@ -65,10 +67,12 @@ class TableCheck:
             return
         marks = self._marks(identity)
         accepted = last_marked(mark for mark in marks if mark.accepts_loss).id
-        recorded = self._recorded(expected.slot)
-        if max(recorded, accepted) >= expected.commit:
-            return
         exists = bool(self._table.schema_for(pa.schema([])))
+        if accepted >= expected.commit or (exists and self._has_all_parts(expected)):
+            return
+        recorded = self._last_recorded(identity, suffixes=("", RECOVERED))
+        if recorded > expected.commit:  # an earlier run has passed this check, and then committed
+            return
         is_recreated = exists and recorded == NO_COMMIT and last_marked(marks).id >= expected.commit
         if not is_recreated:
             raise lacks_rows(self, self._store_of(identity), self._check)
@@ -82,10 +86,7 @@ class TableCheck:
         if marks := self._marks(identity):
             return last_marked(marks)
         # Earlier releases deleted marks, and so may the removal of orphan files.
-        checkpoint = self._check.run.history.checkpoint
-        workers = max(self._check.run.workers, len(checkpoint.nodes) if checkpoint else 0)
-        slots = (slot_name(identity, worker) for worker in range(workers))
-        return LastCommit(max(map(self._recorded, slots)))
+        return LastCommit(self._last_recorded(identity))
 
     def has_rows(self) -> bool:
         """See :class:`.SharedOutput`."""
@@ -100,6 +101,21 @@ class TableCheck:
         with self._sink.errors():
             self._files.replace(f"{REGISTRATIONS}/{added}", b"")
             self._files.delete(f"{REGISTRATIONS}/{registration}" for registration in removed)
+
+    def _has_all_parts(self, expected: Receipt) -> bool:
+        slots, known = expected.writers, {}
+        if self._sink.kind == "delta" and len(slots) > 1:
+            version = int(self._table.state.rpartition(" ")[2])
+            known = self._call(partial(transaction_versions, self._sink.path, version, slots))
+        unsure = (slot for slot in slots if known.get(slot, 0) < table_version(expected.commit))
+        return all(self._recorded(slot) >= expected.commit for slot in unsure)
+
+    def _last_recorded(self, identity: str, suffixes: Sequence[str] = ("",)) -> CommitId:
+        run = self._check.run
+        nodes = run.history.checkpoint.nodes if run.history.checkpoint else ()
+        workers = max(run.workers, len(nodes), len(self._check.receipts()))
+        slots = (slot_name(identity, worker) for worker in range(workers))
+        return max(self._recorded(slot + suffix) for slot in slots for suffix in suffixes)
 
     def _recorded(self, slot: str) -> CommitId:
         version = self._call(partial(self._table.committed_version, slot))

@@ -22,12 +22,11 @@ from laminar.flow.connectors.parquet_sink import (
     Codec,
     FileTransaction,
     ParquetFolder,
-    Prepared,
     absolute,
-    epoch_of,
     file_options,
     published_name,
 )
+from laminar.flow.connectors.prepared_files import Prepared, epoch_of
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.table_changes import in_types, rows_of

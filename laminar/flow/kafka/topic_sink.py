@@ -89,7 +89,7 @@ class TopicSink:
                 topic.run(check, check.expected(self))
         return replace(self, limits=limits)
 
-    def receipt_for(self, prepared: Sequence[Json]) -> Receipt:
+    def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
         """See :class:`.CheckedSink`."""
         names = (Prepared.of(saved).name for saved in prepared if not isinstance(saved, str))
         return Receipt(max(map(CommitId.of, names), default=NO_COMMIT), self._commit_topic)

@@ -41,7 +41,9 @@ class ToSink:
         self._transactions = epoch.sink(name, self._commit)
         self._receipt_key = f"{receipt_prefix(name)}{worker}"
         self._receipt = msgspec.convert(epoch.positions.get(self._receipt_key), Receipt | None)
-        self._update_receipt(epoch.transactions.get(name, ()))
+        # One worker suffices to list the writers of the restored checkpoint.
+        restored = epoch.transactions.get(name, ()) if worker == 0 else ()
+        self._update_receipt(restored, is_restored=True)
 
     def write(self, batch: pa.RecordBatch) -> None:
         """Add rows to the current transaction. Blocks."""
@@ -63,11 +65,10 @@ class ToSink:
         self._update_receipt([prepared])
         return prepared
 
-    def _update_receipt(self, prepared: Sequence[Json]) -> None:
+    def _update_receipt(self, prepared: Sequence[Json], *, is_restored: bool = False) -> None:
         if is_checked(self.sink):
-            earlier, receipt = self._receipt, self.sink.receipt_for(_written(prepared))
-            if earlier is None or earlier.output != receipt.output or earlier < receipt:
-                self._receipt = receipt
+            receipt = self.sink.receipt_for(_written(prepared), is_restored=is_restored)
+            self._receipt = receipt.merged([self._receipt] if self._receipt else [])
 
     def _begin(self) -> Transaction:
         self._begun += 1

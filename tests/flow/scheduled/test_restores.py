@@ -12,7 +12,7 @@ from deltalake import DeltaTable
 from laminar import flow
 from laminar.errors import ConfigError, JobError, OutputError
 from laminar.flow import kafka
-from tests.flow.interrupting import Interrupted
+from tests.flow.interrupting import Interrupted, run_first_half
 from tests.flow.kafka.conftest import servers
 from tests.flow.kafka.topics import consume
 from tests.iceberg_catalog import catalog
@@ -47,7 +47,7 @@ class Loader:
             Path(f"in/{value}.csv").write_text(f"value\n{value}\n")
         job = flow.read(flow.folder("in")).write(self.sink)
         return flow.run(
-            job, workers=1, on_event=self.notes.append, **{"available_now": True} | options
+            job, on_event=self.notes.append, **{"workers": 1, "available_now": True} | options
         )
 
     def check(self, expected):
@@ -169,6 +169,48 @@ def test_a_restored_or_missing_output_is_refused_until_the_loss_is_accepted(kind
     job.check("ac")
     job.run(store="new", allow_duplicates=True)
     job.check("aabcc")
+
+
+@pytest.mark.parametrize("kind", ["parquet", "delta"])
+def test_an_output_that_lacks_only_recovered_files_is_refused(kind, request, tmp_path):
+    job = Loader(kind, request, file_age_s=3600)
+    job.run("a")
+    shutil.copytree("out", "backup")
+    Path("in/b.csv").write_text("value\nb\n")
+    run_first_half(flow.read(flow.folder("in")).write(job.sink), 1, tmp_path, workers=1)
+    job.check("a")
+    job.run()
+    swap("out", "backup")
+    job.refused("lacks rows")
+    swap("out", "backup")
+    job.run("c")
+    job.check("abc")
+
+
+@pytest.mark.parametrize("kind", ["parquet", "delta"])
+def test_an_output_that_lacks_the_part_of_either_worker_is_refused(kind, request):
+    def undo(worker):
+        if kind == "parquet":
+            mark = sorted(Path("out/.flow-published").iterdir())[worker]
+            mark.unlink()
+            next(Path("out").glob(f"{mark.name.rpartition('-')[0]}-*")).unlink()
+        else:
+            *_, first, second = sorted(Path("out/_delta_log").glob("*.json"))
+            first.write_bytes((first, second)[worker].read_bytes())
+            second.unlink()
+
+    job = Loader(kind, request)
+    for workers in (2, 1):  # the second run only finds the files touched
+        job.run("abcdefgh", workers=workers, checkpoint_every_s=3600)
+        Path("out").rename("complete")
+        for worker in range(2):
+            shutil.copytree("complete", "out")
+            undo(worker)
+            job.refused("lacks rows")
+            shutil.rmtree("out")
+        Path("complete").rename("out")
+    job.run("i")
+    job.check("abcdefghi")
 
 
 @pytest.mark.parametrize("kind", ["parquet", "delta"])
