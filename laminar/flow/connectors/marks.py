@@ -96,7 +96,7 @@ def check_folder(
     is_emptied = is_new
     if not is_new and last.id == NO_COMMIT:  # earlier releases deleted marks
         last = LastCommit.among(names)
-    elif check.run.history.checkpoint and not (check.receipts() or check.is_wrapped):
+    elif check.predates_receipts:
         # An earlier release may have started over beside the marks of its predecessor.
         is_emptied = not any(name.startswith(last.writer) for name in names)
     if expected and (last.id < expected.commit or _lacks_writer(marks, expected)):

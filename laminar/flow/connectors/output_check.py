@@ -235,6 +235,11 @@ class OutputCheck:
         checkpoint = self.run.history.checkpoint
         return [*filter(None, checkpoint.transactions.get(self.sink, ()))] if checkpoint else []
 
+    @property
+    def predates_receipts(self) -> bool:
+        """Whether the last checkpoint is of release 0.5 or earlier, or lacks this sink."""
+        return self.run.history.checkpoint is not None and not (self.receipts() or self.is_wrapped)
+
     def expected(self, sink: CheckedSink) -> Receipt | None:
         """The last commit to the sink's output that is known to have completed."""
         output, receipts = sink.receipt_for([]).output, self.receipts()
@@ -275,6 +280,9 @@ class OutputCheck:
             siblings = self._identities()
             alike = [other for other in alike if other.identity not in siblings]
         lost = [other for other in alike if own.store and other.store == own.store]
+        # A store that replaces this one removes its registration. Release 0.5 made none.
+        if run.history.checkpoint and identity and (own in known or self.predates_receipts):
+            lost = []  # other machines or containers may have stores of the same path
         if _has_rows_of(output, lost):
             self._require_consent(output)
         elif (run.history.checkpoint is None or own not in known) and _has_rows_of(output, alike):
