@@ -5,6 +5,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,13 +13,15 @@ from unittest.mock import patch
 from uuid import uuid4
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from deltalake import CommitProperties, DeltaTable, Transaction, write_deltalake
 
 from laminar import flow
 from laminar.errors import InputError
 from laminar.flow.connectors.source_context import Outputs
-from laminar.flow.connectors.watching import file_filter, remote_watcher
+from laminar.flow.connectors.watching import file_filter, lanes, remote_watcher
+from laminar.flow.connectors.watching import source as watching
 from laminar.io.read.tables.delta_transactions import transaction_versions
 from laminar.storage.cloud.clients import delta_options, iceberg_properties
 from laminar.storage.cloud.request_threads import all_results
@@ -241,6 +244,44 @@ def test_the_transactions_of_all_writers_cost_less_than_loading_the_table(bucket
         bucket.relay.requests.clear()
         assert transaction_versions(uri, version, [*"abcd"]) == expected
         assert len(bucket.relay.requests) <= loading
+
+
+def test_an_object_that_a_pattern_hides_is_not_forgotten(bucket, tmp_path, monkeypatch):
+    bucket.put("a.csv", "id\n1\n")
+    bucket.put("b.csv", "id\n2\n")
+    stream = Stream(flow.folder(bucket.uri), tmp_path / "state")
+    assert stream.ids() == [1, 2]
+    clock = SimpleNamespace(monotonic=time.monotonic, time_ns=time.time_ns)
+    clock.time = count(0, lanes.REMEMBERED_S + 1).__next__
+    monkeypatch.setattr(watching, "time", clock)
+    for pattern in ("a*", "a*", None):
+        stream.restart(source=flow.folder(bucket.uri, pattern=pattern))
+        assert stream.ids() == []
+
+
+def test_a_watched_prefix_may_be_inside_a_parquet_sink(bucket, tmp_path):
+    job = flow.read(flow.folder(f"{bucket.uri}/data/in")).write(flow.parquet(f"{bucket.uri}/data"))
+    flow.run(job, workers=1, store=tmp_path, available_now=True)
+    bucket.put("data/in/a.csv", "id\n1\n")
+    flow.run(job, workers=1, store=tmp_path, available_now=True)
+    (file,) = bucket.s3.list_objects_v2(Bucket=bucket.name, Prefix="data/0")["Contents"]
+    content = bucket.s3.get_object(Bucket=bucket.name, Key=file["Key"])["Body"].read()
+    assert pq.read_table(pa.BufferReader(content)).to_pylist() == [{"id": 1}]
+
+
+def test_hosts_with_equal_jobs_and_store_paths_share_a_table(bucket, tmp_path, monkeypatch):
+    mounted = tmp_path / "mounted"
+    job = flow.read(flow.folder(mounted / "in")).write(flow.delta(f"{bucket.uri}/t"))
+    for number, host in enumerate(["eu", "us", "eu", "restarted-eu"]):
+        disk, notes = tmp_path / host[-2:], []
+        (disk / "in").mkdir(parents=True, exist_ok=True)
+        monkeypatch.chdir(disk.rename(mounted))
+        Path(f"in/{number}.csv").write_text(f"id\n{number}\n")
+        with patch("platform.node", return_value=host):
+            flow.run(job, workers=1, available_now=True, on_event=notes.append)
+        mounted.rename(disk)
+        assert ("same name and sources" in "".join(notes)) == (host != "eu")
+    assert sorted(pa.table(bucket.delta("t").scan())["id"].to_pylist()) == [0, 1, 2, 3]
 
 
 def test_a_former_output_below_the_prefix_is_skipped(bucket, tmp_path, caplog):

@@ -2,14 +2,17 @@
 
 import re
 import shutil
+import sys
 from pathlib import Path
 
 import duckdb
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
-from deltalake import DeltaTable
+from deltalake import DeltaTable, write_deltalake
 
 from laminar import flow
+from laminar.cli.main import main
 from laminar.errors import ConfigError, JobError, OutputError
 from laminar.flow import kafka
 from tests.flow.interrupting import Interrupted, run_first_half
@@ -225,6 +228,57 @@ def test_a_job_starts_over_with_an_emptied_output(kind, request):
     job.run("b")
     job.check("ab")
     assert job.run().workers == 0
+
+
+def test_the_command_continues_without_its_store_if_duplicates_are_allowed(
+    request, monkeypatch, capsys
+):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    job = Loader("parquet", request)
+    job.run("a")
+    Path("job.py").write_text(
+        "from laminar import flow\njob = flow.read(flow.folder('in')).write(flow.parquet('out'))\n"
+    )
+    command = ["run", "job.py", "--workers=1", "--available-now", "--store=new"]
+    assert main(command) != 0
+    assert "--allow-duplicates" in capsys.readouterr().err
+    job.check("a")
+    assert main([*command, "--allow-duplicates"]) == 0
+    job.check("aa")
+
+
+def test_a_missing_store_is_refused_in_a_container_with_a_new_host_name(request, monkeypatch):
+    job = Loader("delta", request)
+    job.run("a")
+    monkeypatch.setattr("platform.node", lambda: "second-container")
+    Path("state").rename("hidden")
+    job.refused()
+    job.run("b", store="hidden")
+    job.check("ab")
+
+
+def test_an_iceberg_table_that_was_recreated_elsewhere_is_refused(request, catalog, tmp_path):
+    job = Loader("iceberg", request)
+    job.run("a")
+    job.run("a")  # only touches the file, so the last checkpoint has no transaction
+    catalog.drop_table("shop.t")
+    job.table = catalog.create_table("shop.t", job.table.schema(), f"file://{tmp_path}/elsewhere")
+    job.refused("lacks rows")
+    job.run("b", store="new", allow_duplicates=True)
+    job.check("ab")
+
+
+def test_a_function_may_end_the_cycle_of_a_table_that_feeds_itself(request):
+    def answer(batch):
+        return pa.table({"value": pc.utf8_upper(batch.filter(pc.field("value") == "a")["value"])})
+
+    write_deltalake("out", pa.table({"value": ["a"]}))
+    job = Loader("delta", request)
+    for _ in range(2):
+        flow.run(
+            flow.read(flow.folder("out")).map(answer).write(job.sink), workers=1, available_now=True
+        )
+        job.check("Aa")
 
 
 def test_two_sinks_of_a_job_share_a_table():
