@@ -226,16 +226,6 @@ class Context:
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary: ...
     @overload
-    def sql(  # type: ignore[overload-overlap]
-        self,
-        query: str,
-        inputs: Mapping[str, Data] | None = None,
-        *,
-        table: str,
-        explain: Literal[False] = False,
-        **options: Any,
-    ) -> Summary: ...
-    @overload
     def sql(
         self,
         query: str,
@@ -343,15 +333,6 @@ class Context:
         by: PerInput[Columns],
         into: str,
         **options: Unpack[keywords.FunctionKeywords],
-    ) -> Summary: ...
-    @overload
-    def map_partitions(
-        self,
-        function: Callable[..., object],
-        inputs: Mapping[str, Data] | Sequence[str] | None = None,
-        *,
-        table: str,
-        **options: Any,
     ) -> Summary: ...
     @overload
     def map_partitions(

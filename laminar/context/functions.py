@@ -63,15 +63,6 @@ def sql(
     **options: Unpack[SqlKeywords],
 ) -> Summary: ...
 @overload
-def sql(  # type: ignore[overload-overlap]
-    query: str,
-    inputs: Mapping[str, Data] | None = None,
-    *,
-    table: str,
-    explain: Literal[False] = False,
-    **options: Any,
-) -> Summary: ...
-@overload
 def sql(
     query: str,
     inputs: Mapping[str, Data] | None = None,
@@ -148,10 +139,6 @@ def map_partitions(
     by: PerInput[Columns],
     out: Name,
     **options: Unpack[MapKeywords],
-) -> Summary: ...
-@overload
-def map_partitions(
-    function: Callable[..., object], inputs: Mapping[str, Data], *, table: str, **options: Any
 ) -> Summary: ...
 @overload
 def map_partitions(

@@ -19,7 +19,7 @@ PROGRAM = """\
 import laminar
 context = laminar.Context(workers=2, where={"t": "x > 1"})
 context.sql("", time_zone="UTC", explain=False).read_all()
-laminar.sql("", out="a", on="ray", sort_by=["x"]).rows, laminar.sql("", table="delta:a").rows
+laminar.sql("", out="a", on="ray", sort_by=["x"]).rows
 laminar.sql("", explain=True).splitlines()
 context.map_partitions(print, ["t"], by="x", into="u", overwrite=True).rows
 laminar.Context(wrokers=2)
@@ -39,10 +39,7 @@ def test_the_annotations_have_exactly_the_options(function):
     declared = set()
     for variant in typing.get_overloads(function) or [function]:
         hints = typing.get_type_hints(variant)
-        options = hints.pop("options")
-        if "table" in hints:  # a parameter cannot also be among the typed options
-            continue
-        [keywords] = typing.get_args(options)
+        [keywords] = typing.get_args(hints.pop("options"))
         declared |= {*hints, *keywords.__annotations__}
     assert declared - {"return"} == options_of(function)
 
