@@ -251,7 +251,9 @@ async def test_failed_send_reports_the_unsent_rows_and_delivers_the_rest():
         a.sender.register_peer("dead", free_addr())
         names = ("a", "b", "dead")
         table = pa.Table.from_batches([numbered(start, 30, KIB) for start in range(0, 900, 30)])
-        out = await stack.enter_async_context(a.exchange(names, partitioner=by_row(names)))
+        # As an input, the dead node would fail the reader too, in a race with its dismissal.
+        sending = a.exchange(names, partitioner=by_row(names), inputs=["a", "b"])
+        out = await stack.enter_async_context(sending)
         into = await stack.enter_async_context(b.exchange(names, inputs=["a"]))
         got = {"a": [], "b": []}
 
