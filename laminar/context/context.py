@@ -245,7 +245,7 @@ class Context:
         explain: bool,
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary | pa.RecordBatchReader | str: ...
-    @keywords.append_option_docs(  # type: ignore[misc] # table is also among the options
+    @keywords.append_option_docs(
         keywords.QueryKeywords, keywords.JobKeywords, keywords.ReadKeywords, keywords.WriteKeywords
     )
     @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
@@ -344,7 +344,7 @@ class Context:
         out: None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> pa.RecordBatchReader: ...
-    @keywords.append_option_docs(  # type: ignore[misc]
+    @keywords.append_option_docs(
         keywords.FunctionKeywords,
         keywords.JobKeywords,
         keywords.ReadKeywords,

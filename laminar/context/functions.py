@@ -80,7 +80,7 @@ def sql(
     explain: bool,
     **options: Unpack[SqlKeywords],
 ) -> Summary | pa.RecordBatchReader | str: ...
-@append_option_docs(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)  # type: ignore[misc] # table is also among the options
+@append_option_docs(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
 @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def sql(
     query: str,
@@ -149,7 +149,7 @@ def map_partitions(
     out: None = None,
     **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
-@append_option_docs(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)  # type: ignore[misc]
+@append_option_docs(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
 @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def map_partitions(
     function: Callable[..., object],
