@@ -7,6 +7,7 @@ import importlib.util
 import inspect
 import json
 import logging
+import os
 import pkgutil
 import re
 import sys
@@ -23,9 +24,8 @@ from typing import Final, NamedTuple
 log = logging.getLogger(__name__)
 
 SOURCE_BYTES_MAX: Final = 32 << 20
-_IMPORT: Final = re.compile(
-    r"^[ \t]*(?:from +(\w[\w.]*) +import\b|import +([\w., ]+))", re.MULTILINE
-)
+_IMPORT: Final = re.compile(r"\n[ \t]*+(?:from +(\w[\w.]*) +import\b|import +([\w., ]+))")
+"""Starts with a literal, which is several times faster to find than the start of a line."""
 
 
 class _Module(NamedTuple):
@@ -75,13 +75,14 @@ def install_modules(packed: str) -> None:
 
 def _user_modules(*, is_remote: bool = True) -> Iterator[tuple[str, _Module]]:
     pending: list[ModuleSpec | None] = []
+    searched: set[tuple[str, str]] = set()
     for loaded in list(sys.modules.values()):
         if issubclass(type(loaded), ModuleType):
             fields = object.__getattribute__(loaded, "__dict__")  # does not load a lazy module
             if isinstance(spec := fields.get("__spec__"), ModuleSpec):
                 pending.append(spec)
             elif is_remote and (script := str(fields.get("__file__"))).endswith(".py"):
-                pending += _imports(_read(script) or "")
+                pending += _imports(_read(script) or "", searched)
     seen = {"__main__"}
     is_on_path = cache(_is_on_path)
     while pending:
@@ -95,7 +96,7 @@ def _user_modules(*, is_remote: bool = True) -> Iterator[tuple[str, _Module]]:
             continue
         folders = spec.submodule_search_locations
         yield spec.name, _Module(spec.origin, folders is not None, source)
-        pending += _imports(source)
+        pending += _imports(source, searched)
         for child in pkgutil.iter_modules(list(folders or ()), f"{spec.name}."):
             pending.append(child.module_finder.find_spec(child.name, None))
 
@@ -111,14 +112,22 @@ def _is_on_path(name: str) -> bool:
 
 def _read(file: str) -> str | None:
     try:
-        return Path(file).read_bytes().decode("latin-1")
+        with open(file, "rb", buffering=0) as opened:
+            return opened.readall().decode("latin-1")
     except OSError:  # deleted or in an archive; a worker that lacks it reports the failed import
         return None
 
 
-def _imports(source: str) -> Iterator[ModuleSpec | None]:
-    """The modules that ``source`` has yet to import, for example inside a function."""
-    for package, listed in _IMPORT.findall(source):
+def _imports(source: str, searched: set[tuple[str, str]]) -> Iterator[ModuleSpec | None]:
+    """The modules that ``source`` has yet to import, for example inside a function.
+
+    Skips the statements in ``searched``, and adds the others: each costs a search of ``sys.path``.
+    """
+    for statement in _IMPORT.findall(f"\n{source}"):
+        if statement in searched:
+            continue
+        searched.add(statement)
+        package, listed = statement
         for name in re.findall(r"(?:^|,) *(\w[\w.]*)", package or listed):
             if name not in sys.modules:
                 yield from _along_path(name)
@@ -147,22 +156,23 @@ def _is_users(spec: ModuleSpec) -> bool:
         return False
     if spec.origin is not None:
         return _is_users_file(spec.origin)
-    folders = [Path(folder) for folder in spec.submodule_search_locations or ()]
+    folders = list(spec.submodule_search_locations or ())
     return bool(folders) and not any(map(_is_installed, folders))
 
 
 @cache
 def _is_users_file(file: str) -> bool:
-    return file.endswith(".py") and not _is_installed(Path(file).parent)
+    return file.endswith(".py") and not _is_installed(os.path.dirname(file))
 
 
 @cache
-def _is_installed(folder: Path) -> bool:
+def _is_installed(path: str) -> bool:
+    folder = Path(path)
     if folder.name in ("site-packages", "dist-packages"):
         return True
     if str(folder) in sys.path and any(folder.glob("*.dist-info")):  # pip install --target
         return True
-    if folder != folder.parent and _is_installed(folder.parent):
+    if folder != folder.parent and _is_installed(str(folder.parent)):
         return True
     return folder == Path(sysconfig.get_path("stdlib"))
 
