@@ -13,6 +13,8 @@ import cloudpickle
 import deltalake
 import pyarrow as pa
 import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from laminar.errors import LaminarError
 from laminar.io.read.access.input_file import InputFile
@@ -21,7 +23,7 @@ from laminar.io.read.tables.opening import open_version
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud import azure_account, google_http
 from laminar.storage.cloud.buckets import open_bucket
-from laminar.storage.cloud.clients import delta_options
+from laminar.storage.cloud.clients import delta_options, is_azure_account
 from laminar.storage.cloud.object_store import ObjectStore
 from tests import no_metadata
 from tests.inputs.clouds import pytestmark
@@ -38,6 +40,11 @@ import sys
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.object_store import ObjectStore
 ObjectStore(sys.argv[1]).create("copy", open_bucket(sys.argv[1]).read("file"))
+"""
+READ_FILE = """
+import sys
+from laminar.io.read.access.input_file import InputFile
+sys.stdout.buffer.write(InputFile(sys.argv[1]).tail)
 """
 
 
@@ -129,6 +136,48 @@ def test_the_account_of_the_machine_outlasts_a_failed_request(google, monkeypatc
     assert google.get("copy") == b"rows"
 
 
+@pytest.mark.parametrize("status", ["200 OK", "403 Forbidden", "503 Service Unavailable"])
+@pytest.mark.parametrize("is_named", [True, False])
+def test_a_service_account_needs_no_issuer(google, status, is_named, monkeypatch, tmp_path):
+    def intercept(request):
+        if request.target == "/token":
+            return status, b"<html>Blocked</html>"
+        token = request.headers["authorization"].removeprefix("Bearer ")
+        if token.count(".") == 2:  # self-signed
+            google.gateway.tokens.add(token)
+        return None
+
+    key = rsa.generate_private_key(65537, 2048)
+    account = {
+        "type": "service_account",
+        "project_id": "lake",
+        "client_email": "job@example.com",
+        "private_key_id": "1",
+        "private_key": key.private_bytes(
+            Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
+        ).decode(),
+        "token_uri": f"{google.relay.url}/token",
+    }
+    folder = tmp_path / ("keys" if is_named else ".config/gcloud")
+    folder.mkdir(parents=True)
+    (file := folder / "application_default_credentials.json").write_text(json.dumps(account))
+    monkeypatch.delenv("GOOGLE_APPLICATION_CREDENTIALS")
+    if is_named:
+        monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(file))
+    google.relay.intercept = intercept
+    checkpoint(google)
+    google.put("file", b"rows")
+    # Arrow holds the GIL during a request for a file, so it cannot share the relay's process.
+    read = subprocess.check_output([sys.executable, "-c", READ_FILE, google.uri("file")])
+    assert read == b"rows"
+
+
+@pytest.mark.parametrize("value", ["true", "True", "1", "yes", "ON"])
+def test_the_libraries_choose_the_account_of_an_emulator(value, monkeypatch):
+    monkeypatch.setenv("AZURE_STORAGE_USE_EMULATOR", value)
+    assert not is_azure_account("az://lake/table")
+
+
 def test_anonymous_access_asks_for_no_token(google):
     google.gateway.is_public = True
     for use in (checkpoint, output, scan, append, table):
@@ -200,7 +249,8 @@ def login(azure, monkeypatch, tmp_path):
     (tmp_path / "az").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setenv("AZURE_TOKEN_CREDENTIALS", "AzureCliCredential")
-    # This variable keeps the libraries from the metadata address too, but selects no identity.
+    # Unlike AZURE_MSI_ENDPOINT, this selects no identity. deltalake ignores it, so a test in which
+    # deltalake gets no token from Laminar must set the other variable again.
     monkeypatch.setenv("IDENTITY_ENDPOINT", no_metadata.ENVIRONMENT["AZURE_MSI_ENDPOINT"])
     monkeypatch.delenv("AZURE_MSI_ENDPOINT")
     monkeypatch.setenv(
@@ -230,6 +280,8 @@ def test_az_login_reaches_checkpoints_and_delta_and_is_renewed(azure, login, mon
 def test_a_missing_login_is_explained(azure, login, use, has_extra, monkeypatch):
     monkeypatch.setattr(FIRST_PATIENCE, 0)
     monkeypatch.setattr(azure_account, "is_installed", lambda _: has_extra)
+    if not has_extra:
+        monkeypatch.setenv("AZURE_MSI_ENDPOINT", no_metadata.ENVIRONMENT["AZURE_MSI_ENDPOINT"])
     with pytest.raises(LaminarError, match="run az login" if has_extra else "USE_AZURE_CLI=true"):
         use(azure)
 

@@ -276,7 +276,8 @@ def _is_overridden(settings: dict[str, str]) -> bool:
 
 def is_azure_account(uri: str) -> bool:
     """Whether ``uri`` is on Azure, and ``obstore`` and ``deltalake`` are not set to an emulator."""
-    return _is_azure(uri) and os.environ.get("AZURE_STORAGE_USE_EMULATOR") not in ("true", "1")
+    emulator = os.environ.get("AZURE_STORAGE_USE_EMULATOR", "").lower()
+    return _is_azure(uri) and emulator not in ("true", "1", "yes", "y", "on")
 
 
 def _temporary_credentials(uri: str) -> dict[str, str]:

@@ -34,7 +34,12 @@ from laminar.storage.cloud.environment import client_context, is_installed
 from laminar.storage.cloud.failures import Failure, by_words
 from laminar.storage.cloud.gcs_object import GcsObject
 from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint, is_anonymous
-from laminar.storage.cloud.tokens import provide_azure_token, provide_google_token, provide_no_token
+from laminar.storage.cloud.tokens import (
+    TokenError,
+    provide_azure_token,
+    provide_google_token,
+    provide_no_token,
+)
 
 _ODD_KEY: Final = re.compile(r"(^|/)\.{0,2}(/|$)|[\x00-\x1f\x7f]")
 """``obstore`` refuses or changes such a key."""
@@ -120,6 +125,8 @@ def _reaches(found: ConditionalObject, uri: str) -> bool:
     for _ in range(PROBES_MAX):
         try:
             found.probe()
+        except TokenError:  # Arrow signs a service account's tokens without asking an issuer
+            break
         except (OSError, StoreError) as error:
             failure = by_words(error)
             if failure is Failure.BUSY:

@@ -124,7 +124,8 @@ def check_not_transcoded(
     if content_encoding == "gzip" and "no-transform" not in (cache_control or ""):
         raise InputError(
             f"{name}: Google cannot send ranges of an object with Content-Encoding: gzip: upload "
-            "it without that encoding; a compressed text file needs a name that ends in .gz"
+            "it without that encoding. For a text file whose name ends in .gz, you can set "
+            "Cache-Control: no-transform instead"
         )
 
 

@@ -55,9 +55,9 @@ def needs_google_token(uri: str) -> bool:
     file = credentials_file()
     if file is None or is_anonymous(uri) or _has_own_identity() or not is_installed("google.auth"):
         return False
-    if "GOOGLE_APPLICATION_CREDENTIALS" not in os.environ:
-        return True
-    # With a service account's key, obstore signs its own tokens, and so saves a request.
+    if "CLOUDSDK_CONFIG" in os.environ and "GOOGLE_APPLICATION_CREDENTIALS" not in os.environ:
+        return True  # obstore would not find the file
+    # With a service account's key, obstore signs its own tokens, and needs no access to an issuer.
     return credentials_type(file) != "service_account"
 
 

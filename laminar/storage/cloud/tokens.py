@@ -90,7 +90,8 @@ def _google_credentials() -> Any:
                 cached.value = _find_google_credentials()
             if not cached.value.valid:
                 cached.value.refresh(send)
-        except (GoogleAuthError, OSError, ValueError, ImportError) as error:
+        # google-auth raises TypeError for a response that is not JSON, such as a proxy's page.
+        except (GoogleAuthError, OSError, ValueError, TypeError, ImportError) as error:
             raise TokenError(f"{NO_GOOGLE_TOKEN}: {error}") from error
         return cached.value
 
