@@ -31,15 +31,19 @@ _SECRET_END: Final = re.compile(
     r"|_(pat|dsn|salt|signature|webhook(_url)?))_?\d*$"
 )
 _KEY: Final = re.compile(r"(^|_)(keys?|pass)\d*(_|$)")
-_TABLE_KEY: Final = re.compile(r"(partition|sort|primary|foreign|join|group|shuffle|hot)_key")
+_TABLE_KEY: Final = re.compile(
+    r"(partition|sort|primary|foreign|join|group|shuffle|hot)_key|key_col"
+)
 
 _NAME: Final = re.compile(
     r"""(?<![\w-]) (?P<name> [\w-]++ )
-    (?P<separator> \\?["']? \]? [ \t]*+ (?:=>|=|:(?!:)) [ \t]*+ | [ ]++ )""",
+    (?P<separator> \\?["']? \]? [ \t]*+ (?: :[ ]str[ ]= | => | ==? | :(?!:) ) [ \t]*+
+    | ["'],[ ] | [ ]++ )""",
     re.VERBOSE,
 )
 _QUOTED: Final = re.compile(
-    r"""b? (?: '(?:\\.|[^'\\\n]|'')*+' | "(?:\\.|[^"\\\n])*+" | (\\?["']) .{0,4096}? \1 )""",
+    r"""(?: \w++\( )? (?i: [bfru]{0,2} )
+    (?: '(?:\\.|[^'\\\n]|'')*+' | "(?:\\.|[^"\\\n])*+" | (\\?["']) .{0,4096}? \1 )""",
     re.VERBOSE,
 )
 _UNQUOTED: Final = re.compile(
@@ -49,9 +53,12 @@ _UNQUOTED: Final = re.compile(
 )
 """Punctuation belongs to a value, unless another setting or a space follows it."""
 
+_COLUMN: Final = re.compile(r"[^\W\d]\w*\.[^\W\d]")
 _GENERATED: Final = re.compile(r"""\\?["']?(?=[\w+-]{0,64}\d)[\w+-]{16}""")
 _SELF_EVIDENT: Final = re.compile(
-    r"(?<=Bearer )[\w.~+/=-]{8,}|-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)",
+    r"""(?i:(?<=Authorization: )(?:SharedKey\w*|ApiKey|Digest|Negotiate|NTLM|AWS) [^\s'"]+)"""
+    r"""|(?i:(?<=Cookie: ))(?:[^\s;'"]++; ?)++[^\s'"]*"""
+    r"|(?<=Bearer )[\w.~+/=-]{8,}|-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)",
     re.DOTALL,
 )
 _URI_PASSWORD: Final = re.compile(r"://[^/:@\s]*:([^/\s]+)@")
@@ -105,23 +112,23 @@ def _named_values(text: str) -> Iterator[tuple[int, int]]:
             if value:
                 yield value.span()
                 # The last word of a value can be the next name, as in "auth: password: x".
-                position = (
-                    value.end() if is_quoted else max(position, value.end() - NAME_LENGTH_MAX)
-                )
+                position = max(position, value.end() - NAME_LENGTH_MAX)
 
 
 def _is_secret(found: re.Match[str], words: str, *, is_quoted: bool) -> bool:
     """Tell a setting from prose or SQL that has the same word."""
     name, separator = found["name"], found["separator"]
     before = found.string[found.start() - 1 : found.start()]
+    if "," in separator and not name.startswith("--"):  # a list, but not of a command's arguments
+        return False
     if separator == "=" and before in ("?", "&"):  # a parameter of a request
         return True
     if _mentions_secret(words) and (is_quoted or separator == "="):
         return True
     if separator.isspace() and not name.startswith("--"):
         return False
-    if before == "." and "=" in separator and not is_quoted:  # a.token = b.token
-        return False
+    if before == "." and "=" in separator and _COLUMN.match(found.string, found.end()):
+        return False  # a.token = b.token
     if _SECRET_END.search(words):
         return not found.string.startswith("set ", found.end())  # "no credentials: set" is a remedy
     is_variable = name.isupper() and "_" in name

@@ -24,6 +24,8 @@ def test_the_value_of_a_secret_name_is_masked_in_every_notation(name):
         texts = [f"{name}{separator}{value}" for separator in ("=", ":", ": ", " = ", " => ")]
         texts += [json.dumps(quoted), repr(quoted), json.dumps(json.dumps({name: value}))]
         texts += [urlencode(quoted), f"--{name} {value}", repr({name: value.encode()})]
+        texts += [repr([f"--{name}", value]), f"app.db.{name} = 1{value}", f"{name} == '{value}'"]
+        texts += [f"{name}: str = r'{value}'", f"{name}=SecretStr('{value}')"]
         for text in texts:
             shared = for_sharing(f"failed: {text} at line 3", ())
             assert "Q7" not in shared, text
@@ -40,6 +42,9 @@ def test_the_value_of_a_secret_name_is_masked_in_every_notation(name):
         ("attach 'host=db password=x' as db", "attach 'host=db password=***' as db"),
         ("from 's3://key:x@lake/a?sig=x'", "from 's3://lake/a'"),
         ("Authorization: Basic eDp4", "Authorization: ***"),
+        ("Authorization: SharedKey lake:x", "Authorization: ***"),
+        ("Cookie: a=1; session=x sent", "Cookie: *** sent"),
+        ("password='a\\' token='x'", "password=***"),
         ("sent Bearer hunter2.abc", "sent Bearer ***"),
         ("url: /maps?q=1&key=x&page=2 (Caused", "url: /maps?q=1&key=***&page=2 (Caused"),
         ("GET /a?sig=x", "GET /a?sig=***"),
@@ -60,6 +65,7 @@ def test_only_the_secret_is_masked(text, shared):
         "select token, password from t where key = 'a' and customer_key = 7",
         "select token::text from a join b on a.token = b.token and A.DAY_KEY = B.DAY_KEY",
         "sorted(rows, key=len) raised KeyError: 'passenger'",
+        "columns: ['token', 'name']",
         "NoCredentialsError: Unable to locate credentials",
         "lake/key=3/passes=2/part-0.parquet: hot key: 17",
         f"no credentials: {AZURE_REMEDY}",
@@ -78,7 +84,12 @@ def test_a_variable_is_masked_however_it_is_escaped(name, value):
 
 def test_other_variables_are_kept():
     variables = {"PWD": "/home/lake", "SORT_KEY": "customer_id", "MAX_TOKENS": "4096"}
-    variables |= {"USE_AUTH": "true", "MONKEY": "chimpanzee", "PROXY_BYPASS": "localhost"}
+    variables |= {
+        "KEY_COLUMN": "user_id",
+        "USE_AUTH": "true",
+        "MONKEY": "chimpanzee",
+        "PROXY_BYPASS": "localhost",
+    }
     assert secret_values(variables) == []
     secrets = secret_values({"DATABASE_URL": "postgres://me:lake@db/shop"})
     assert for_sharing("lake lakes db", secrets) == "*** lakes db"
