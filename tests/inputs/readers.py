@@ -69,11 +69,14 @@ class Stream:
         shares = (splits[worker::workers] for worker in range(workers))
         self._workers = [planned.read({it: saved.get(it) for it in share}) for share in shares]
 
-    def poll(self, items_max=None):
-        """The rows until all workers are idle, or each has had so many items."""
+    def poll(self, items_max=None, workers=None):
+        """The rows until all workers are idle, or each has had so many items.
+
+        With ``workers``, only the first so many run.
+        """
         batches, token = [], READING.set(self._context)
         try:
-            for worker in self._workers:
+            for worker in self._workers[:workers]:
                 for count, (split, at, batch) in enumerate(takewhile(bool, worker), 1):
                     self.positions[split] = at
                     batches += [batch] * bool(len(batch))

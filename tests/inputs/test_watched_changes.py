@@ -152,6 +152,32 @@ def test_a_rotated_file_is_skipped_although_another_worker_has_read_its_successo
     )
 
 
+@pytest.mark.parametrize("suffix", ["", "2\n"])
+def test_a_move_is_named_although_the_new_worker_never_listed_the_earlier_name(suffix, caplog):
+    current, rotated = name_for(0, "current"), name_for(1, "day")
+    stream = Stream(flow.folder("in"), "state", workers=2)
+    assert stream.ids() == []
+    put(current, {"id": 1})
+    assert len(stream.poll(workers=1)) == 1
+    with Path("in", current).rename(f"in/{rotated}").open("a") as file:
+        file.write(suffix)
+    assert stream.ids() == ([1, 2] if suffix else [1])
+    assert f"{rotated} has the rows of {current}, which was read" in caplog.text
+
+
+def test_a_running_job_names_an_identical_delivery_that_it_skips(caplog):
+    stream = Stream(flow.folder("in"), "state")
+    put("a.csv", {"id": 1})
+    assert stream.ids() == [1]
+    os.utime("in/a.csv", (1, 1))
+    assert stream.ids() == []
+    Path("in/a.csv").unlink()
+    assert (stream.ids(), caplog.text) == ([], "")
+    put("a.csv", {"id": 1})
+    assert stream.ids() == []
+    assert "a.csv was replaced by a file with the same content, and is skipped" in caplog.text
+
+
 def test_the_previous_version_of_a_file_is_read_when_it_is_put_back():
     stream = Stream(flow.folder("in"), "state")
     put("a.csv", {"id": 1})

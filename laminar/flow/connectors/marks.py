@@ -70,6 +70,14 @@ def is_marked(marks: Iterable[Mark], writer: str, number: int) -> bool:
     return any(mark.writer == writer and mark.commit.number >= number for mark in marks)
 
 
+def is_overdue(segment: str, marks: Sequence[Mark]) -> bool:
+    """Whether a segment's writer, or its recovery, has begun to publish its transaction."""
+    commit, writer = CommitId.of(segment), segment.rpartition("-")[0]
+    if commit == NO_COMMIT:
+        return False
+    return any(is_marked(marks, name, commit.number) for name in (writer, writer + RECOVERED))
+
+
 def is_settled(commit: CommitId, marks: Iterable[Mark]) -> bool:
     """Whether a later checkpoint has been published, or the loss of this one accepted."""
     return any(

@@ -150,7 +150,7 @@ class SharedOutput(Protocol):
         """False if the output was emptied, so that a job can start over."""
 
     def registrations(self) -> list[Registration]:
-        """Those of all jobs."""
+        """The registrations of all jobs."""
 
     def register(self, added: Registration, removed: Sequence[Registration]) -> None:
         """Change the registrations, durably."""
@@ -304,7 +304,7 @@ class OutputCheck:
         return SinkContext(self.run.store, sink_prefix(self.run.job, sink), 0, 1, 0)
 
     def _identities(self) -> set[str | None]:
-        """Those of all sinks that the job has had: several may write to one output."""
+        """The identities of all sinks that the job has had: several may write to one output."""
         names = self.run.store.names(sink_prefix(self.run.job, "").removesuffix("/"))
         sinks = (name.split("/")[-2] for name in names if name.endswith("/id"))
         return {self._context(sink).stored_identity() for sink in sinks}

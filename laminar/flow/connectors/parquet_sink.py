@@ -26,8 +26,10 @@ from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.marks import (
     MARKS,
+    Mark,
     check_folder,
     is_marked,
+    is_overdue,
     is_settled,
     last_marked,
     number_in_file,
@@ -159,6 +161,8 @@ class ParquetFolder:
                 file_name for file_name in hidden - kept - {MARKS} if epoch_of(file_name) < epoch
             ]
             marks = read_marks(store)
+            if not self.writing.table:  # a table's log shows what it lacks
+                self._warn_of_unpublished(unused, transactions, marks)
             if self.types or self.writing.table:  # the next run compares the latest with its store
                 latest = last_marked(marks).id
                 marks = [mark for mark in marks if mark.commit < latest]
@@ -213,6 +217,21 @@ class ParquetFolder:
         if kept.schema or not is_new:
             run.writes.append(self.errors()(types.adopt_files))
         return replace(self, types=types)
+
+    def _warn_of_unpublished(
+        self, unused: Sequence[str], restored: Sequence[Prepared], marks: Sequence[Mark]
+    ) -> None:
+        """A backup may have a commit's mark, but predate the renames that follow it."""
+        overdue = {name for name in unused if is_overdue(name, marks)}
+        for transaction in restored:  # other workers may still be deleting these
+            overdue.difference_update(transaction.merged)
+        if overdue:
+            _log.warning(
+                "%s: %s belongs to an earlier commit, but is still hidden: if the folder was "
+                "restored from a backup, it lacks the rows of that file",
+                self,
+                HIDDEN + min(overdue),
+            )
 
     def _warn_once(self, notes: Sequence[str]) -> None:
         for note in notes:

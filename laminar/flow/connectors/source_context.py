@@ -39,7 +39,7 @@ class Outputs(NamedTuple):
     places: tuple[str, ...] = ()
     """The folders and tables that the rows reach, through any steps."""
     plain_folders: tuple[str, ...] = ()
-    """Those of the ``places`` that are no tables, and so may have an input in a subfolder."""
+    """The ``places`` that are not tables, and so may have an input in a subfolder."""
     is_filtered: bool = False
     """Whether a filter, a function or a stateful step may drop rows on their way."""
     store: str | None = None

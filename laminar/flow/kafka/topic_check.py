@@ -13,6 +13,7 @@ from confluent_kafka import KafkaException, TopicPartition
 
 from laminar.errors import OutputError
 from laminar.flow.connectors.output_check import (
+    CommitId,
     LastCommit,
     OutputCheck,
     Receipt,
@@ -39,11 +40,21 @@ class TopicCheck:
         One that is behind gets a warning, since its consumers may have all its messages.
         """
         identity = check.check_shared(self, is_remote=True)
-        if identity and expected and self.last_commit(identity).id < expected.commit:
+        if identity and expected and not self._has_commit(identity, expected):
             check.run.notes.append(
                 f"warning: the topic {self._commit_topic!r} has no record of this job's last "
                 f"commit: if {self} was lost or restored too, it lacks rows"
             )
+
+    def _has_commit(self, identity: str, expected: Receipt) -> bool:
+        """Each worker publishes its part of a commit in a transaction of its own."""
+        for writer in expected.writers:
+            value = self._values.get(f"laminar-{identity}-{writer}")
+            if value is None:
+                return False
+            if CommitId.of(decode_commit(value, self._commit_topic).name) < expected.commit:
+                return False
+        return True
 
     def last_commit(self, identity: str) -> LastCommit:
         """See :class:`.SharedOutput`."""

@@ -91,8 +91,10 @@ class TopicSink:
 
     def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
         """See :class:`.CheckedSink`."""
-        names = (Prepared.of(saved).name for saved in prepared if not isinstance(saved, str))
-        return Receipt(max(map(CommitId.of, names), default=NO_COMMIT), self._commit_topic)
+        parts = [Prepared.of(saved) for saved in prepared if not isinstance(saved, str)]
+        return Receipt(NO_COMMIT, self._commit_topic).merged(
+            Receipt(CommitId.of(part.name), self._commit_topic, (part.writer,)) for part in parts
+        )
 
     def _replicas(self, admin: Any) -> int:
         """The topic's replication factor. Asking creates the topic, if the broker allows that."""

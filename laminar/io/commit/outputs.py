@@ -49,7 +49,7 @@ MISLED: Final = (ColumnTypeError, ExtremeValueError, PartitioningError)
 """After these errors a job starts over, because the files that it has finished may be wrong."""
 
 STARTS_OVER: Final = (*MISLED, ResumeError)
-"""These errors discard the unfinished work of a run."""
+"""The errors that discard the unfinished work of a run."""
 
 _IN_USE: Final[set[Path]] = set()
 """The staging folders of this process's runs, for file systems without locks."""

@@ -3,6 +3,7 @@
 import re
 import shutil
 import sys
+from functools import partial
 from pathlib import Path
 
 import duckdb
@@ -15,6 +16,8 @@ from laminar import flow
 from laminar.cli.main import main
 from laminar.errors import ConfigError, JobError, OutputError
 from laminar.flow import kafka
+from laminar.flow.kafka import topic_check
+from laminar.flow.kafka.commit_log import latest_values
 from tests.flow.interrupting import Interrupted, run_first_half
 from tests.flow.kafka.conftest import servers
 from tests.flow.kafka.topics import consume
@@ -214,6 +217,31 @@ def test_an_output_that_lacks_the_part_of_either_worker_is_refused(kind, request
         Path("complete").rename("out")
     job.run("i")
     job.check("abcdefghi")
+
+
+def test_a_backup_from_between_a_mark_and_its_renames_is_reported(request, caplog):
+    job = Loader("parquet", request)
+    for _ in range(2):  # the second run only finds the file touched
+        job.run("a")
+    assert "still hidden" not in "".join([*job.notes, caplog.text])
+    [file] = Path("out").glob("*.parquet")
+    file.rename(f"out/.flow-{file.stem}")
+    job.run("b")
+    assert f"{file.stem} belongs to an earlier commit" in "".join([*job.notes, caplog.text])
+
+
+def test_a_topic_that_lacks_the_part_of_either_worker_is_reported(request, monkeypatch):
+    def restored_values(worker, *arguments):
+        values = latest_values(*arguments)
+        return {key: value for key, value in values.items() if not key.endswith(f"-{worker}")}
+
+    job = Loader("kafka", request)
+    job.run("abcdefgh", workers=2, checkpoint_every_s=3600)
+    for worker in (None, 0, 1):
+        monkeypatch.setattr(topic_check, "latest_values", partial(restored_values, worker))
+        job.notes.clear()
+        job.run()
+        assert ("it lacks rows" in "".join(job.notes)) == (worker is not None)
 
 
 @pytest.mark.parametrize("kind", ["parquet", "delta"])

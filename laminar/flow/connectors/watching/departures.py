@@ -14,7 +14,7 @@ from collections.abc import Hashable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from laminar.errors import NotFoundError
+from laminar.errors import InputError, NotFoundError
 from laminar.flow.connectors.source_context import SourceContext
 from laminar.flow.connectors.watching.lanes import (
     REPLACED,
@@ -95,6 +95,31 @@ class Departures:
         while len(self._recent) > RECENT_KEYS_MAX:
             self._recent.popitem(last=False)
 
+    def moves_to_other_workers(self) -> Iterator[tuple[str, str]]:
+        """The earlier and present names of read files that seem to have moved since the last poll.
+
+        The worker of the present name may have been too busy to list the earlier one.
+        """
+        for name, former_names in self._watcher.former_names.items():
+            read = [earlier for earlier in former_names if self._own_version(earlier)]
+            if lane_of(name) in self._lanes or not read:
+                continue
+            try:
+                identified = self._watcher.identified(name)
+            except (OSError, InputError):  # moved again, or its own worker reports the error
+                continue
+            if identified is None:
+                continue
+            for earlier in read:
+                if self._has_rows_of(name, identified[1], self._own_version(earlier)):
+                    yield earlier, name
+                    break
+
+    def has_departed(self, name: str, version: Json) -> bool:
+        """Whether this run has seen a file with this name and content removed or replaced."""
+        found = self._recent.get(_content_keys(name, version)[0])
+        return found is not None and found.name == name
+
     def origin_of(self, name: str, version: Json) -> Origin | None:
         """Where an unread file was before, if it seems to have been moved."""
         former_names = self._former_names.pop(name, [])
@@ -140,6 +165,12 @@ class Departures:
         if read[-1] == version[-1]:
             return True
         return 0 < read[0] < version[0] and self._watcher.has_grown_from(name, read)
+
+    def _own_version(self, name: str) -> Json:
+        """The version of a file that this worker has read, unless the file was empty."""
+        lane = self._lanes.get(lane_of(name))
+        version = lane.done.get(name) if lane else None
+        return version if version and version[0] else None
 
     def _find(self, key: Hashable) -> _Departed | None:
         return self._recent.get(key) or (self._at_start or {}).get(key)

@@ -26,7 +26,7 @@ class FileFilter:
     excluded: tuple[str, ...] = ()
     """The folders that the job itself writes to, each with a trailing slash."""
     former_outputs: tuple[str, ...] = ()
-    """Likewise, those that only earlier runs wrote to."""
+    """The folders that only earlier runs wrote to."""
 
     def __post_init__(self) -> None:
         pattern: object = self.pattern
@@ -53,7 +53,7 @@ class FileFilter:
         """Without the outputs that the rows of the folder ``root`` reach, and the job's store.
 
         Records them in ``outputs.excluded``, so that they stay excluded when a sink is removed.
-        Raises :class:`~laminar.errors.ConfigError` if the job would read its rows for ever.
+        Raises :class:`~laminar.errors.ConfigError` if the job would read its rows forever.
         """
         watched = _as_prefix(root)
         places = [_as_prefix(place) for place in outputs.places if _server(place) == _server(root)]

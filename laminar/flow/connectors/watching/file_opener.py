@@ -38,6 +38,10 @@ _DELIVERED_AGAIN: Final = (
     "is back with the content that was read before, but with a new modification time: it is read "
     "as a new delivery, so its rows repeat"
 )
+_REPLACED_BY_COPY: Final = (
+    "was replaced by a file with the same content, and is skipped: if that is a new delivery, give "
+    "each delivery a name of its own"
+)
 _CHANGED: Final = (
     "has changed since it was read, and is read again from its first row, so rows may repeat. To "
     "wait for files that are still being written, pass min_age_s or pattern to flow.folder"
@@ -137,9 +141,10 @@ class FileOpener:
             return False, ""
         before = file.lane.done.get(file.name)
         if file.content == version[-1]:  # only its time has changed
-            if not before or missing_since(before) is None:
-                return True, ""
-            return False, _DELIVERED_AGAIN  # a file that was only hidden keeps its time
+            if before and missing_since(before) is not None:
+                return False, _DELIVERED_AGAIN  # a file that was only hidden keeps its time
+            is_replaced = before and self._departures.has_departed(file.name, before)
+            return True, _REPLACED_BY_COPY if is_replaced else ""
         origin = self._departures.origin_of(file.name, version)
         if origin and origin.is_certain and origin.name != file.name:
             return True, f"is skipped, because it was read under its earlier name {origin.name}"

@@ -288,6 +288,13 @@ class _Reading:
         for lane in self._lanes.values():
             lane.review_tables(tables, int(time.time()))
         self._departures.update()
+        for earlier, name in self._departures.moves_to_other_workers():
+            _log.warning(
+                "%s has the rows of %s, which was read: they repeat, unless another warning says "
+                "that the file is skipped",
+                below(self._folder.display, name),
+                earlier,
+            )
         self._opener.waiting = changed
         if self._folder.is_remote and self._kept.schema:  # spares requests for old objects
             self._opener.waiting = [file.name for file in backlog]
