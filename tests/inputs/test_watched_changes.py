@@ -1,5 +1,6 @@
 """Invariant: a watched folder repeats no row without naming its file, whatever happens to files."""
 
+import gzip
 import json
 import os
 import shutil
@@ -9,6 +10,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
+import deltalake
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -176,6 +178,78 @@ def test_a_running_job_names_an_identical_delivery_that_it_skips(caplog):
     put("a.csv", {"id": 1})
     assert stream.ids() == []
     assert "a.csv was replaced by a file with the same content, and is skipped" in caplog.text
+
+
+@seeds(3, 100)
+def test_each_delivery_under_one_name_is_read_once(seed):
+    """Deliveries have few different contents, all of one size, and may have a fixed time."""
+    random, file = Random(seed), Path("in/current.csv")
+    stream, previous = Stream(flow.folder("in"), "state", workers=2), None
+    for number in range(1, 12):
+        value, modified_s = random.randrange(2), number
+        if previous is not None and random.random() < 0.5:
+            file.rename(f"in/{number}.csv")
+        elif previous is not None:
+            if value != previous:
+                modified_s = file.stat().st_mtime
+            file.unlink()
+            stream.restart(2)
+            assert stream.ids() == []
+        put(file.name, {"id": value})
+        os.utime(file, (modified_s, modified_s))
+        if random.random() < 0.5:
+            stream.restart(random.randint(1, 3))
+        assert stream.ids() == [value]
+        previous = value
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_compressed_emptied_and_moved_inputs_are_named(restarts, caplog):
+    put("a.csv", {"id": 1})
+    put("b.csv", {"id": 2})
+    tables.Delta("in/t", IDS, ()).append([{"id": 4}])
+    stream = Stream(flow.folder("in"), "state", workers=2)
+    assert stream.ids() == [1, 2, 4]
+    Path("in/a.csv.gz").write_bytes(gzip.compress(Path("in/a.csv").read_bytes()))
+    Path("in/b.1.csv").write_text("id\n2\n3\n")
+    Path("in/a.csv").unlink()
+    Path("in/b.csv").write_text("")
+    Path("in/t").rename("in/u")
+    if restarts:
+        stream.restart(2)
+    assert stream.ids() == [1, 2, 3, 4]
+    assert "a.csv.gz is read as a new file. If it was moved from a.csv," in caplog.text
+    assert "b.csv was emptied" in caplog.text
+    assert "in/u is the table that was read at t," in caplog.text
+
+
+def test_a_missing_file_does_not_hide_the_file_of_a_table(caplog):
+    stream = Stream(flow.folder("in"), "state")
+    put("part.parquet", {"id": 1})
+    assert stream.ids() == [1]
+    Path("in/part.parquet").unlink()
+    stream.restart()
+    assert stream.ids() == []
+    put("part.parquet", {"id": 2})
+    deltalake.convert_to_deltalake("in")
+    for expected in ([2], []):
+        stream.restart()
+        assert stream.ids() == expected
+    assert "an earlier part.parquet was read" in caplog.text
+
+
+def test_each_file_without_any_selected_column_is_named(caplog):
+    Path("in/day=1").mkdir()
+    stream = Stream(flow.folder("in", columns=["id", "amount", "day"]), "state")
+    put("day=1/a.csv", {"id": 1, "amount": 5})
+    assert stream.ids() == [1]
+    for name in ("day=1/b.jsonl", "day=1/c.jsonl"):
+        put(name, {"other": 1})
+        assert stream.ids() == [None]
+        assert f"the rows of {name} are null" in caplog.text
+    put("day=1/d.csv", {"x": 3, "y": 7})
+    with pytest.raises(InputError, match="has none of the columns id, amount; it has: x, y"):
+        stream.poll()
 
 
 def test_the_previous_version_of_a_file_is_read_when_it_is_put_back():

@@ -96,8 +96,11 @@ def number_in_file(store: SegmentStore, writer: str) -> int:
 
 def check_folder(
     sink: CheckedSink, store: SegmentStore, check: OutputCheck, *, is_new: bool
-) -> None:
-    """Compare a Parquet folder with the job's store; see :mod:`.output_check`."""
+) -> bool:
+    """Compare a Parquet folder with the job's store; see :mod:`.output_check`.
+
+    Returns whether the user has accepted a difference between them.
+    """
     marks = read_marks(store)
     last, expected = last_marked(marks), check.expected(sink)
     names = map(os.path.basename, published_files(store.files))
@@ -110,6 +113,8 @@ def check_folder(
     if expected and (last.id < expected.commit or _lacks_writer(marks, expected)):
         raise lacks_rows(sink, store, check)
     check.check_not_ahead(sink, last, is_emptied=is_emptied)
+    is_behind = any(mark.accepts_loss and mark.commit == last.id for mark in marks)
+    return is_behind or check.run.allow_duplicates
 
 
 def _lacks_writer(marks: Sequence[Mark], expected: Receipt) -> bool:

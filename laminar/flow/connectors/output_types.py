@@ -6,6 +6,7 @@ remembers the types, so the folder's files are opened only if a column arrives w
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -28,7 +29,10 @@ from laminar.io.nested import (
     walk,
 )
 from laminar.io.schema import as_decimal128, without
+from laminar.io.schema_union import wider
 from laminar.io.write.staged_folder import StagedFolder
+
+_log = logging.getLogger(__name__)
 
 _FILE: Final = re.compile(r"\d{6,}-.+-\d{6,}(_\d+)?[mr]?\.parquet")
 
@@ -46,13 +50,17 @@ class OutputTypes:
         self._earlier = kept.schema
         """The types of earlier runs, whose files may be gone."""
 
-    def adopt_files(self) -> None:
-        """Forget the types of an emptied folder; take the latest file's if the store has none."""
+    def adopt_files(self, *, is_restored: bool = False) -> None:
+        """Forget the types of an emptied folder; take those of its files if the store has none.
+
+        If the store or the folder ``is_restored``, the files also overrule the store.
+        """
         files = StagedFolder(self._path)
-        if not self._kept.schema:
-            if schema := next(self._file_schemas(), None):
-                self._kept.propose(extended(pa.schema([]), schema))
-        elif not (any(published_files(files)) or any(map(files.size, self._staged))):
+        if (is_restored or not self._kept.schema) and (schema := self._types_of_files()):
+            self._kept.propose(extended(schema, self._kept.schema))
+        elif self._kept.schema and not (
+            any(published_files(files)) or any(map(files.size, self._staged))
+        ):
             self._kept.propose(pa.schema([]))
         self._earlier = self._kept.schema
 
@@ -81,6 +89,25 @@ class OutputTypes:
 
         return map_fields(schema, fit), notes
 
+    def _types_of_files(self) -> pa.Schema:
+        """The wider types of the first and the last file, which earlier releases let differ."""
+        empty = pa.schema([])
+        last = extended(empty, next(self._file_schemas(), empty))
+        first = extended(empty, next(self._file_schemas(latest_first=False), empty))
+        for name in sorted(_conflicts(first, last)):
+            field, first_type = last.field(name), first.field(name).type
+            _log.warning(
+                "%s: column %r is %s in one file, and %s in another: read the folder with "
+                "union_by_name",
+                display_name(location(self._path)),
+                name,
+                first_type,
+                field.type,
+            )
+            if (common := wider(first_type, field.type)) is not None:
+                last = last.set(last.get_field_index(name), field.with_type(common))
+        return extended(last, first)
+
     def _in_use(self, columns: pa.Schema) -> pa.Schema:
         """The kept types, except those that contradict ``columns`` although no file does."""
         kept = self._kept.schema
@@ -93,20 +120,23 @@ class OutputTypes:
                 break
         return without(kept, unused)
 
-    def _file_schemas(self) -> Iterator[pa.Schema]:
+    def _file_schemas(self, *, latest_first: bool = True) -> Iterator[pa.Schema]:
         """Staged files come first, so that one that is published meanwhile is not missed."""
         files = StagedFolder(self._path)
-        for names in (self._staged, published_files(files)):
+        staged = self._staged if latest_first else ()
+        for names in (staged, published_files(files, latest_first=latest_first)):
             for name in names:
                 with suppress(FileNotFoundError), files.open(name) as raw:  # consumers take files
                     yield pq.ParquetFile(raw).schema_arrow
 
 
-def published_files(files: StagedFolder, folder: str = "") -> Iterator[str]:
-    """The files of a sink, with the latest of each partition folder first."""
-    for name in sorted(files.names(folder), reverse=True):
+def published_files(
+    files: StagedFolder, folder: str = "", *, latest_first: bool = True
+) -> Iterator[str]:
+    """The files of a sink, in order within each partition folder."""
+    for name in sorted(files.names(folder), reverse=latest_first):
         if "=" in name:
-            yield from published_files(files, f"{folder}{name}/")
+            yield from published_files(files, f"{folder}{name}/", latest_first=latest_first)
         elif _FILE.fullmatch(name):
             yield folder + name
 

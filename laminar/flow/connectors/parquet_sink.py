@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import chain, count
 from typing import Final, Literal, TypeAlias, get_args
 
@@ -208,14 +209,15 @@ class ParquetFolder:
         return fitted
 
     def _checked(self, check: OutputCheck, *, is_new: bool) -> ParquetFolder:
-        check_folder(self, self.store(), check, is_new=is_new)
+        is_restored = check_folder(self, self.store(), check, is_new=is_new)
         run = check.run
-        kept = KeptTypes(run.store, f"{run.job}/types-{self.receipt_for([]).output}-")
+        kept = KeptTypes(run.store, f"{run.job}/sinks/types-{self.receipt_for([]).output}-")
         # A user's sink may have nested the names of the segments in its own transactions.
         staged = re.findall(r'"(\d{6,}-[\w.-]+)"', json.dumps(check.transactions))
         types = OutputTypes(self.path, kept, [HIDDEN + name for name in staged])
         if kept.schema or not is_new:
-            run.writes.append(self.errors()(types.adopt_files))
+            adopt = partial(types.adopt_files, is_restored=is_restored)
+            run.writes.append(self.errors()(adopt))
         return replace(self, types=types)
 
     def _warn_of_unpublished(

@@ -38,6 +38,9 @@ _SECRET: Final = re.compile(
     r"secret|passw|pwd|token|credential|auth|_key|dsn|settings", re.IGNORECASE
 )
 
+_MODIFICATION_TIME: Final = re.compile(r'(": "\d+) -?\d+(?= )')
+"""The second word of a file's fingerprint."""
+
 
 def target_of(connector: object) -> str | None:
     """What a built-in source or sink reads or writes."""
@@ -61,7 +64,10 @@ def registration_of(job: str, store: Store, sources: Sequence[tuple[Source, Json
         traits = traits_of(source) if target_of(source) else source.kind
         described.append(json.dumps([traits, files], sort_keys=True))
     is_known = all(target_of(source) for source, _ in sources)
-    return Registration(digest(repr([job, *sorted(described)])), digest(place) if is_known else "")
+    exact = repr([job, *sorted(described)])
+    # Files that differ only in their times may be new data, so they cause a warning, not an error.
+    timeless = _MODIFICATION_TIME.sub(r"\1", exact)
+    return Registration(digest(timeless), digest(place + exact) if is_known else "")
 
 
 def traits_of(*values: object) -> list[str]:

@@ -85,6 +85,17 @@ def test_the_workers_of_an_emptied_folder_agree_on_a_new_type(tmp_path):
         write(other, amount=[2.75])
 
 
+@pytest.mark.parametrize("values", [(1.5, 5), (5, 1.5)])
+def test_a_folder_that_already_mixes_types_gets_the_wider_one(tmp_path, values, caplog):
+    for value in values:
+        write(flow.parquet(tmp_path / "out").planned(resuming=True), amount=[value])
+    worker(tmp_path).types.adopt_files()
+    assert "read the folder with union_by_name" in caplog.text
+    write(worker(tmp_path), amount=[2.75])
+    rows = duckdb.read_parquet(f"{tmp_path}/out/*.parquet", union_by_name=True).fetchall()
+    assert [amount for (amount,) in rows] == [*values, 2.75]
+
+
 def test_no_unpublished_file_has_the_suffix_of_a_data_file(tmp_path):
     sink = flow.parquet(tmp_path, partition_by="p", file_age_s=60).planned(resuming=False)
     for number in (1, 2):

@@ -363,3 +363,43 @@ def test_a_column_of_a_parquet_folder_keeps_its_type_across_runs():
         run(2.75)
     next(Path("out").glob("*.parquet")).rename("old.parquet")
     assert run(2.75) == [(2.75,)]
+
+
+@pytest.mark.parametrize("restored", ["state", "out"])
+def test_the_files_decide_the_types_after_a_restore(restored):
+    def run(amount, **options):
+        Path(f"in/{amount}.csv").write_text("value\na\n")
+        rows = flow.read(flow.folder("in")).map(lambda _: pa.record_batch({"amount": [amount]}))
+        flow.run(rows.write(flow.parquet("out")), workers=1, available_now=True, **options)
+
+    first, second = (1.5, 2) if restored == "state" else (2, 1.5)
+    run(first)
+    shutil.copytree(restored, "backup")
+    next(Path("out").glob("*.parquet")).unlink()
+    run(second)
+    swap(restored, "backup")
+    if restored == "out":
+        with pytest.raises(OutputError, match="lacks rows") as raised:
+            run(2.75)
+        Path(re.search(r"create the empty file (\S+)", str(raised.value))[1]).touch()
+    with pytest.raises(JobError, match="does not fit"):
+        run(2.75, allow_duplicates=restored == "state")
+
+
+def test_input_in_the_folder_of_the_job_in_its_store_is_read(request, caplog):
+    job = Loader("parquet", request)
+    Path("in/orders").mkdir()
+    Path("in/orders/z.csv").write_text("value\nz\n")
+    for value in "ab":
+        job.run(value, store="in", name="orders")
+    job.check("abz")
+    assert "skipped" not in "".join([*job.notes, caplog.text])
+
+
+def test_a_missing_store_is_reported_although_the_input_files_have_new_times():
+    job, notes = flow.read(flow.files("in")).write(flow.delta("out")), []
+    for is_repeated in (False, True):
+        Path("in/a.csv").write_text("value\na\n")
+        flow.run(job, workers=1, on_event=notes.append)
+        assert ("its rows now repeat" in "".join(notes)) == is_repeated
+        shutil.rmtree("state")

@@ -27,10 +27,11 @@ from laminar.flow.connectors.watching.lanes import (
 )
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import keys_of
+from laminar.io.read.sources import COMPRESSED
 from laminar.state.snapshot import Json
 
 RECENT_KEYS_MAX: Final = 200_000
-"""Bounds what a running job keeps about files that depart. Each has up to three keys."""
+"""Bounds what a running job keeps about files that depart. Each has up to four keys."""
 
 
 class Origin(NamedTuple):
@@ -79,6 +80,7 @@ class Departures:
                 key=lambda file: (missing_since(file.version) or math.inf, file.version[1])
             )
             self._at_start = {key: file for file in departed for key in _content_keys(*file)}
+            self._at_start |= {_name_key(file.name): file for file in departed}
         self._checkpointed = {}
         self._former_names = {
             name: former
@@ -86,6 +88,7 @@ class Departures:
             if lane_of(name) in self._lanes and name in self._watcher
         }
         for name, stamp in self._watcher.departed.items():
+            self._recent[_name_key(name)] = _Departed(name)
             if (lane := self._lanes.get(lane_of(name))) is None:
                 self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
             elif version := lane.done.get(name):
@@ -132,6 +135,9 @@ class Departures:
             return origin
         if found := self._find(same_content):
             return Origin(found.name, is_certain=False)
+        uncompressed, suffix = os.path.splitext(name)
+        if suffix.lower() in COMPRESSED and self._find(_name_key(uncompressed)):
+            return Origin(uncompressed, is_certain=False)
         found = self._find(same_inode) if inode_of(version) else None
         if found and self._has_rows_of(name, version, found.version):
             return Origin(found.name, is_certain=False)
@@ -219,6 +225,10 @@ def _content_keys(name: str, version: Json) -> tuple[Hashable, Hashable, Hashabl
         version[-1],
         inode_of(version),
     )
+
+
+def _name_key(name: str) -> Hashable:
+    return ("name", name)
 
 
 def _listing_keys(name: str, stamp: Json) -> tuple[Hashable, Hashable]:

@@ -16,6 +16,12 @@ from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
 
 _log = logging.getLogger(__name__)
 
+_STORE_ENTRIES: Final = (
+    *("committed", "failures", "log", "plan", "plan.next"),
+    *("records", "sinks", "sources", "state"),
+)
+"""What a job keeps in its folder of the store. That folder may have input files too."""
+
 
 @dataclass(frozen=True, slots=True)
 class FileFilter:
@@ -67,7 +73,8 @@ class FileFilter:
             if not (is_partition or (watched == place and outputs.is_filtered)):
                 raise ConfigError(f"{problem}, or inside it: write to another folder or table")
             _log.warning("%s: the job reads the rows that it writes there", problem)
-        places += [_as_prefix(outputs.store)] if outputs.store else []
+        if outputs.store:
+            places += [f"{_as_prefix(outputs.store)}{entry}/" for entry in _STORE_ENTRIES]
         inside = (place for place in places if place.startswith(watched) and place != watched)
         excluded = tuple(place.removeprefix(watched) for place in inside)
         recorded = {} if outputs.excluded is None else outputs.excluded

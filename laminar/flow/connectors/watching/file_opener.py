@@ -16,7 +16,7 @@ from laminar.flow.connectors.piece_reader import PieceReader
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.departures import Departures
 from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping, Typed
-from laminar.flow.connectors.watching.lanes import UnreadFile, missing_since
+from laminar.flow.connectors.watching.lanes import UnreadFile, inode_of, missing_since
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import outer_keys
 from laminar.io.location import below
@@ -42,6 +42,7 @@ _REPLACED_BY_COPY: Final = (
     "was replaced by a file with the same content, and is skipped: if that is a new delivery, give "
     "each delivery a name of its own"
 )
+_EMPTIED: Final = "was emptied after it was read: if the folder has a copy of it, its rows repeat"
 _CHANGED: Final = (
     "has changed since it was read, and is read again from its first row, so rows may repeat. To "
     "wait for files that are still being written, pass min_age_s or pattern to flow.folder"
@@ -133,18 +134,19 @@ class FileOpener:
         if is_read:
             return OpenFile(file, version, warning=warning)
         opened = self._typed(file, source, version, may_add_columns)
-        return opened._replace(warning=warning) if opened and opened.facts else opened
+        if opened is None:
+            return None
+        if opened.facts is None:
+            warning = _EMPTIED if warning == _CHANGED else ""
+        return opened._replace(warning=warning)
 
     def _compared(self, file: UnreadFile, version: Json) -> tuple[bool, str]:
         """Whether the rows of a file were read before, and its :attr:`OpenFile.warning`."""
         if file.name in file.lane.begun:
             return False, ""
         before = file.lane.done.get(file.name)
-        if file.content == version[-1]:  # only its time has changed
-            if before and missing_since(before) is not None:
-                return False, _DELIVERED_AGAIN  # a file that was only hidden keeps its time
-            is_replaced = before and self._departures.has_departed(file.name, before)
-            return True, _REPLACED_BY_COPY if is_replaced else ""
+        if before and file.content == version[-1]:
+            return self._compared_to_equal(file.name, before, version)
         origin = self._departures.origin_of(file.name, version)
         if origin and origin.is_certain and origin.name != file.name:
             return True, f"is skipped, because it was read under its earlier name {origin.name}"
@@ -156,6 +158,18 @@ class FileOpener:
                 "move finished files out of the watched folder"
             )
         return False, ""
+
+    def _compared_to_equal(self, name: str, before: Json, version: Json) -> tuple[bool, str]:
+        """Like :meth:`_compared`, for a file whose name and content were read ``before``."""
+        if before[:2] == version[:2]:  # it was only hidden
+            return True, ""
+        is_replaced = inode_of(before) not in (0, inode_of(version))
+        is_rotated = is_replaced and self._watcher.has_file(before)
+        if is_rotated or missing_since(before) is not None:
+            return False, _DELIVERED_AGAIN
+        if is_replaced or self._departures.has_departed(name, before):
+            return True, _REPLACED_BY_COPY
+        return True, ""  # only its time has changed
 
     def _typed(
         self, file: UnreadFile, source: SourceFile, version: Json, may_add_columns: bool

@@ -90,9 +90,7 @@ class FileTyping:
                 return Typed(facts, own, notes_of([facts], own))
             if extended(self.kept.schema, own, table) == self.kept.schema:
                 typed = self._conformed(facts, own)
-                nulls = (
-                    f"column {column!r} is null, because the file lacks it" for column in absent
-                )
+                nulls = self._absence_notes(name, facts, absent)
                 return typed._replace(notes=(*typed.notes, *nulls, *new_fields))
             if waiting is None:
                 return None
@@ -101,6 +99,19 @@ class FileTyping:
                 before = self.kept.schema
                 self.kept.propose(extended(extended(before, others, table), own, table))
                 new_fields = _new_field_notes(before, self.kept.schema)
+
+    def _absence_notes(self, name: str, facts: FileFacts, absent: Sequence[str]) -> list[str]:
+        """Raises :class:`~laminar.errors.InputError` for a file of another data set."""
+        folder_columns = dict((*facts.source.outer_keys, *keys_of(name)))
+        if not absent or set(self.options.select or ()).difference(absent, folder_columns):
+            return [f"column {column!r} is null, because the file lacks it" for column in absent]
+        # JSON has no header, so it lacks any field that happens to be null in all rows.
+        if len(absent) > 1 and facts.source.format != "json":
+            raise InputError(
+                f"{facts.source.name} has none of the columns {', '.join(absent)}; it has: "
+                f"{', '.join(facts.schema.names)}. Correct its header, or move it away"
+            )
+        return [f"the rows of {name} are null, because it has none of the selected columns"]
 
     def _with_absent(
         self, facts: FileFacts, absent: Sequence[str], waiting: Callable[[], Iterable[SourceFile]]

@@ -55,9 +55,8 @@ def missing_since(version: Json) -> int | None:
     return int(version[3]) if len(version) > 4 else None
 
 
-def _with_missing_since(version: Json, since_s: int | None) -> Json:
-    times = [] if since_s is None else [since_s]
-    return [*version[:2], inode_of(version), *times, version[-1]]
+def _with_missing_since(version: Json, since_s: int) -> Json:
+    return [*version[:2], inode_of(version), since_s, version[-1]]
 
 
 class Lane:
@@ -127,7 +126,7 @@ class Lane:
         self.done[name] = version
 
     def review_files(self, watcher: Watcher, now_s: int) -> set[str]:
-        """Record which files are missing or back. Returns those to :meth:`forget`."""
+        """Record which files are missing. Returns those to :meth:`forget`."""
         has_missing_table = any(MISSING_SINCE in cursor for cursor in self.tables.values())
         expired = set()
         for name, version in dict(self.done).items():
@@ -137,10 +136,8 @@ class Lane:
                 continue
             since_s = missing_since(version)
             if not name.endswith(REPLACED) and watcher.exists(name):
-                # A new delivery may not be read yet, and must not pass for a touched file later.
-                if since_s is not None and watcher.is_unchanged(name, version):
-                    self.done[name] = _with_missing_since(version, None)
-            elif since_s is None:
+                continue  # if it was missing, only its content shows whether it is the same file
+            if since_s is None:
                 self.done[name] = _with_missing_since(version, now_s)
             elif now_s - since_s > REMEMBERED_S:
                 expired.add(name)

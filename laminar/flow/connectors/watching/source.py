@@ -36,6 +36,7 @@ from laminar.flow.connectors.watching.lanes import (
     Segments,
     UnreadFile,
     lane_of,
+    missing_since,
     restored_lanes,
 )
 from laminar.flow.connectors.watching.remote_watcher import RemoteWatcher
@@ -387,12 +388,12 @@ def _text_keys(names: Iterable[str]) -> tuple[str, ...]:
 def _unread_files(
     names: Iterable[str], lanes: Mapping[str, Lane], watcher: Watcher
 ) -> Iterator[UnreadFile]:
-    """The files of ``lanes`` that were not read with their present size and time."""
+    """The files of ``lanes`` that were not read with their present size and time, or are back."""
     for name in names:
         if (lane := lanes.get(lane_of(name))) is None:
             continue
         stamp, version = watcher.stamp(name), lane.done.get(name)
         if version is None:
             yield UnreadFile(lane, name, stamp[0])
-        elif version[:2] != stamp or name in lane.begun:
+        elif version[:2] != stamp or name in lane.begun or missing_since(version) is not None:
             yield UnreadFile(lane, name, stamp[0], content=version[-1])

@@ -19,7 +19,13 @@ from typing import TypeVar
 
 from laminar.errors import InputError
 from laminar.flow.connectors.sources import START_OVER
-from laminar.flow.connectors.watching.lanes import MISSING_SINCE, Lane, UnreadFile, lane_of
+from laminar.flow.connectors.watching.lanes import (
+    MISSING_SINCE,
+    Lane,
+    UnreadFile,
+    lane_of,
+    missing_since,
+)
 from laminar.io.location import below, display_name, is_uri
 from laminar.io.read.discovery import table_at
 from laminar.io.read.sources import Kinds, SourceFile, canonical_name
@@ -88,13 +94,15 @@ class TableFollower:
                 if cursor["version"][0] == log.latest[0]:  # otherwise a new table has its name
                     lane.tables[self._key] = cursor
             if self._key not in lane.tables:
+                if lane.name == "0":
+                    self._warn_if_moved(lane, log)
                 lane.tables[self._key] = {"version": self._start(log), "is_snapshot": True}
             cursor = lane.tables[self._key]
             groups.setdefault(json.dumps(cursor | {"file": None}, sort_keys=True), []).append(lane)
         streams = [self._files_of(log, lanes) for lanes in groups.values()]
         files = {file.name: file for _, file in heapq.merge(*streams, key=itemgetter(0))}
         self.beyond_cursor = set(files)
-        return [file for name, file in files.items() if name not in file.lane.done]
+        return [file for file in files.values() if not self._is_read(file)]
 
     def advance(self) -> Iterator[Lane]:
         """Move the cursors past the files of :meth:`unread`, and yield the lanes that change."""
@@ -110,6 +118,24 @@ class TableFollower:
 
     def __str__(self) -> str:
         return display_name(self._location) if is_uri(self._location) else self._location
+
+    def _warn_if_moved(self, lane: Lane, log: TableLog) -> None:
+        """The cursors cannot move with a table, because a file's path decides its split."""
+        for key, cursor in lane.tables.items():
+            if cursor["version"][0] == log.latest[0]:
+                _log.warning(
+                    "%s is the table that was read at %s, or a copy of it, so its rows repeat: "
+                    "move finished tables out of the watched folder",
+                    self,
+                    key,
+                )
+
+    def _is_read(self, file: UnreadFile) -> bool:
+        version = file.lane.done.get(file.name)
+        if version and missing_since(version) is not None:
+            _log.warning("%s: an earlier %s was read, so rows may repeat", self, file.name)
+            return False
+        return file.name in file.lane.done
 
     def _reopened(self) -> TableLog | None:
         """None if the table has no later version, or no version yet."""

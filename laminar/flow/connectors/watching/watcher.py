@@ -106,6 +106,10 @@ class Watcher(ABC):
         """Whether a file is known to start with the content of ``version``."""
         return False
 
+    def has_file(self, version: Json) -> bool:
+        """Whether the last poll has seen the very file of ``version``, under any name."""
+        return False
+
     def take_notes(self) -> tuple[str, ...]:
         """The notes that a shuffle has on files that it skips, once for each kind of file."""
         skipped, self._skipped = self._skipped, Kinds(self._format)
@@ -175,6 +179,8 @@ class FolderWatcher(Watcher):
         self._links: dict[str, str] = {}
         """The targets of files that are reached through a link."""
         self._rechecks: list[str] = []
+        self._stamp_set: set[object] | None = None
+        """The values of ``_stamps``, once they were needed after a poll."""
 
     def __contains__(self, name: str) -> bool:
         return self._root + name in self._stamps
@@ -211,6 +217,13 @@ class FolderWatcher(Watcher):
                 remaining -= len(block)
         return digest.hexdigest().startswith(version[-1])
 
+    def has_file(self, version: Json) -> bool:
+        """See :class:`Watcher`."""
+        if self._stamp_set is None:
+            self._stamp_set = set(self._stamps.values())
+        size_bytes, modified_ns, inode = version[:3]
+        return (modified_ns, size_bytes, inode) in self._stamp_set
+
     @property
     def tables(self) -> list[str]:
         """See :class:`Watcher`."""
@@ -221,7 +234,7 @@ class FolderWatcher(Watcher):
         """See :class:`Watcher`."""
         self._rechecks = self._rechecks or list(self._stamps)
         suspects = {*self._rechecks[-RECHECKS_PER_POLL:], *self._young}
-        self._young = set()
+        self._young, self._stamp_set = set(), None
         self._begin_poll()
         del self._rechecks[-RECHECKS_PER_POLL:]
         changed, resolved = [], cache(self._resolved)
@@ -275,11 +288,10 @@ class FolderWatcher(Watcher):
             directory.children = []
             return {}
         visible = [entry for name, entry in entries.items() if not is_hidden(name)]
-        directory.children = [
-            entry.path
-            for entry in visible
-            if entry.is_dir() and not self._is_output(entry.path.removeprefix(self._root))
-        ]
+        if self._wanted.excluded or self._wanted.former_outputs:
+            root = self._root
+            visible = [entry for entry in visible if not self._is_output(entry.path[len(root) :])]
+        directory.children = [entry.path for entry in visible if entry.is_dir()]
         self._skipped.commit_logs.update(filter(self._is_new, UNREAD_LOGS.intersection(entries)))
         return {
             entry.path: entry.inode()
