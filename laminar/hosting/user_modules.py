@@ -13,7 +13,7 @@ import re
 import sys
 import sysconfig
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 log = logging.getLogger(__name__)
 
 SOURCE_BYTES_MAX: Final = 32 << 20
+_DOTTED_NAME: Final = re.compile(r"\w+(\.\w+)*")
 _IMPORT: Final = re.compile(r"\n[ \t]*+(?:from +(\w[\w.]*) +import\b|import +([\w., ]+))")
 """Starts with a literal, which is several times faster to find than the start of a line."""
 
@@ -58,9 +59,26 @@ def pack_modules(*, is_remote: bool = True) -> str:
     return base64.b64encode(zlib.compress(json.dumps(modules).encode(), 1)).decode()
 
 
-def module_sources() -> dict[str, str]:
-    """The source of each module that :func:`pack_modules` would send."""
-    return {name: module.source for name, module in _user_modules()}
+def module_sources(imported: Iterable[str] = ()) -> dict[str, str]:
+    """The source of each module that :func:`pack_modules` would send after ``imported``."""
+    return {name: module.source for name, module in _user_modules(imported)}
+
+
+def user_modules_among(texts: Iterable[str]) -> Iterator[str]:
+    """The texts that name a module of the user, and so may be passed to ``import_module``."""
+    names = list(filter(_DOTTED_NAME.fullmatch, texts))
+    for folder in map(os.path.abspath, sys.path):
+        if _is_installed(folder):
+            continue
+        try:
+            entries = set(os.listdir(folder))
+        except OSError:  # an archive, or a folder that Python cannot import from either
+            continue
+        for name in names:
+            if f"{name}.py" in entries or name.partition(".")[0] in entries:
+                path = os.path.join(folder, *name.split("."))
+                if os.path.isfile(f"{path}.py") or os.path.isfile(f"{path}/__init__.py"):
+                    yield name
 
 
 @cache
@@ -73,8 +91,12 @@ def install_modules(packed: str) -> None:
         )
 
 
-def _user_modules(*, is_remote: bool = True) -> Iterator[tuple[str, _Module]]:
+def _user_modules(
+    imported: Iterable[str] = (), *, is_remote: bool = True
+) -> Iterator[tuple[str, _Module]]:
     pending: list[ModuleSpec | None] = []
+    for name in filter(None, imported):
+        pending += _along_path(name)
     searched: set[tuple[str, str]] = set()
     for loaded in list(sys.modules.values()):
         if issubclass(type(loaded), ModuleType):

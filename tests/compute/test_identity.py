@@ -21,6 +21,9 @@ VALUES = [
     "pd.DataFrame({'x': [n], 'y': ['a']})",
     "[0] * 30_000 + [n]",
     "{('a', n), ('b', 0), ('c', 0), ('d', 0)}",
+    "{f'user{number}' for number in range(n, 2000)}",
+    "{f'user{number}': number == n for number in range(2000)}",
+    "[[(0,)] * 2000 + [n]] * 2",
     "{frozenset('abc'): n}",
     "re.compile(str(n))",
     "operator.itemgetter(n)",
@@ -100,6 +103,35 @@ def test_an_edited_module_counts_before_it_is_imported(tmp_path, monkeypatch):
     finally:
         del sys.modules["daily_job"]
     assert change == "the module pricing.tables.rates has changed"
+
+
+@pytest.mark.parametrize(
+    ("module", "statement"),
+    [
+        ("levies", "import {}"),
+        ("tariffs.rates", "import {}"),
+        ("tariffs.rates", "from tariffs import rates"),
+        ("levies", "__import__('{}')"),
+        ("tariffs.rates", "importlib.import_module('{}')"),
+    ],
+)
+def test_a_module_counts_that_only_a_notebook_cell_names(module, statement, tmp_path, monkeypatch):
+    (file := tmp_path / f"{module.replace('.', '/')}.py").parent.mkdir(exist_ok=True)
+    file.write_text("RATE = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    exec(f"def f(): {statement.format(module)}", cell := {"__name__": "__main__"})
+    first = Identity.of_function(cell["f"])
+    file.write_text("RATE = 2")
+    (change,) = Identity.of_function(cell["f"]).changes_since(first)
+    assert change == f"the module {module} has changed"
+
+
+def test_an_expanded_variable_counts(monkeypatch):
+    names = {"load_day".upper(), "load_hour".upper()}
+    for name in names:
+        monkeypatch.setenv(name, "1")
+    identity = Identity.of_function(lambda rows: os.path.expandvars("$LOAD_DAY/${LOAD_HOUR}"))
+    assert names <= identity.environment.keys()
 
 
 class Member:

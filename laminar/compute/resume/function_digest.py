@@ -8,9 +8,10 @@ Manifests store it, so it must not change.
 from __future__ import annotations
 
 import hashlib
+import heapq
 import sys
 import sysconfig
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import date, timedelta
 from decimal import Decimal
@@ -29,8 +30,13 @@ _STANDARD_LIBRARY: Final = ("<frozen ", sysconfig.get_path("stdlib"))
 
 def digest_of(function: object) -> str:
     """Equal in every run of one program; comments and line numbers do not count."""
+    return digest_of_values(values_of(function))
+
+
+def digest_of_values(values: Iterable[object]) -> str:
+    """Like :func:`digest_of`, for the result of :func:`values_of`."""
     digest = hashlib.blake2b(digest_size=16)
-    for value in values_of(function):
+    for value in values:
         digest.update(f"{hex(value) if isinstance(value, int) else value!a},".encode())
     return digest.hexdigest()
 
@@ -60,7 +66,8 @@ def _parts(value: Any, *, is_root: bool) -> Iterator[object]:
     elif isinstance(value, MethodType):
         yield from (value.__func__, value.__self__)
     elif isinstance(value, set | frozenset):
-        yield from sorted((item for item in value if isinstance(item, _PLAIN)), key=repr)
+        plain = (item for item in value if isinstance(item, _PLAIN))
+        yield from heapq.nsmallest(VALUES_MAX, plain, key=repr)
     elif isinstance(value, tuple | list | dict):
         yield from value.items() if isinstance(value, dict) else value
     elif isinstance(value, property):

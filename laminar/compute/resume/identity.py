@@ -12,21 +12,17 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import secrets
 import sys
 from collections.abc import Iterator
-from types import CodeType, SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Final
 
 import msgspec
 
-from laminar.compute.resume.function_digest import digest_of, values_of
-from laminar.hosting.user_modules import module_sources
+from laminar.compute.resume.function_digest import digest_of, digest_of_values, values_of
+from laminar.hosting.user_modules import module_sources, user_modules_among
 
-_CLASS_ID: Final = re.compile(r"[0-9a-f]{32}")
-"""cloudpickle gives each class that it sends by value a random id."""
-
-_QUOTED_NAME: Final = re.compile(r"""["'](\w+)["']""")
+_QUOTED_NAME: Final = re.compile(r"""["'](\w++)["']""")
+_EXPANDED_NAME: Final = re.compile(r"\$\{?(\w+)")
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -49,15 +45,17 @@ class Identity(msgspec.Struct, frozen=True):
     @classmethod
     def of_function(cls, function: object) -> Identity:
         """The identity of a function that can be pickled, in this program."""
-        sent, texts = _inspect_pickle(function)
-        # An installed function is sent by its name alone.
-        texts.update(value for value in values_of(function) if type(value) is str)
-        sources = module_sources()
-        for source in sources.values():
-            texts.update(_QUOTED_NAME.findall(source))
+        from laminar.compute.resume.pickle_digest import inspect_pickle  # loads cloudpickle
+
+        sent = inspect_pickle(function)
+        values = list(values_of(function))  # an importable function is sent by its name alone
+        texts = {value for value in values if type(value) is str}
+        sources = module_sources([*sent.imports, *user_modules_among(texts)])
+        code = "\n".join([*texts, *sources.values()])
+        texts.update(sent.variables, _QUOTED_NAME.findall(code), _EXPANDED_NAME.findall(code))
         return cls(
-            digest_of(function),
-            sent,
+            digest_of_values(values),
+            sent.digest,
             _text_digest(repr(sys.argv[1:])),
             {name: _text_digest(os.environ[name]) for name in texts.intersection(os.environ)},
             {name: _text_digest(source) for name, source in sources.items()},
@@ -79,60 +77,3 @@ class Identity(msgspec.Struct, frozen=True):
 
 def _text_digest(text: str) -> str:
     return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=8).hexdigest()
-
-
-def _inspect_pickle(function: object) -> tuple[str, set[str]]:
-    """The digest of a pickle, and the names of environment variables that occur in it.
-
-    The digest ignores the order of sets, the ids of classes, and line numbers.
-    """
-    import cloudpickle
-    import xxhash
-
-    variables, named_variables = set(os.environ), set()
-    numbered_sets: dict[int, tuple[int, object]] = {}  # holds each set, so its id stays in use
-
-    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-        def persistent_id(self, value: Any) -> object:
-            if type(value) is str and value in variables:
-                named_variables.add(value)
-            # The only hook that sees sets. It bypasses the memo for repeated objects.
-            if type(value) not in (set, frozenset):
-                return None
-            if id(value) in numbered_sets:
-                return numbered_sets[id(value)][0]
-            numbered_sets[id(value)] = (len(numbered_sets), value)
-            return type(value).__name__, sorted(value, key=repr)
-
-        def reducer_override(self, value: object) -> object:
-            if isinstance(value, CodeType):
-                return tuple, (_code_fields(value),)
-            if isinstance(value, TypeVar):
-                return str, (value.__name__,)
-            reduced = super().reducer_override(value)
-            if reduced is NotImplemented or not isinstance(value, type):
-                return reduced
-            constructor, arguments, *rest = reduced
-            stable = [argument for argument in arguments if not _is_class_id(argument)]
-            return constructor, tuple(stable), *rest
-
-    digest = xxhash.xxh3_128()
-
-    def write(data: Any) -> None:
-        digest.update(data if isinstance(data, bytes | bytearray) else data.raw())
-
-    try:
-        Pickler(SimpleNamespace(write=write)).dump(function)
-    except Exception:  # noqa: BLE001 - a user's __repr__, or the depth; the job itself can run
-        return secrets.token_hex(16), named_variables  # matches no other run
-    return digest.hexdigest(), named_variables
-
-
-def _is_class_id(value: object) -> bool:
-    return isinstance(value, str) and _CLASS_ID.fullmatch(value) is not None
-
-
-def _code_fields(code: CodeType) -> tuple[object, ...]:
-    signature = (code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags)
-    names = (code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars)
-    return code.co_code, code.co_exceptiontable, code.co_consts, repr(names), signature
