@@ -114,6 +114,11 @@ class OutputOptions:
                 raise ConfigError(f"--replace-only names column {name!r} twice")
 
     def _check_replacing(self) -> None:
+        # Delta stores an empty text as null, so an unset variable would replace that partition.
+        if str(self.table).startswith("delta:") and "" in dict(self.named_partition).values():
+            raise ConfigError(
+                "replace_partitions has an empty value: pass None to replace the null partition"
+            )
         if self.named_partition:
             object.__setattr__(self, "replace_partitions", True)
         if self.replace_rows and self.replace_partitions:

@@ -18,6 +18,7 @@ import shutil
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -67,10 +68,20 @@ def publish(
 
         partition = replaced_partition(spec, [file.name for file in files], schema)
     if table is None:
-        notes = output.publish(files, partition)
+        adds_rows = spec.writing.append and schema and files
+        check_append = partial(_check_appendable, spec, schema) if adds_rows else None
+        notes = output.publish(files, partition, check_append)
         return Published((*notes, *_empty_value_notes(files)), output.removal)
     notes = commit_to_table(table, spec.target, output, files, schema)
     return Published(notes, table.removal, spec.writing.table)
+
+
+def _check_appendable(spec: JobSpec, schema: str) -> None:
+    """Repeat the check of the planner."""
+    from laminar.batch.planner.output.appending import check_appendable  # loads Arrow
+    from laminar.io.schema import selected, unpack_schema
+
+    check_appendable(spec, selected(unpack_schema(schema), spec.target.columns))
 
 
 @dataclass(frozen=True, slots=True)

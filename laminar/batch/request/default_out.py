@@ -31,7 +31,8 @@ def out_or_default(
 
     The folder depends on the named partition and on the name of the ``function``, so different jobs
     leave each other's unfinished work alone, and a retry finds its own. A prefix of a bucket has
-    one owner at a time, so it also depends on the run's name, the inputs and the ``query``.
+    one owner at a time, so it also depends on the run's name, the inputs and the ``query``. The
+    exception is runs that replace the same rows: each must discard the work of the others.
 
     Raises :class:`~laminar.errors.ConfigError` and :class:`~laminar.errors.OutputError`.
     """
@@ -44,7 +45,7 @@ def out_or_default(
     if table_folder.lower().startswith("file:"):
         table_folder = unquote(urlsplit(table_folder).path)
     traits: list[object] = [sorted(map(str, writing.named_partition)), function]
-    if is_uri(table_folder):
+    if is_uri(table_folder) and not (writing.named_partition or writing.replace_rows):
         traits.append(normalized_resume(resume) or True)  # the first run need not pass True
         traits += [*query, *_traits_of(inputs)]
     digest = hashlib.blake2b(ascii(traits).encode(), digest_size=8).hexdigest()

@@ -375,8 +375,11 @@ class JobSpec:
 
 def normalized_resume(resume: object) -> bool | str:
     """A flag, or the name of a run. A date or a number is a name too, not merely true."""
-    if not resume or resume == 1:
-        return bool(resume)
+    text = str(resume).lower()  # a variable or a template gives a flag as text
+    if not resume or text in ("false", "no", "0"):
+        return False
+    if resume == 1 or text in ("true", "yes", "1"):
+        return True
     return str(resume)
 
 

@@ -14,11 +14,14 @@ All methods raise :class:`~laminar.errors.StoreError`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from itertools import takewhile
+from itertools import islice
+from typing import Final
 
 from laminar.errors import NotFoundError, StoreError
 from laminar.io.naming import CLAIM, MANIFEST, is_values
 from laminar.storage.cloud.bucket import Bucket
+
+PAGE_NAMES: Final = 1000
 
 
 def is_run_state(name: str) -> bool:
@@ -47,9 +50,14 @@ class Claim:
         return names, manifest
 
     def holders(self) -> set[str]:
-        """List the claims. They sort before the data files, so one page of names is enough."""
-        first_names = takewhile(lambda name: name < f"{CLAIM}~", self._bucket.names())
-        return _claims_in(first_names)
+        """List the claims. They sort before the data files, so one page is usually enough."""
+        names = self._bucket.names()
+        listed = list(islice(names, PAGE_NAMES))
+        last_claim = f"{CLAIM}~"
+        # The directory buckets of S3 Express list their objects in no order.
+        if listed != sorted(listed) or max(listed, default="") < last_claim:
+            listed += names
+        return _claims_in(name for name in listed if name < last_claim)
 
     def check(self, names: Iterable[str] | None = None) -> None:
         """Raise unless this run is the owner: now, or in the listing ``names``."""

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from laminar.io.commit.replacement import Removal
-from laminar.io.hive import keys_of, recorded_types
+from laminar.io.hive import recorded_types
 from laminar.io.read.file_facts import READ_ERRORS
 
 
@@ -24,13 +24,6 @@ def removal_of(paths: Iterable[Path]) -> Removal:
     return Removal(rows, is_exact=True, version=None, uncounted=uncounted)
 
 
-def layout_of(folder: Path, name: str) -> object:
-    """What the files of one output have in common: the format, the folders and the columns."""
-    schema = _schema_of(folder / name)
-    folder_columns = [column for column, _ in keys_of(name)]
-    return Path(name).suffix, folder_columns, schema.names, schema.types
-
-
 def folder_schema(paths: Iterable[Path]) -> pa.Schema:
     """The partition columns that the first file with such a record has; none if there is none."""
     for path in paths:
@@ -40,7 +33,7 @@ def folder_schema(paths: Iterable[Path]) -> pa.Schema:
 
 
 def _schema_of(path: Path) -> pa.Schema:
-    """The schema of a file. A damaged file has no columns, so it matches no intact file."""
+    """The schema of a file. A damaged file has no columns."""
     try:
         if path.suffix == ".parquet":
             return pq.read_schema(path)

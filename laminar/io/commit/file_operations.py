@@ -43,14 +43,14 @@ def link(source: Path, target: Path) -> None:
 def file_lock(path: Path) -> Iterator[None]:
     """Exclude other processes and threads, if the file system has locks. Leaves no file."""
     while True:
-        with closing(open_private(lambda: Descriptor(path, os.O_RDWR | os.O_CREAT))) as file:
+        with closing(open_private(lambda: _open_lock(path))) as file:
             descriptor = file.fileno()
             _lock(descriptor)
             if _is_at(path, os.fstat(descriptor)):  # else the previous holder has deleted it
                 try:
                     yield
                 finally:
-                    with suppress(FileNotFoundError):
+                    with suppress(FileNotFoundError, PermissionError):  # a sticky folder
                         os.unlink(path)
                 return
 
@@ -80,6 +80,13 @@ def is_locked(path: Path) -> bool | None:
     finally:
         os.close(descriptor)
     return False
+
+
+def _open_lock(path: Path) -> Descriptor:
+    try:
+        return Descriptor(path, os.O_RDWR | os.O_CREAT)
+    except PermissionError:  # the file of another user
+        return Descriptor(path, os.O_RDONLY | os.O_CREAT)
 
 
 def _lock(descriptor: int) -> None:

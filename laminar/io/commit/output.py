@@ -7,7 +7,7 @@ through :mod:`.part_files`. Cheap to import, like every module that the driver n
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Protocol, Self
@@ -63,10 +63,16 @@ class Output(Protocol):
     def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
         """Delete the files of ``partitions`` that are not ``finished``; they cannot be resumed."""
 
-    def publish(self, files: Collection[File], partition: Keys = ()) -> tuple[str, ...]:
+    def publish(
+        self,
+        files: Collection[File],
+        partition: Keys = (),
+        check_append: Callable[[], None] | None = None,
+    ) -> tuple[str, ...]:
         """Publish these files, replacing any earlier output; returns notes on its leftovers.
 
         ``partition`` is the one that a job into a folder replaces, if the job names it.
+        ``check_append`` is called if another run has added files there since this one began.
         """
 
     def add(self, files: Collection[File], record: bytes) -> EarlierRuns:

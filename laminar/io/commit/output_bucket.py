@@ -134,7 +134,12 @@ class BucketOutput:
         with self._failing("clean up"):
             self._abort(lambda name: partition_of(name) in partitions and name not in finished)
 
-    def publish(self, files: Collection[File], partition: Keys = ()) -> tuple[str, ...]:
+    def publish(
+        self,
+        files: Collection[File],
+        partition: Keys = (),
+        check_append: Callable[[], None] | None = None,
+    ) -> tuple[str, ...]:
         """See :meth:`.output.Output.publish`."""
         names = {file.name for file in files}
         markers = marker_names(names, self.run_id)

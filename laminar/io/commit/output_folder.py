@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Collection, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import takewhile
 from pathlib import Path
@@ -159,13 +159,20 @@ class Staging:
         """See :meth:`.output.Output.delete_begun`."""
         outputs.delete_begun(self.place, partitions, finished)
 
-    def publish(self, files: Collection[File] = (), partition: Keys = ()) -> tuple[str, ...]:
+    def publish(
+        self,
+        files: Collection[File] = (),
+        partition: Keys = (),
+        check_append: Callable[[], None] | None = None,
+    ) -> tuple[str, ...]:
         """See :meth:`.output.Output.publish`."""
         names = [file.name for file in files]
         try:
             with self._locked():
                 self._in_use.close()
                 self._check_publishable(names)
+                if check_append and outputs.parts_in(self._out) - self._initial_files:
+                    check_append()
                 with self._marked_unfinished(names):
                     reveal_files(self.place, names, self.place)
                     self._replace_output(partition)
@@ -265,7 +272,6 @@ class Staging:
         dropped = None
         if self._append:
             dropped = self._replaced_files(partition)
-            self._check_concurrent_files()
             if self._replace_partitions and self._out.exists():
                 from laminar.io.commit.file_metadata import removal_of  # loads Arrow
 
@@ -275,25 +281,11 @@ class Staging:
         sync_folder(self._out.parent)
         (self._out / MANIFEST).unlink(missing_ok=True)
 
-    def _check_concurrent_files(self) -> None:
-        """Compare the new files with those that others have published since the planning."""
-        theirs = outputs.parts_in(self._out) - self._initial_files
-        ours = outputs.parts_in(self.place)
-        if not (theirs and ours):
-            return
-        from laminar.io.commit.file_metadata import layout_of  # loads Arrow
-
-        if layout_of(self._out, min(theirs)) != layout_of(self.place, min(ours)):
-            raise OutputError(
-                f"cannot publish {self._display_name}: during the run, another writer added "
-                f"{min(theirs)}, which has other columns or types: run the job again"
-            )
-
     def _replaced_files(self, partition: Keys) -> set[str]:
         """The files of the output in the partition folders that this run replaces."""
         if not self._replace_partitions:
             return set()
-        from laminar.io.commit.named_partition import is_within  # loads Arrow
+        from laminar.io.commit.named_partition import check_one_spelling, is_within  # loads Arrow
 
         written_folders = set(map(os.path.dirname, outputs.parts_in(self.place)))
 
@@ -303,7 +295,9 @@ class Staging:
             return os.path.dirname(name) in written_folders
 
         before = set(filter(is_replaced, self._initial_files))
-        now = set(filter(is_replaced, outputs.parts_in(self._out)))
+        existing = outputs.parts_in(self._out)
+        check_one_spelling(self._out, existing, partition)
+        now = set(filter(is_replaced, existing))
         if before != now:
             raise OutputError(
                 f"cannot publish {self._display_name}: another writer changed a replaced "

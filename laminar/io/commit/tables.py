@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from laminar.errors import LaminarError, OutputError
-from laminar.io.commit.replacement import LiveFile, Removal
+from laminar.io.commit.replacement import LiveFile, Partition, Removal
 from laminar.io.library_errors import library_reason
 from laminar.io.output_options import ICEBERG, OutputOptions
 from laminar.io.target import File, Target
@@ -59,6 +59,9 @@ class Table(Protocol):
 
     def create(self, schema: pa.Schema) -> None:
         """Create an empty table for ``schema``, unless there is one."""
+
+    def named_partition(self) -> Partition:
+        """The partition that the job names as the one that it replaces. The table must exist."""
 
     def live_files(self) -> list[LiveFile]:
         """The files of the version that was loaded last."""

@@ -51,7 +51,7 @@ class Bucket(Protocol):
     """
 
     def names(self) -> Iterator[str]:
-        """List the names of all objects, sorted."""
+        """List the names of all objects. Most services sort them."""
 
     def read(self, name: str) -> bytes:
         """The content of a small object.

@@ -8,12 +8,15 @@ import logging
 import random
 import threading
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
 from laminar.errors import NotFoundError, OutputError, StoreError
 from laminar.io.commit import output_bucket
+from laminar.io.commit.bucket_claim import Claim
 from laminar.io.commit.output_bucket import BucketOutput
+from laminar.io.naming import CLAIM
 from laminar.io.target import File
 from laminar.storage.cloud.bucket import Upload
 from tests.seeds import seeds
@@ -179,6 +182,7 @@ def check_history(seed, monkeypatch):
 @pytest.fixture(autouse=True)
 def one_request_at_a_time(monkeypatch, caplog):
     monkeypatch.setattr(output_bucket, "all_results", lambda call, items: list(map(call, items)))
+    monkeypatch.setattr("laminar.io.commit.bucket_claim.PAGE_NAMES", PAGE)
     caplog.set_level(logging.ERROR, "laminar")
 
 
@@ -186,6 +190,14 @@ def one_request_at_a_time(monkeypatch, caplog):
 def test_a_reader_sees_the_whole_output_of_one_run_or_fails(seed, monkeypatch):
     for history in range(100 * seed, 100 * (seed + 1)):
         check_history(history, monkeypatch)
+
+
+@seeds(3, 50)
+def test_claims_are_found_in_an_unsorted_listing(seed):
+    claims = {f"{CLAIM}{run}" for run in "ab"}
+    names = [*claims, *(f"part-{number:05}" for number in range(3000))]
+    random.Random(seed).shuffle(names)
+    assert Claim(SimpleNamespace(names=names.__iter__), "a").holders() == claims
 
 
 @pytest.mark.nightly

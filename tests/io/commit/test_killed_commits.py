@@ -7,7 +7,7 @@ next run repairs that, and a table's folder then has no file that the table lack
 import os
 import secrets
 import shutil
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from itertools import count
 
 import deltalake
@@ -15,10 +15,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+import laminar
 from laminar.errors import OutputError
+from laminar.io.commit import file_operations
 from laminar.io.commit.output_folder import Staging
 from laminar.io.naming import STAGED
 from laminar.io.target import File
+from laminar.support.forks import Descriptor
 from tests.iceberg_catalog import catalog
 from tests.io.commit.committers import Delta, Iceberg, Steps, batch_commit
 from tests.storage import moto_server
@@ -152,13 +155,38 @@ def test_success_discards_the_work_of_a_run_that_is_killed_later(tmp_path):
         assert not staging.resumed
 
 
-def test_overlapping_appends_must_have_the_same_types(tmp_path):
-    with ExitStack() as stack:
-        staging, files = begin(stack, tmp_path / "out", [2.75], append=True)
-        run(tmp_path / "out", [1], append=True)
-        with pytest.raises(OutputError, match="other columns or types"):
-            staging.publish(files)
-    assert visible(tmp_path) == [1]
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "other", [{}, {"ids": [2.75]}, {"partitions": 3}, {"by": "value"}, {"hash": "spark"}], ids=str
+)
+def test_overlapping_first_appends_must_fit_each_other(tmp_path, other, monkeypatch):
+    def append(ids=range(20), **options):
+        rows = pa.table({"id": ids, "value": [0] * len(ids)})
+        options = {"by": "id", "partitions": 2, "workers": 1} | options
+        laminar.run_shuffle(rows, out=tmp_path / "out", append=True, **options)
+
+    def publish_second(staging, *arguments):
+        monkeypatch.setattr(Staging, "publish", publish)
+        append()
+        return publish(staging, *arguments)
+
+    publish = Staging.publish
+    monkeypatch.setattr(Staging, "publish", publish_second)
+    with pytest.raises(OutputError, match="cannot append") if other else nullcontext():
+        append(**other)
+    ids = pq.read_table(tmp_path / "out")["id"].to_pylist()
+    assert sorted(ids) == sorted([*range(20)] * (1 if other else 2))
+
+
+def test_the_lock_file_of_another_user_is_locked_too(tmp_path, monkeypatch):
+    def read_only(path, flags):
+        if flags & os.O_RDWR:  # the tests may run as root
+            raise PermissionError
+        return Descriptor(path, flags)
+
+    monkeypatch.setattr(file_operations, "Descriptor", read_only)
+    with file_operations.file_lock(tmp_path / "lock"):
+        assert file_operations.is_locked(tmp_path / "lock")
 
 
 @pytest.fixture(scope="module")

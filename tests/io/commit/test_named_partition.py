@@ -139,6 +139,25 @@ def test_a_partition_with_deletion_vectors_and_a_null_below_it_is_replaced(tmp_p
     assert lake.ids == [1]
 
 
+@pytest.mark.parametrize("kind", ["delta", "iceberg"])
+def test_a_compaction_that_reads_a_part_of_a_tables_partition_warns(kind, tmp_path, catalog):
+    lake = Lake(kind, DAYS, tmp_path, catalog)
+    [folder] = tmp_path.rglob("a=2/b=x")
+    assert "also removes 1 row" in "".join(lake.replace(folder, {"a": 2}).notes)
+
+
+def test_a_partition_does_not_get_a_second_spelling(tmp_path):
+    lake = Lake("folder", DAYS, tmp_path, None)
+    with pytest.raises(OutputError, match="has it as a=2, of type int64"):
+        lake.replace(pa.table({"id": [4], "a": ["02"], "b": ["x"]}), {"a": "02"})
+    assert lake.ids == [1, 2, 3]
+
+
+def test_an_empty_text_does_not_name_the_null_partition_of_delta(tmp_path):
+    with pytest.raises(ConfigError, match="pass None"):
+        Lake("delta", DAYS, tmp_path, None).replace(DAYS[:0], {"b": ""})
+
+
 def test_a_compaction_must_read_the_whole_named_partition(tmp_path):
     lake = Lake("folder", DAYS, tmp_path, None)
     with pytest.raises(OutputError, match=r"would delete .*a=2/b=y"):

@@ -38,10 +38,14 @@ def replacement_notes(spec: JobSpec, inputs: Iterable[str]) -> tuple[str, ...]:
         return ()
 
     with table_errors(writing):
-        data_files = [file for file in load_table(writing).live_files() if file.is_data]
+        table = load_table(writing)
+        data_files = [file for file in table.live_files() if file.is_data]
     read_files = {file for file in data_files if _comparable_name(file.name) in input_files}
     removed_files = data_files
-    if writing.replace_partitions:
+    if writing.named_partition and read_files:
+        removed_files = in_partitions(data_files, {table.named_partition()})
+        read_files.intersection_update(removed_files)
+    elif writing.replace_partitions:
         removed_files = in_partitions(data_files, {file.partition for file in read_files})
     check_removable(removed_files)
     unread_rows = sum(file.rows for file in removed_files if file not in read_files)

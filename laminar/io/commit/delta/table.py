@@ -19,7 +19,14 @@ from laminar.errors import LaminarError, OutputError
 from laminar.io.commit.delta import schema as delta_schema
 from laminar.io.commit.delta.files import live_files, partition_of, removal_arguments
 from laminar.io.commit.named_partition import spelled
-from laminar.io.commit.replacement import EMPTY, LiveFile, Removal, check_removable, replaced_files
+from laminar.io.commit.replacement import (
+    EMPTY,
+    LiveFile,
+    Partition,
+    Removal,
+    check_removable,
+    replaced_files,
+)
 from laminar.io.commit.statistics import read_statistics
 from laminar.io.commit.table_schema import is_same_type
 from laminar.io.dialects.delta import arrow_schema
@@ -75,6 +82,11 @@ class DeltaTable:
         if self._table is None:
             self._attempt(lambda: self._create(schema, [], _properties()))
             self._refresh()
+
+    def named_partition(self) -> Partition:
+        """See :meth:`..tables.Table.named_partition`."""
+        schema = arrow_schema(self._table.schema())
+        return partition_of(spelled(self.writing.named_partition, schema))
 
     def live_files(self) -> list[LiveFile]:
         """See :meth:`..tables.Table.live_files`."""
@@ -159,8 +171,8 @@ class DeltaTable:
                 earlier = deltalake.DeltaTable(**self._options, version=base)
                 before = list(live_files(earlier, self.folder))
             partitions = {partition_of(keys_of(file.name)) for file in files}
-            if named := self.writing.named_partition:
-                partitions = {partition_of(spelled(named, arrow_schema(self._table.schema())))}
+            if self.writing.named_partition:
+                partitions = {self.named_partition()}
             removed = replaced_files(before, removed, partitions)
         check_removable(removed)
         self.removal = Removal.of(removed, self._version())

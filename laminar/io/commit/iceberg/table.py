@@ -29,7 +29,7 @@ from laminar.io.commit.iceberg.partitions import (
     named_partition,
     partition_reader,
 )
-from laminar.io.commit.replacement import EMPTY, LiveFile, Removal, replaced_files
+from laminar.io.commit.replacement import EMPTY, LiveFile, Partition, Removal, replaced_files
 from laminar.io.commit.statistics import Column, read_statistics
 from laminar.io.dialects.metadata import FIELD_ID
 from laminar.io.hive import keys_of
@@ -118,6 +118,11 @@ class IcebergTable:
 
     def create(self, schema: pa.Schema) -> None:
         """See :meth:`..tables.Table.create`. An Iceberg table must exist already."""
+
+    def named_partition(self) -> Partition:
+        """See :meth:`..tables.Table.named_partition`."""
+        table = self._table
+        return named_partition(self.writing.named_partition, table.spec(), table.schema())
 
     def live_files(self) -> list[LiveFile]:
         """See :meth:`..tables.Table.live_files`."""
