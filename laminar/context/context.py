@@ -213,6 +213,7 @@ class Context:
         *,
         out: Name | None = None,
         explain: Literal[True],
+        table: str | None = None,
         **options: Unpack[keywords.QueryKeywords],
     ) -> str: ...
     @overload
@@ -223,6 +224,7 @@ class Context:
         *,
         out: Name,
         explain: Literal[False] = False,
+        table: str | None = None,
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary: ...
     @overload
@@ -233,6 +235,18 @@ class Context:
         *,
         out: None = None,
         explain: Literal[False] = False,
+        table: str,
+        **options: Unpack[keywords.QueryKeywords],
+    ) -> Summary: ...
+    @overload
+    def sql(
+        self,
+        query: str,
+        inputs: Mapping[str, Data] | None = None,
+        *,
+        out: None = None,
+        explain: Literal[False] = False,
+        table: None = None,
         **options: Unpack[keywords.QueryKeywords],
     ) -> pa.RecordBatchReader: ...
     @overload
@@ -243,6 +257,7 @@ class Context:
         *,
         out: Name | None = None,
         explain: bool,
+        table: str | None = None,
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary | pa.RecordBatchReader | str: ...
     @keywords.append_option_docs(
@@ -322,6 +337,7 @@ class Context:
         *,
         by: PerInput[Columns],
         out: Name,
+        table: str | None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> Summary: ...
     @overload
@@ -332,6 +348,7 @@ class Context:
         *,
         by: PerInput[Columns],
         into: str,
+        table: None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> Summary: ...
     @overload
@@ -342,6 +359,18 @@ class Context:
         *,
         by: PerInput[Columns],
         out: None = None,
+        table: str,
+        **options: Unpack[keywords.FunctionKeywords],
+    ) -> Summary: ...
+    @overload
+    def map_partitions(
+        self,
+        function: Callable[..., object],
+        inputs: Mapping[str, Data] | Sequence[str] | None = None,
+        *,
+        by: PerInput[Columns],
+        out: None = None,
+        table: None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> pa.RecordBatchReader: ...
     @keywords.append_option_docs(

@@ -51,6 +51,7 @@ def sql(
     *,
     out: Name | None = None,
     explain: Literal[True],
+    table: str | None = None,
     **options: Unpack[SqlKeywords],
 ) -> str: ...
 @overload
@@ -60,6 +61,7 @@ def sql(
     *,
     out: Name,
     explain: Literal[False] = False,
+    table: str | None = None,
     **options: Unpack[SqlKeywords],
 ) -> Summary: ...
 @overload
@@ -69,6 +71,17 @@ def sql(
     *,
     out: None = None,
     explain: Literal[False] = False,
+    table: str,
+    **options: Unpack[SqlKeywords],
+) -> Summary: ...
+@overload
+def sql(
+    query: str,
+    inputs: Mapping[str, Data] | None = None,
+    *,
+    out: None = None,
+    explain: Literal[False] = False,
+    table: None = None,
     **options: Unpack[SqlKeywords],
 ) -> pa.RecordBatchReader: ...
 @overload
@@ -78,6 +91,7 @@ def sql(
     *,
     out: Name | None = None,
     explain: bool,
+    table: str | None = None,
     **options: Unpack[SqlKeywords],
 ) -> Summary | pa.RecordBatchReader | str: ...
 @append_option_docs(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
@@ -138,6 +152,7 @@ def map_partitions(
     *,
     by: PerInput[Columns],
     out: Name,
+    table: str | None = None,
     **options: Unpack[MapKeywords],
 ) -> Summary: ...
 @overload
@@ -147,6 +162,17 @@ def map_partitions(
     *,
     by: PerInput[Columns],
     out: None = None,
+    table: str,
+    **options: Unpack[MapKeywords],
+) -> Summary: ...
+@overload
+def map_partitions(
+    function: Callable[..., object],
+    inputs: Mapping[str, Data],
+    *,
+    by: PerInput[Columns],
+    out: None = None,
+    table: None = None,
     **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
 @append_option_docs(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)

@@ -117,7 +117,6 @@ class WriteKeywords(TypedDict, total=False):
     file_bytes: int | None
     overwrite: bool
     append: bool
-    table: str | None
     replace_rows: bool
     replace_partitions: bool | Mapping[str, object]
 
@@ -145,15 +144,21 @@ class ContextKeywords(WorkerKeywords, ReadKeywords):
     """All options of ``Context``."""
 
 
-class DataKeywords(ReadKeywords, WriteKeywords, JobKeywords):
+class CommonKeywords(ReadKeywords, WriteKeywords, JobKeywords):
+    """The options of every call, except ``table``: overloads choose their return type by it."""
+
+
+class DataKeywords(CommonKeywords, total=False):
     """The input, output, retry and report options, which every call takes."""
+
+    table: str | None
 
 
 class SingleCallKeywords(DataKeywords, WorkerKeywords):
     """The options of every call, and the worker options for a call without a context."""
 
 
-class QueryKeywords(DataKeywords, total=False):
+class QueryKeywords(CommonKeywords, total=False):
     """Query options.
 
     - ``out``: a folder or URI to write the result to, instead of returning its rows.
@@ -173,7 +178,7 @@ class QueryKeywords(DataKeywords, total=False):
     on_progress: OnProgress | None
 
 
-class FunctionKeywords(DataKeywords, total=False):
+class FunctionKeywords(CommonKeywords, total=False):
     """Function options.
 
     - ``by``: the key columns, or a mapping from each input's name to its key columns.

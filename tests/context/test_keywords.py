@@ -27,6 +27,8 @@ context.sql("", workers=2)
 laminar.sql("", memory_limit_bytes="1GB")
 laminar.map_partitions(print, {})
 context.register("t", "a", where=1)
+laminar.sql("", table="delta:t").rows
+context.map_partitions(print, ["t"], by="x", table="delta:t").rows
 """
 
 
