@@ -67,10 +67,11 @@ def module_sources(imported: Iterable[str] = ()) -> dict[str, str]:
 def user_modules_among(texts: Iterable[str]) -> Iterator[str]:
     """The texts that name a module of the user, and so may be passed to ``import_module``."""
     names = list(filter(_DOTTED_NAME.fullmatch, texts))
-    for folder in map(os.path.abspath, sys.path):
-        if _is_installed(folder):
-            continue
+    path_entries: Sequence[object] = sys.path
+    for entry in path_entries:
         try:
+            if not isinstance(entry, str) or _is_installed(folder := os.path.abspath(entry)):
+                continue
             entries = set(os.listdir(folder))
         except OSError:  # an archive, or a folder that Python cannot import from either
             continue

@@ -119,6 +119,7 @@ def test_a_module_counts_that_only_a_notebook_cell_names(module, statement, tmp_
     (file := tmp_path / f"{module.replace('.', '/')}.py").parent.mkdir(exist_ok=True)
     file.write_text("RATE = 1")
     monkeypatch.syspath_prepend(tmp_path)
+    sys.path.append(None)  # as from an unset variable
     exec(f"def f(): {statement.format(module)}", cell := {"__name__": "__main__"})
     first = Identity.of_function(cell["f"])
     file.write_text("RATE = 2")

@@ -113,6 +113,8 @@ class BatchModel:
             if run.is_undisturbed:
                 self.has_interrupted_commit = False
                 self._unfinished.clear()
+            elif run.has_suffered_fault and "a marker fails globs" in str(run.messages):
+                self.has_interrupted_commit = True
         elif run.has_begun_commit and run.has_suffered_fault:
             self.has_interrupted_commit = True
         else:

@@ -45,6 +45,7 @@ def test_the_value_of_a_secret_name_is_masked_in_every_notation(name):
         ("Authorization: SharedKey lake:x", "Authorization: ***"),
         ("Cookie: a=1; session=x sent", "Cookie: *** sent"),
         ("password='a\\' token='x'", "password=***"),
+        ('password="""x"""', "password=***"),
         ("sent Bearer hunter2.abc", "sent Bearer ***"),
         ("url: /maps?q=1&key=x&page=2 (Caused", "url: /maps?q=1&key=***&page=2 (Caused"),
         ("GET /a?sig=x", "GET /a?sig=***"),

@@ -6,7 +6,8 @@ names in the type of their column, so ``month=03`` names the folder ``month=3`` 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from itertools import product
 from pathlib import Path
 from typing import Final
 
@@ -42,28 +43,29 @@ def is_within(file_name: str, partition: Keys) -> bool:
     return set(partition) <= set(keys_of(file_name))
 
 
-def check_one_spelling(out: Path, file_names: Iterable[str], partition: Keys) -> None:
-    """Raise ``OutputError`` if files of another type have ``partition`` under another name.
+def check_one_spelling(
+    out: Path, file_names: Iterable[str], replaced: Collection[tuple[str, str | None]]
+) -> None:
+    """Raise ``OutputError`` if files of another type have a ``replaced`` value under another name.
 
     For example, ``month=03`` of a text column would leave ``month=3`` of an integer in place.
     """
-    named = dict(partition)
-    examples = {key: name for name in file_names for key in keys_of(name) if key[0] in named}
+    examples = {key: name for name in file_names for key in keys_of(name)}
     sample = sorted(examples.values())[:: len(examples) // SAMPLED_FOLDERS_MAX + 1]
-    for name in sample:
-        for field in folder_schema([out / name]):
-            if field.name not in named:
-                continue
-            try:
-                text = spelling(field.type, named[field.name])
-            except pa.ArrowException:  # no folder of that type has the value
-                continue
-            other = examples.get((field.name, text))
-            if other and text != named[field.name] and field in folder_schema([out / other]):
-                raise OutputError(
-                    f"cannot replace the partition {field.name}={named[field.name]}: {out} has it "
-                    f"as {field.name}={text}, of type {field.type}: cast the column to that type"
-                )
+    fields = {field for name in sample for field in folder_schema([out / name])}
+    for field, (column, text) in product(fields, replaced):
+        if field.name != column:
+            continue
+        try:
+            respelled = spelling(field.type, text)
+        except pa.ArrowException:  # no folder of that type has the value
+            continue
+        other = examples.get((column, respelled))
+        if other and (column, respelled) not in replaced and field in folder_schema([out / other]):
+            raise OutputError(
+                f"cannot replace the partition {column}={text}: {out} has it as "
+                f"{column}={respelled}, of type {field.type}: cast the column to that type"
+            )
 
 
 def check_within(file_names: Iterable[str], partition: Keys) -> None:

@@ -183,6 +183,8 @@ class Staging:
             # If the run failed now, a retry would append the rows again.
             if self._published and not self._folders.is_inside:
                 problem = f"not synced or cleaned up: {error.strerror}"
+                if os.path.lexists(self._hidden("commit")):
+                    problem += "; until the next run, a marker fails globs over its parent folder"
                 return (f"warning: {self._display_name} is published, but {problem}",)
             raise OutputError(f"cannot publish {self._display_name}: {error.strerror}") from error
         return notes
@@ -286,6 +288,7 @@ class Staging:
         if not self._replace_partitions:
             return set()
         from laminar.io.commit.named_partition import check_one_spelling, is_within  # loads Arrow
+        from laminar.io.hive import keys_of
 
         written_folders = set(map(os.path.dirname, outputs.parts_in(self.place)))
 
@@ -296,7 +299,8 @@ class Staging:
 
         before = set(filter(is_replaced, self._initial_files))
         existing = outputs.parts_in(self._out)
-        check_one_spelling(self._out, existing, partition)
+        written_keys = {key for folder in written_folders for key in keys_of(f"{folder}/")}
+        check_one_spelling(self._out, existing, partition or written_keys)
         now = set(filter(is_replaced, existing))
         if before != now:
             raise OutputError(

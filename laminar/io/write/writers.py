@@ -450,7 +450,7 @@ def _saves_bits(distinct: Any) -> bool:
 def check_writable(
     logical: pa.Schema, dictionaries: Collection[str], output_format: OutputFormat, codec: str
 ) -> tuple[str, ...]:
-    """Write an empty file to memory and read its schema back.
+    """Check that a schema can be written.
 
     Returns a note for every field that the format cannot keep exactly. Raises
     :class:`~laminar.errors.OutputError` for a codec or a type that cannot be written at all.
@@ -458,20 +458,7 @@ def check_writable(
     is_available: Any = pa.Codec.is_available
     if codec != "none" and not is_available(codec):
         raise OutputError(f"this pyarrow was built without {codec}: choose another --compression")
-    physical = physical_schema(logical, dictionaries)
-    sink = pa.BufferOutputStream()
-    try:
-        if output_format == "parquet":
-            parquet_writer(sink, Encoding(logical, physical, "parquet", codec)).close()
-            written = pq.read_schema(pa.BufferReader(sink.getvalue()))
-        else:
-            with arrow_writer(sink, logical, codec) as writer:
-                writer.write_batch(conform(_no_rows(physical), logical))
-            written = pa.ipc.open_file(sink.getvalue()).schema
-    except (pa.ArrowException, OSError) as error:
-        raise OutputError(
-            f"cannot write this schema as {output_format}: {reason(error)}"
-        ) from error
+    written = written_schema(logical, dictionaries, output_format, codec)
     changes = dict(changed_fields(logical, written))
     for path, field in walk(logical if output_format == "arrow" else ()):
         if name := name_of(field):
@@ -479,6 +466,25 @@ def check_writable(
     return tuple(
         f"column {name!r}: {change} in {output_format}" for name, change in changes.items()
     )
+
+
+def written_schema(
+    logical: pa.Schema, dictionaries: Collection[str], output_format: OutputFormat, codec: str
+) -> pa.Schema:
+    """Write an empty file to memory and read its schema back. Raises ``OutputError``."""
+    physical = physical_schema(logical, dictionaries)
+    sink = pa.BufferOutputStream()
+    try:
+        if output_format == "parquet":
+            parquet_writer(sink, Encoding(logical, physical, "parquet", codec)).close()
+            return pq.read_schema(pa.BufferReader(sink.getvalue()))
+        with arrow_writer(sink, logical, codec) as writer:
+            writer.write_batch(conform(_no_rows(physical), logical))
+        return pa.ipc.open_file(sink.getvalue()).schema
+    except (pa.ArrowException, OSError) as error:
+        raise OutputError(
+            f"cannot write this schema as {output_format}: {reason(error)}"
+        ) from error
 
 
 def _no_rows(schema: pa.Schema) -> pa.RecordBatch:

@@ -146,11 +146,30 @@ def test_a_compaction_that_reads_a_part_of_a_tables_partition_warns(kind, tmp_pa
     assert "also removes 1 row" in "".join(lake.replace(folder, {"a": 2}).notes)
 
 
-def test_a_partition_does_not_get_a_second_spelling(tmp_path):
+@pytest.mark.parametrize("partition", [True, {"a": "02"}])
+def test_a_partition_does_not_get_a_second_spelling(tmp_path, partition):
     lake = Lake("folder", DAYS, tmp_path, None)
     with pytest.raises(OutputError, match="has it as a=2, of type int64"):
-        lake.replace(pa.table({"id": [4], "a": ["02"], "b": ["x"]}), {"a": "02"})
+        lake.replace(pa.table({"id": [4], "a": ["02"], "b": ["x"]}), partition)
     assert lake.ids == [1, 2, 3]
+
+
+@pytest.mark.slow
+def test_a_job_may_read_a_part_of_a_partition_that_it_keeps(tmp_path):
+    lake = Lake("folder", DAYS, tmp_path, None)
+    query, inputs = (
+        "select id + 10 as id, 7 as a, 'x' as b from t",
+        {"t": tmp_path / "lake/a=2/b=x"},
+    )
+    laminar.sql(query, inputs, replace_partitions={"a": 7}, workers=1, **lake.options)
+    assert lake.ids == [1, 2, 3, 12]
+
+
+def test_a_type_that_parquet_changes_fits_the_files_of_an_earlier_run(tmp_path):
+    rows = DAYS.append_column("at", pa.array([1, 2, 3], pa.timestamp("s")))
+    lake = Lake("folder", rows, tmp_path, None)
+    lake.replace(rows[1:2], {"a": 2})
+    assert pq.read_table(tmp_path / "lake")["at"].cast("int64").to_pylist() == [1000, 2000]
 
 
 def test_an_empty_text_does_not_name_the_null_partition_of_delta(tmp_path):

@@ -27,6 +27,7 @@ from laminar.io.read.folder_columns import written_type
 from laminar.io.read.sources import reason
 from laminar.io.schema import without
 from laminar.io.sort_key import SortKey
+from laminar.io.write.writers import written_schema
 from laminar.partition.hash_partitioner import HashPartitioner
 
 SAMPLED_FILES: Final = 32
@@ -214,8 +215,9 @@ def _check_file_contents(
     """Check an existing file's schema, and that its first rows hash to its partition."""
     out = Path(spec.out)
     file_schema, rows = _sample_file(out, name)
-    difference = _describe_difference(file_schema, without(new_schema, spec.writing.partition_by))
-    if difference is not None:
+    columns = without(new_schema, spec.writing.partition_by)
+    difference = _describe_difference(file_schema, columns)
+    if difference is not None and not _is_stored_as(spec, columns, file_schema):
         raise OutputError(
             f"cannot append to {out}: {name} {difference}: match its schema with "
             "--select, --csv-types or --folder-types"
@@ -235,6 +237,14 @@ def _check_file_contents(
         other_partitions = set(partitioner.vnodes(rows).tolist()) - {partition_of(name)}
         if other_partitions:
             raise _mismatch_error(spec, name, "was written with a different --by or --partitions")
+
+
+def _is_stored_as(spec: JobSpec, columns: pa.Schema, file_schema: pa.Schema) -> bool:
+    """Whether the format gives ``columns`` the file's types, as Parquet does for seconds."""
+    written = written_schema(columns, (), spec.output_format, spec.codec)
+    # The new rows are hashed before that change, and the file's rows are checked after it.
+    keeps_key = all(field in written for field in columns if field.name in spec.by)
+    return keeps_key and _describe_difference(file_schema, written) is None
 
 
 def _mismatch_error(spec: JobSpec, name: str, problem: str) -> OutputError:

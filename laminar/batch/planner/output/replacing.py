@@ -105,6 +105,11 @@ def _check_reads_whole_folders(spec: JobSpec, input_files: Container[str]) -> No
             keys = tuple(key for key in keys if key[0] in named_columns)
         partitions[str(out / name)] = keys
     read_partitions = {keys for file, keys in partitions.items() if file in input_files}
+    if named_columns and read_partitions:
+        schema = folder_schema(Path(file) for file in partitions if file in input_files)
+        replaced = set(spelled(spec.writing.named_partition, schema))
+        if schema:  # without the types, any of them may be the named one
+            read_partitions = {keys for keys in read_partitions if set(keys) == replaced}
     for file, keys in partitions.items():
         if keys in read_partitions and file not in input_files:
             raise OutputError(
