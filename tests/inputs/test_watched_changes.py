@@ -3,6 +3,7 @@
 import gzip
 import json
 import os
+import re
 import shutil
 import time
 from itertools import count
@@ -164,20 +165,93 @@ def test_a_move_is_named_although_the_new_worker_never_listed_the_earlier_name(s
     with Path("in", current).rename(f"in/{rotated}").open("a") as file:
         file.write(suffix)
     assert stream.ids() == ([1, 2] if suffix else [1])
-    assert f"{rotated} has the rows of {current}, which was read" in caplog.text
+    assert f"{rotated} seems to have the rows of {current}, which was read" in caplog.text
 
 
-def test_a_running_job_names_an_identical_delivery_that_it_skips(caplog):
+@pytest.mark.parametrize("restarts", [False, True])
+def test_an_identical_delivery_that_is_skipped_is_named(restarts, caplog):
     stream = Stream(flow.folder("in"), "state")
     put("a.csv", {"id": 1})
-    assert stream.ids() == [1]
     os.utime("in/a.csv", (1, 1))
-    assert stream.ids() == []
+    assert stream.ids() == [1]
     Path("in/a.csv").unlink()
-    assert (stream.ids(), caplog.text) == ([], "")
     put("a.csv", {"id": 1})
+    if restarts:
+        stream.restart()
     assert stream.ids() == []
-    assert "a.csv was replaced by a file with the same content, and is skipped" in caplog.text
+    assert "a.csv has a new modification time but the same content" in caplog.text
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("copy", "has_new_tag", "is_deleted_later"),
+    [
+        ("done/a.csv", False, True),
+        ("done/a.csv", True, True),
+        ("done/a.csv", True, False),
+        ("b.csv", True, False),
+        ("done/a.csv.gz", False, False),
+        ("a.1.csv.gz", False, False),
+    ],
+)
+def test_a_copy_is_named_once_its_original_is_gone(
+    copy, has_new_tag, is_deleted_later, restarts, caplog, monkeypatch
+):
+    def as_in_a_bucket(watcher, name):
+        return watcher.file(name), [*watcher.stamp(name), f"tag of {name}"]
+
+    def read():
+        if restarts:
+            stream.restart(2)
+        return stream.ids()
+
+    if has_new_tag:
+        monkeypatch.setattr(watching.FolderWatcher, "identified", as_in_a_bucket)
+    Path("in/done").mkdir()
+    put("a.csv", {"id": 1, "note": "x" * (1024 if copy == "b.csv" else 1)})
+    os.utime("in/a.csv", (1, 1))
+    stream, content = Stream(flow.folder("in"), "state", workers=2), Path("in/a.csv").read_bytes()
+    assert read() == [1]
+    Path("in", copy).write_bytes(gzip.compress(content) if copy.endswith(".gz") else content)
+    if copy == "a.1.csv.gz":
+        shutil.copystat("in/a.csv", f"in/{copy}")
+    early = read() if is_deleted_later else []
+    assert not caplog.text
+    Path("in/a.csv").unlink()
+    assert early + read() == [1]
+    assert re.search(rf"in/{copy} .* (from|of) a.csv,", caplog.text)
+
+
+def test_many_touched_files_are_counted(caplog):
+    stream = Stream(flow.folder("in"), "state")
+    for modified_s, expected in ((1, 30), (2, 0)):
+        for number in range(30):
+            put(f"{number}.csv", {"id": number})
+            os.utime(f"in/{number}.csv", (1, modified_s))
+        assert len(stream.ids()) == expected
+    assert len(caplog.messages) == 11
+    assert "30 files with the same content" in caplog.messages[-1]
+
+
+def test_a_chain_of_rotations_repeats_no_equal_delivery():
+    stream = Stream(flow.folder("in"), "state")
+    for count_before, value in enumerate([1, 1, 2, 2, 1]):
+        for age in reversed(range(count_before)):
+            Path(f"in/{age}.csv").rename(f"in/{age + 1}.csv")
+        put("0.csv", {"id": value})
+        os.utime("in/0.csv", (1, 1 + count_before))
+        stream.restart(2)
+        assert stream.ids() == [value]
+
+
+def test_a_table_that_was_dropped_and_rebuilt_is_named(caplog):
+    stream = Stream(flow.folder("in"), "state")
+    for is_rebuilt in (False, True):
+        tables.Delta("in/t", IDS, ()).append([{"id": 1}])
+        assert stream.ids() == [1]
+        assert ("in/t has replaced a table" in caplog.text) == is_rebuilt
+        shutil.rmtree("in/t")
+        assert stream.ids() == []
 
 
 @seeds(3, 100)

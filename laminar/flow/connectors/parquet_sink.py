@@ -225,8 +225,10 @@ class ParquetFolder:
     ) -> None:
         """A backup may have a commit's mark, but predate the renames that follow it."""
         overdue = {name for name in unused if is_overdue(name, marks)}
-        for transaction in restored:  # other workers may still be deleting these
-            overdue.difference_update(transaction.merged)
+        for transaction in restored:
+            overdue.difference_update(transaction.merged)  # another worker may be deleting them
+            # A merge for the next checkpoint has the name of its last segment.
+            overdue.difference_update(f"{file[-1].name}m" for file in transaction.pending)
         if overdue:
             _log.warning(
                 "%s: %s belongs to an earlier commit, but is still hidden: if the folder was "

@@ -96,6 +96,18 @@ def test_a_folder_that_already_mixes_types_gets_the_wider_one(tmp_path, values, 
     assert [amount for (amount,) in rows] == [*values, 2.75]
 
 
+def test_an_uncommitted_merge_is_not_reported_as_a_lost_file(tmp_path, caplog):
+    sink = flow.parquet(tmp_path, file_age_s=60).planned(resuming=False)
+    for number in (1, 2):
+        transaction = sink.begin(1, f"a-{number}")
+        transaction.write(pa.record_batch({"n": [number]}))
+        committed = transaction.prepare()
+    sink.begin(1, "a-3").finish()
+    sink.abandon(2, [committed])
+    assert duckdb.sql(f"from '{tmp_path}/*.parquet'").fetchall() == [(1,), (2,)]
+    assert not caplog.text
+
+
 def test_no_unpublished_file_has_the_suffix_of_a_data_file(tmp_path):
     sink = flow.parquet(tmp_path, partition_by="p", file_age_s=60).planned(resuming=False)
     for number in (1, 2):

@@ -74,7 +74,7 @@ class BacklogReader:
             lane.begun[file.name], held = position, batch
         lane.complete(file.name, opened.version)
         self._compact(lane)
-        if held.num_rows or opened.warning:  # a new file may take the name that a skipped one had
+        if held.num_rows or opened.is_renamed:  # a new file may take its earlier name
             yield self._item(file, held, after_file)
 
     def _item(self, file: UnreadFile, batch: pa.RecordBatch, unread_from: int) -> Item:

@@ -31,7 +31,9 @@ from laminar.io.read.sources import COMPRESSED
 from laminar.state.snapshot import Json
 
 RECENT_KEYS_MAX: Final = 200_000
-"""Bounds what a running job keeps about files that depart. Each has up to four keys."""
+"""Bounds what a running job keeps about files that depart. Each has up to six keys."""
+DISTINCTIVE_BYTES_MIN: Final = 1024
+"""Smaller files have equal sizes too often for that to suggest a move."""
 
 
 class Origin(NamedTuple):
@@ -61,6 +63,10 @@ class Departures:
         self._context, self._segments = context, segments
         self._at_start: dict[Hashable, _Departed] | None = None
         self._recent: OrderedDict[Hashable, _Departed] = OrderedDict()
+        self._latest: list[_Departed] = []
+        """The files of this worker whose departure the last listing has shown."""
+        self._by_size: dict[int, str] = {}
+        """Likewise, the files of all workers. Among older ones, sizes would match by chance."""
         self._former_names: dict[str, list[str]] = {}
         """See :class:`.Watcher`. Kept until the file is read, which ``min_age_s`` may delay."""
         self._checkpointed: dict[str, Lane | None] = {}
@@ -68,6 +74,7 @@ class Departures:
 
     def update(self) -> None:
         """Call after each listing, before its files are read."""
+        latest = self._watcher.departed
         if self._at_start is None:
             departed = [
                 _Departed(name.removesuffix(REPLACED), version)
@@ -80,7 +87,12 @@ class Departures:
                 key=lambda file: (missing_since(file.version) or math.inf, file.version[1])
             )
             self._at_start = {key: file for file in departed for key in _content_keys(*file)}
-            self._at_start |= {_name_key(file.name): file for file in departed}
+            self._at_start |= {key: file for file in departed for key in _hints_left(*file)}
+            latest = dict(file for file in departed if missing_since(file.version) is None)
+        self._by_size = {stamp[0]: name for name, stamp in latest.items()}
+        self._latest = [
+            _Departed(name, version) for name in latest if (version := self._own_version(name))
+        ]
         self._checkpointed = {}
         self._former_names = {
             name: former
@@ -88,7 +100,7 @@ class Departures:
             if lane_of(name) in self._lanes and name in self._watcher
         }
         for name, stamp in self._watcher.departed.items():
-            self._recent[_name_key(name)] = _Departed(name)
+            self._recent.update(dict.fromkeys(_hints_left(name, stamp), _Departed(name)))
             if (lane := self._lanes.get(lane_of(name))) is None:
                 self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
             elif version := lane.done.get(name):
@@ -98,30 +110,47 @@ class Departures:
         while len(self._recent) > RECENT_KEYS_MAX:
             self._recent.popitem(last=False)
 
-    def moves_to_other_workers(self) -> Iterator[tuple[str, str]]:
-        """The earlier and present names of read files that seem to have moved since the last poll.
+    def unnoticed_moves(self) -> Iterator[tuple[str, str]]:
+        """The earlier and present names of read files whose move :meth:`origin_of` may not find."""
+        yield from self._moves_to_other_workers()
+        yield from self._moves_by_earlier_copies()
 
-        The worker of the present name may have been too busy to list the earlier one.
-        """
+    def _moves_by_earlier_copies(self) -> Iterator[tuple[str, str]]:
+        """A copy can be listed, and read, before its original is deleted."""
+        gone = {_copy_key(*file): file for file in self._latest if file.name not in self._watcher}
+        base_names = {os.path.basename(file.name) for file in gone.values()}
+        for name in self._watcher if gone else ():
+            if name.rpartition("/")[2] not in base_names:
+                continue
+            original = gone.get(_copy_key(name, self._watcher.stamp(name)))
+            is_unread = lane_of(name) in self._lanes and not self._own_version(name)
+            if original is None or is_unread:
+                continue
+            if not inode_of(original.version) or self._is_local_copy(name, original.version):
+                yield original.name, name
+
+    def _is_local_copy(self, name: str, original: Json) -> bool:
+        version = self._present_version(name)
+        return bool(version) and version[-1] == original[-1] and version[2] != original[2]
+
+    def _moves_to_other_workers(self) -> Iterator[tuple[str, str]]:
+        """The worker of the present name may have been too busy to list the earlier one."""
         for name, former_names in self._watcher.former_names.items():
             read = [earlier for earlier in former_names if self._own_version(earlier)]
             if lane_of(name) in self._lanes or not read:
                 continue
-            try:
-                identified = self._watcher.identified(name)
-            except (OSError, InputError):  # moved again, or its own worker reports the error
-                continue
-            if identified is None:
-                continue
-            for earlier in read:
-                if self._has_rows_of(name, identified[1], self._own_version(earlier)):
+            version = self._present_version(name)
+            for earlier in read if version else ():
+                if self._has_rows_of(name, version, self._own_version(earlier)):
                     yield earlier, name
                     break
 
-    def has_departed(self, name: str, version: Json) -> bool:
-        """Whether this run has seen a file with this name and content removed or replaced."""
-        found = self._recent.get(_content_keys(name, version)[0])
-        return found is not None and found.name == name
+    def _present_version(self, name: str) -> Json:
+        try:
+            identified = self._watcher.identified(name)
+        except (OSError, InputError):  # moved again, or its own worker reports the error
+            return None
+        return identified and identified[1]
 
     def origin_of(self, name: str, version: Json) -> Origin | None:
         """Where an unread file was before, if it seems to have been moved."""
@@ -135,9 +164,12 @@ class Departures:
             return origin
         if found := self._find(same_content):
             return Origin(found.name, is_certain=False)
-        uncompressed, suffix = os.path.splitext(name)
-        if suffix.lower() in COMPRESSED and self._find(_name_key(uncompressed)):
-            return Origin(uncompressed, is_certain=False)
+        for hint in _hints_sought(name, version):
+            if found := self._find(hint):
+                return Origin(found.name, is_certain=False)
+        is_distinctive = not inode_of(version) and version[0] >= DISTINCTIVE_BYTES_MIN
+        if is_distinctive and (earlier := self._by_size.get(version[0])):
+            return Origin(earlier, is_certain=False)
         found = self._find(same_inode) if inode_of(version) else None
         if found and self._has_rows_of(name, version, found.version):
             return Origin(found.name, is_certain=False)
@@ -227,8 +259,27 @@ def _content_keys(name: str, version: Json) -> tuple[Hashable, Hashable, Hashabl
     )
 
 
-def _name_key(name: str) -> Hashable:
-    return ("name", name)
+def _copy_key(name: str, stamp: Json) -> Hashable:
+    """What a copy with the same rows has in another folder."""
+    return stamp[0], os.path.basename(name), keys_of(name)
+
+
+def _hints_left(name: str, stamp: Json) -> Iterator[Hashable]:
+    """What may remain of a file whose content can no longer be compared."""
+    yield _copy_key(name, stamp)
+    if os.path.splitext(name)[1].lower() not in COMPRESSED:
+        yield "name", os.path.basename(name), keys_of(name)
+        yield "time", stamp[1] // 10**9
+
+
+def _hints_sought(name: str, version: Json) -> Iterator[Hashable]:
+    """The results of :func:`_hints_left` that would make a new file a suspected move."""
+    if not inode_of(version):  # in a bucket, a copy may get another entity tag
+        yield _copy_key(name, version)
+    uncompressed, suffix = os.path.splitext(name)
+    if suffix.lower() in COMPRESSED:
+        yield "name", os.path.basename(uncompressed), keys_of(name)
+        yield "time", version[1] // 10**9  # gzip keeps it
 
 
 def _listing_keys(name: str, stamp: Json) -> tuple[Hashable, Hashable]:

@@ -33,15 +33,18 @@ from laminar.support.redaction import without_secrets
 
 PREFETCHED_BYTES_MAX: Final = 8 << 20
 """The estimated size in memory of a small remote file whose rows are read ahead."""
+TOUCHED_NAMED_MAX: Final = 10
+"""Copying a folder can give all its files a new time."""
 
 _DELIVERED_AGAIN: Final = (
     "is back with the content that was read before, but with a new modification time: it is read "
     "as a new delivery, so its rows repeat"
 )
-_REPLACED_BY_COPY: Final = (
-    "was replaced by a file with the same content, and is skipped: if that is a new delivery, give "
-    "each delivery a name of its own"
+_SAME_CONTENT: Final = (
+    "has a new modification time but the same content, and is skipped: if it is a new delivery, "
+    "give each delivery a name of its own"
 )
+_RENAMED: Final = "is skipped, because it was read under its earlier name"
 _EMPTIED: Final = "was emptied after it was read: if the folder has a copy of it, its rows repeat"
 _CHANGED: Final = (
     "has changed since it was read, and is read again from its first row, so rows may repeat. To "
@@ -63,6 +66,11 @@ class OpenFile(NamedTuple):
     notes: tuple[str, ...] = ()
     warning: str = ""
     """Follows the name of a file that is, or may be, one that was read before."""
+
+    @property
+    def is_renamed(self) -> bool:
+        """Whether the file is skipped, because it was read under another name."""
+        return self.warning.startswith(_RENAMED)
 
 
 class FileOpener:
@@ -89,6 +97,7 @@ class FileOpener:
         prepared: Iterable[tuple[pa.Schema, OpenFile | None] | None] = [None] * len(files)
         if len(files) > 1 and local_path(self._location(files[0])) is None:
             prepared = side_by_side(partial(self._opened_ahead, open_file), files)
+        touched = 0
         for file, ahead in zip(files, prepared, strict=True):
             # An earlier file may have added a column since this one was opened.
             is_current = ahead is not None and ahead[0] is self._typing.kept.schema
@@ -96,8 +105,14 @@ class FileOpener:
             opened = opened or open_file(file, may_add_columns=True)
             self._report(file, opened)
             if with_versions and opened and opened.warning:
-                _log.warning("%s %s", without_secrets(self._location(file)), opened.warning)
+                is_touched = opened.warning == _SAME_CONTENT
+                touched += is_touched
+                if not is_touched or touched <= TOUCHED_NAMED_MAX:
+                    _log.warning("%s %s", without_secrets(self._location(file)), opened.warning)
             yield opened
+        if touched > TOUCHED_NAMED_MAX:
+            root = without_secrets(self._root)
+            _log.warning("%s: %d files with the same content as before are skipped", root, touched)
 
     def _opened_ahead(
         self, open_file: Callable[..., OpenFile | None], file: UnreadFile
@@ -145,11 +160,14 @@ class FileOpener:
         if file.name in file.lane.begun:
             return False, ""
         before = file.lane.done.get(file.name)
-        if before and file.content == version[-1]:
-            return self._compared_to_equal(file.name, before, version)
+        is_equal = file.content == version[-1]
+        if before and is_equal and before[:2] == version[:2]:  # it was only hidden
+            return True, ""
         origin = self._departures.origin_of(file.name, version)
         if origin and origin.is_certain and origin.name != file.name:
-            return True, f"is skipped, because it was read under its earlier name {origin.name}"
+            return True, f"{_RENAMED} {origin.name}"
+        if before and is_equal:
+            return self._compared_to_equal(file.name, before, version)
         if before and before[0]:  # an empty file had no rows to repeat
             return False, _CHANGED
         if origin:
@@ -160,16 +178,12 @@ class FileOpener:
         return False, ""
 
     def _compared_to_equal(self, name: str, before: Json, version: Json) -> tuple[bool, str]:
-        """Like :meth:`_compared`, for a file whose name and content were read ``before``."""
-        if before[:2] == version[:2]:  # it was only hidden
-            return True, ""
+        """Like :meth:`_compared`, for a file that differs from ``before`` only in its time."""
         is_replaced = inode_of(before) not in (0, inode_of(version))
         is_rotated = is_replaced and self._watcher.has_file(before)
         if is_rotated or missing_since(before) is not None:
             return False, _DELIVERED_AGAIN
-        if is_replaced or self._departures.has_departed(name, before):
-            return True, _REPLACED_BY_COPY
-        return True, ""  # only its time has changed
+        return True, _SAME_CONTENT
 
     def _typed(
         self, file: UnreadFile, source: SourceFile, version: Json, may_add_columns: bool

@@ -37,6 +37,9 @@ class RemoteWatcher(Watcher):
         is_table = root.startswith("iceberg:") or table_at(root, Kinds()) is not None
         self._tables = {"."} if is_table else set()
 
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._stamps)
+
     def __contains__(self, name: str) -> bool:
         return name in self._stamps
 

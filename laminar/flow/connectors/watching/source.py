@@ -289,10 +289,10 @@ class _Reading:
         for lane in self._lanes.values():
             lane.review_tables(tables, int(time.time()))
         self._departures.update()
-        for earlier, name in self._departures.moves_to_other_workers():
+        for earlier, name in self._departures.unnoticed_moves():
             _log.warning(
-                "%s has the rows of %s, which was read: they repeat, unless another warning says "
-                "that the file is skipped",
+                "%s seems to have the rows of %s, which was read: they repeat, unless another "
+                "warning says that the file is skipped",
                 below(self._folder.display, name),
                 earlier,
             )

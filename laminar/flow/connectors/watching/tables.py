@@ -91,8 +91,14 @@ class TableFollower:
             if MISSING_SINCE in lane.tables.get(self._key, ()):
                 cursor = dict(lane.tables.pop(self._key))
                 del cursor[MISSING_SINCE]
-                if cursor["version"][0] == log.latest[0]:  # otherwise a new table has its name
+                if cursor["version"][0] == log.latest[0]:
                     lane.tables[self._key] = cursor
+                elif lane.name == "0":
+                    _log.warning(
+                        "%s has replaced a table that was read, and is read from its start, so "
+                        "rows may repeat",
+                        self,
+                    )
             if self._key not in lane.tables:
                 if lane.name == "0":
                     self._warn_if_moved(lane, log)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -76,6 +76,10 @@ class Watcher(ABC):
     @abstractmethod
     def __contains__(self, name: str) -> bool:
         """Whether the last poll has seen a file."""
+
+    @abstractmethod
+    def __iter__(self) -> Iterator[str]:
+        """The files that the last poll has seen."""
 
     @property
     @abstractmethod
@@ -184,6 +188,9 @@ class FolderWatcher(Watcher):
 
     def __contains__(self, name: str) -> bool:
         return self._root + name in self._stamps
+
+    def __iter__(self) -> Iterator[str]:
+        return (path.removeprefix(self._root) for path in self._stamps)
 
     def exists(self, name: str) -> bool:
         """See :class:`Watcher`. A listing can miss a file that is renamed meanwhile."""
