@@ -75,11 +75,11 @@ def _pickled(function: object) -> bytes:
     return pickled.getvalue()
 
 
-def identity_of(function: object) -> Identity:
-    """What an unnamed run must share with the run that it resumes."""
+def identity_of(function: object) -> Callable[[], Identity]:
+    """A callable for what an unnamed run must share with the run that it resumes."""
     if isinstance(function, Query):
-        return Identity.of_query(function.sql)
-    return Identity.of_function(function)
+        return partial(Identity.of_query, function.sql)
+    return Identity.deferred(function)
 
 
 def name_of(function: object) -> str:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+
+import anyio.to_thread
 
 from laminar.batch.driver.job import Job
 from laminar.batch.driver.pool import Pool
@@ -50,7 +52,7 @@ class FunctionProgram:
     writes_files: bool
     is_remote: bool
     calls: CallOptions = CallOptions()  # noqa: RUF009 - immutable
-    identity: Identity | None = None
+    identity: Callable[[], Identity] | None = None
     """None if the job cannot be resumed, because its inputs or output do not outlast the call."""
 
     @classmethod
@@ -72,7 +74,9 @@ class FunctionProgram:
         """See ``Program``."""
         job.extend_snapshot = lambda snapshot: replace(snapshot, stages=())
         spec = replace(self.spec, workers=pool.workers)
-        finished = FinishedPartitions(job, output, spec, self.identity)
+        # Reading a large project takes a while, so it happens while the workers start.
+        identity = await anyio.to_thread.run_sync(self.identity) if self.identity else None
+        finished = FinishedPartitions(job, output, spec, identity)
         await finished.load()
         earlier = finished.earlier
         cautious = earlier.cautious if earlier else cautious

@@ -7,7 +7,7 @@ reused from job to job, and restart if the user's modules or the environment hav
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -113,7 +113,7 @@ class JobRunner:
         *,
         writes_files: bool,
         call_options: CallOptions,
-        identity: Identity | None,
+        identity: Callable[[], Identity] | None,
     ) -> Summary:
         """Reserve workers, and call ``function`` on each partition."""
         self._stop_stale_workers(runs_user_code=True)

@@ -54,9 +54,13 @@ class Model(abc.ABC, typing.Generic[typing.TypeVar("T")]):
 for text in {VALUES!r}:
     for n in (1, 2):
         value = eval(text)
-        identity = Identity.of_function(lambda rows: value)
+        identity = Identity.deferred(lambda rows: value)()
         print(text, identity.code, identity.sent)
 """
+
+
+def identity_of(function):
+    return Identity.deferred(function)()
 
 
 @pytest.mark.slow
@@ -75,18 +79,18 @@ def test_each_value_counts_and_the_process_does_not():
 def test_only_the_variables_that_the_code_names_count(monkeypatch):
     function = len  # a module can have read the variable when it was imported
     monkeypatch.setenv("DAY", "monday")
-    first = Identity.of_function(function)
+    first = identity_of(function)
     monkeypatch.setenv("try_number".upper(), "2")  # the name must not occur in this module
-    assert not list(Identity.of_function(function).changes_since(first))
+    assert not list(identity_of(function).changes_since(first))
     monkeypatch.setenv("DAY", "tuesday")
-    (change,) = Identity.of_function(function).changes_since(first)
+    (change,) = identity_of(function).changes_since(first)
     assert "environment variable DAY" in change
 
 
 def test_a_variable_counts_behind_a_large_table(monkeypatch):
     table = [*range(30_000), ["run_date".upper()]]
     monkeypatch.setenv(table[-1][0], "monday")
-    assert table[-1][0] in Identity.of_function(lambda rows: table).environment
+    assert table[-1][0] in identity_of(lambda rows: table).environment
 
 
 def test_an_edited_module_counts_before_it_is_imported(tmp_path, monkeypatch):
@@ -97,9 +101,9 @@ def test_an_edited_module_counts_before_it_is_imported(tmp_path, monkeypatch):
     (tmp_path / "daily_job.py").write_text("def f():\n    from pricing.tables.rates import RATE")
     function = __import__("daily_job").f
     try:
-        first = Identity.of_function(function)
+        first = identity_of(function)
         rates.write_text("RATE = 2")
-        (change,) = Identity.of_function(function).changes_since(first)
+        (change,) = identity_of(function).changes_since(first)
     finally:
         del sys.modules["daily_job"]
     assert change == "the module pricing.tables.rates has changed"
@@ -121,9 +125,9 @@ def test_a_module_counts_that_only_a_notebook_cell_names(module, statement, tmp_
     monkeypatch.syspath_prepend(tmp_path)
     sys.path.append(None)  # as from an unset variable
     exec(f"def f(): {statement.format(module)}", cell := {"__name__": "__main__"})
-    first = Identity.of_function(cell["f"])
+    first = identity_of(cell["f"])
     file.write_text("RATE = 2")
-    (change,) = Identity.of_function(cell["f"]).changes_since(first)
+    (change,) = identity_of(cell["f"]).changes_since(first)
     assert change == f"the module {module} has changed"
 
 
@@ -131,7 +135,7 @@ def test_an_expanded_variable_counts(monkeypatch):
     names = {"load_day".upper(), "load_hour".upper()}
     for name in names:
         monkeypatch.setenv(name, "1")
-    identity = Identity.of_function(lambda rows: os.path.expandvars("$LOAD_DAY/${LOAD_HOUR}"))
+    identity = identity_of(lambda rows: os.path.expandvars("$LOAD_DAY/${LOAD_HOUR}"))
     assert names <= identity.environment.keys()
 
 
@@ -144,11 +148,11 @@ class Member:
 def test_a_set_that_its_members_refer_to_has_a_digest():
     group = set()
     members = [Member(group) for _ in range(2000)]
-    first, second = (Identity.of_function(lambda rows: members) for _ in range(2))
+    first, second = (identity_of(lambda rows: members) for _ in range(2))
     assert first == second
 
 
 def test_no_argument_or_value_is_stored(monkeypatch):
     monkeypatch.setattr(sys, "argv", ["job.py", "hunter2"])
     settings = SimpleNamespace(password="hunter2")
-    assert b"hunter2" not in msgspec.json.encode(Identity.of_function(lambda rows: settings))
+    assert b"hunter2" not in msgspec.json.encode(identity_of(lambda rows: settings))

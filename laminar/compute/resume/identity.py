@@ -13,13 +13,17 @@ import hashlib
 import os
 import re
 import sys
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Iterator
+from functools import cache, partial
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from laminar.compute.resume.function_digest import digest_of, digest_of_values, values_of
 from laminar.hosting.user_modules import module_sources, user_modules_among
+
+if TYPE_CHECKING:
+    from laminar.compute.resume.pickle_digest import PickleContents
 
 _QUOTED_NAME: Final = re.compile(r"""["'](\w++)["']""")
 _EXPANDED_NAME: Final = re.compile(r"\$\{?(\w+)")
@@ -43,12 +47,15 @@ class Identity(msgspec.Struct, frozen=True):
         return cls(digest_of(sql))
 
     @classmethod
-    def of_function(cls, function: object) -> Identity:
-        """The identity of a function that can be pickled, in this program."""
+    def deferred(cls, function: object) -> Callable[[], Identity]:
+        """Inspect a picklable function now. The result reads the user's modules, in any thread."""
         from laminar.compute.resume.pickle_digest import inspect_pickle  # loads cloudpickle
 
-        sent = inspect_pickle(function)
         values = list(values_of(function))  # an importable function is sent by its name alone
+        return cache(partial(cls._with_modules, inspect_pickle(function), values))
+
+    @classmethod
+    def _with_modules(cls, sent: PickleContents, values: list[object]) -> Identity:
         texts = {value for value in values if type(value) is str}
         sources = module_sources([*sent.imports, *user_modules_among(texts)])
         code = "\n".join([*texts, *sources.values()])
