@@ -17,6 +17,7 @@ from laminar.batch.driver.running import Outcome
 from laminar.batch.driver.stage import Stage
 from laminar.batch.exchange.shares import Portion, partition_totals
 from laminar.batch.output.publisher import Destination, TaskOutput
+from laminar.batch.output.results import check_stored_alike
 from laminar.batch.protocol import JobSettings, Output
 from laminar.batch.request.options import CallOptions
 from laminar.batch.request.spec import JobSpec
@@ -95,6 +96,8 @@ class FunctionProgram:
                     zip(due, (files for task in outputs for files in task.value), strict=True)
                 )
         result = combined([results[number] for number in range(plan.partitions)])
+        published = (part for part in results.values() if part.columns == result.columns)
+        check_stored_alike(published, spec.writing)
         if spec.writing.replace_rows and not result.schema:
             raise JobError("the function returned only None: return empty data to clear a table")
         return Outcome(result, plan.partitions, plan.notes)

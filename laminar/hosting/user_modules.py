@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 SOURCE_BYTES_MAX: Final = 32 << 20
 _DOTTED_NAME: Final = re.compile(r"\w+(\.\w+)*")
-_IMPORT: Final = re.compile(r"\n[ \t]*+(?:from +(\w[\w.]*) +import\b|import +([\w., ]+))")
+_IMPORT: Final = re.compile(r"\n[ \t]*+(?:from +([\w.]+) +import\b|import +([\w., ]+))")
 """Starts with a literal, which is several times faster to find than the start of a line."""
 
 
@@ -119,7 +119,7 @@ def _user_modules(
             continue
         folders = spec.submodule_search_locations
         yield spec.name, _Module(spec.origin, folders is not None, source)
-        pending += _imports(source, searched)
+        pending += _imports(source, searched, spec.parent)
         for child in pkgutil.iter_modules(list(folders or ()), f"{spec.name}."):
             pending.append(child.module_finder.find_spec(child.name, None))
 
@@ -141,16 +141,21 @@ def _read(file: str) -> str | None:
         return None
 
 
-def _imports(source: str, searched: set[tuple[str, str]]) -> Iterator[ModuleSpec | None]:
+def _imports(
+    source: str, searched: set[tuple[str, str]], parent: str | None = None
+) -> Iterator[ModuleSpec | None]:
     """The modules that ``source`` has yet to import, for example inside a function.
 
     Skips the statements in ``searched``, and adds the others: each costs a search of ``sys.path``.
     """
-    for statement in _IMPORT.findall(f"\n{source}"):
-        if statement in searched:
+    for written, listed in _IMPORT.findall(f"\n{source}"):
+        try:
+            package = importlib.util.resolve_name(written, parent)
+        except ImportError:  # a relative import that would fail
             continue
-        searched.add(statement)
-        package, listed = statement
+        if (package, listed) in searched:
+            continue
+        searched.add((package, listed))
         for name in re.findall(r"(?:^|,) *(\w[\w.]*)", package or listed):
             if name not in sys.modules:
                 yield from _along_path(name)

@@ -25,7 +25,7 @@ from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Outcome
 from laminar.batch.driver.stage import Stage as TaskStage
 from laminar.batch.output.publisher import Destination, TaskOutput
-from laminar.batch.output.results import TaskFiles
+from laminar.batch.output.results import TaskFiles, check_stored_alike
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import JobSettings, Output
 from laminar.batch.request.options import CallOptions
@@ -94,7 +94,9 @@ class QueryProgram:
             )
         outputs = await _Execution(self.job, plan, job, pool).run()
         await anyio.to_thread.run_sync(_check_inputs_unchanged, plan)
-        return Outcome(_combine_results(outputs), plan.partitions, plan.notes)
+        results = [result for output in outputs for result in output.value]
+        check_stored_alike(results, self.job.spec.writing)
+        return Outcome(_combine_results(results), plan.partitions, plan.notes)
 
     def adapt_summary(self, summary: Summary) -> Summary:
         """Return the runtime's summary, to which a query has nothing to add."""
@@ -216,11 +218,8 @@ class _Execution:
         return replace(plan, tables={**plan.tables, table.number: partial_table})
 
 
-def _combine_results(outputs: Sequence[Output]) -> TaskFiles:
+def _combine_results(results: Sequence[TaskFiles]) -> TaskFiles:
     """Collect the files of the result's tasks in order, and their distinct notes."""
-    results: list[TaskFiles] = []
-    for output in outputs:
-        results += output.value
     files = chain.from_iterable(result.files for result in results)
     notes = chain.from_iterable(result.notes for result in results)
     return TaskFiles(tuple(files), results[0].schema, notes=tuple(dict.fromkeys(notes)))

@@ -93,12 +93,14 @@ def test_a_variable_counts_behind_a_large_table(monkeypatch):
     assert table[-1][0] in identity_of(lambda rows: table).environment
 
 
-def test_an_edited_module_counts_before_it_is_imported(tmp_path, monkeypatch):
+@pytest.mark.parametrize("package", ["pricing", ""])
+def test_an_edited_module_counts_before_it_is_imported(package, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     rates = tmp_path / "pricing/tables/rates.py"
     rates.parent.mkdir(parents=True)
     rates.write_text("RATE = 1")
-    (tmp_path / "daily_job.py").write_text("def f():\n    from pricing.tables.rates import RATE")
+    (tmp_path / "pricing/rules.py").write_text(f"from {package}.tables.rates import RATE")
+    (tmp_path / "daily_job.py").write_text("def f():\n    from pricing.rules import RATE")
     function = __import__("daily_job").f
     try:
         first = identity_of(function)

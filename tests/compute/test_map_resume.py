@@ -227,6 +227,17 @@ def test_a_named_run_starts_over_if_the_function_returns_other_columns(job):
     assert {len(pq.read_schema(path)) for path in job.out.iterdir()} == {1}
 
 
+def test_work_in_the_types_of_a_removed_output_is_discarded(job):
+    job.run()
+    copy, doubles = job.function, pa.schema({"id": pa.int64(), "odd": pa.float64()})
+    job.function = lambda t: copy(t).read_all().cast(doubles)
+    job.stop(job.calls + 3, append=True)
+    job.out.rename(job.folder / "earlier")
+    assert "type of column 'odd' has changed" in job.run(append=True).notes[0]
+    assert job.ids == IDS
+    assert all(pq.read_schema(path) == doubles for path in job.out.iterdir())
+
+
 @pytest.mark.slow
 def test_work_for_other_field_ids_of_a_table_is_discarded(job, catalog):
     table = catalog.create_table("shop.t", pq.read_schema(job.source / "a.parquet"))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,9 +11,11 @@ from typing import Any
 
 import pyarrow as pa
 
-from laminar.errors import ClosedError
+from laminar.errors import ClosedError, ResumeError
 from laminar.io.naming import natural_key
+from laminar.io.output_options import OutputOptions
 from laminar.io.read.used_readers import tracked_reader
+from laminar.io.schema import unpack_schema
 from laminar.io.target import File
 
 
@@ -32,6 +34,21 @@ class TaskFiles:
     def rows(self) -> int:
         """The total number of rows in the files."""
         return sum(file.rows for file in self.files)
+
+
+def check_stored_alike(results: Iterable[TaskFiles], writing: OutputOptions) -> None:
+    """Raise ``ResumeError``, which starts the job over, if a column has several types in the files.
+
+    Each worker converts its results to the types that the output has when it first writes.
+    """
+    if not (writing.append or writing.table):
+        return
+    types: dict[str, pa.DataType] = {}
+    for packed in {result.schema for result in results if result.files}:
+        for field in unpack_schema(packed):
+            is_alike = types.setdefault(field.name, field.type) == field.type
+            if not (is_alike or field.name in writing.partition_by):
+                raise ResumeError(f"the type of column {field.name!r} has changed in the output")
 
 
 def read_result(folder: Path, cleanup: ExitStack) -> pa.RecordBatchReader:
