@@ -130,6 +130,14 @@ def test_a_new_delivery_is_read_although_a_run_has_found_it_too_young(clock):
         assert stream.ids() == expected
 
 
+def tag_as_in_a_bucket(monkeypatch):
+    def identified(watcher, name):
+        return watcher.file(name), [*watcher.stamp(name), f"tag of {name}"]
+
+    monkeypatch.setattr(watching.FolderWatcher, "identified", identified)
+    monkeypatch.setattr(watching.FolderWatcher, "hashes_content", False)
+
+
 def name_for(worker, stem):
     """A name that this one of two workers reads."""
     names = (f"{stem}{number}.csv" for number in count())
@@ -197,18 +205,15 @@ def test_an_identical_delivery_that_is_skipped_is_named(restarts, caplog):
 def test_a_copy_is_named_once_its_original_is_gone(
     copy, has_new_tag, is_deleted_later, restarts, caplog, monkeypatch
 ):
-    def as_in_a_bucket(watcher, name):
-        return watcher.file(name), [*watcher.stamp(name), f"tag of {name}"]
-
     def read():
         if restarts:
             stream.restart(2)
         return stream.ids()
 
     if has_new_tag:
-        monkeypatch.setattr(watching.FolderWatcher, "identified", as_in_a_bucket)
+        tag_as_in_a_bucket(monkeypatch)
     Path("in/done").mkdir()
-    put("a.csv", {"id": 1, "note": "x" * (1024 if copy == "b.csv" else 1)})
+    put("a.csv", {"id": 1, "note": "x" * (1024 if copy == "b.csv" or is_deleted_later else 1)})
     os.utime("in/a.csv", (1, 1))
     stream, content = Stream(flow.folder("in"), "state", workers=2), Path("in/a.csv").read_bytes()
     assert read() == [1]
@@ -220,6 +225,59 @@ def test_a_copy_is_named_once_its_original_is_gone(
     Path("in/a.csv").unlink()
     assert early + read() == [1]
     assert re.search(rf"in/{copy} .* (from|of) a.csv,", caplog.text)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_replaced_unpacked_and_linked_files_are_named_after_a_move(restarts, caplog):
+    Path("in/done").mkdir()
+    put("a.csv", {"id": 1})
+    Path("in/b.csv.gz").write_bytes(gzip.compress(b"id\n3\n"))
+    put("c.csv", {"id": 4})
+    stream = Stream(flow.folder("in"), "state", workers=2)
+    assert stream.ids() == [1, 3, 4]
+    Path("in/done/a.csv").write_text("id\n1\n2\n")
+    put("b.csv", {"id": 3})
+    os.utime("in/done/a.csv", (1, 1))
+    Path("in/c.csv").rename("in/done/c.csv")
+    Path("in/c.csv").symlink_to("done/c.csv")
+    for name in ("a.csv", "b.csv.gz"):
+        Path("in", name).unlink()
+    if restarts:
+        stream.restart(2)
+    assert stream.ids() == [1, 2, 3]
+    assert "done/a.csv is read as a new file. If it was moved from a.csv," in caplog.text
+    assert "b.csv is read as a new file" in caplog.text
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_copy_is_named_after_waiting_for_its_age(restarts, clock, caplog, monkeypatch):
+    tag_as_in_a_bucket(monkeypatch)
+    put("a.csv", {"id": 1, "note": "x" * 1024})
+    os.utime("in/a.csv", (1, 1))
+    stream = Stream(flow.folder("in", min_age_s=600), "state")
+    assert stream.ids() == [1]
+    shutil.move("in/a.csv", "in/b.csv")
+    os.utime("in/b.csv")
+    for clock.ahead_s, expected in ((0, []), (601, [1])):
+        if restarts:
+            stream.restart()
+        assert stream.ids() == expected
+    assert "b.csv is read as a new file. If it was moved from a.csv," in caplog.text
+
+
+@pytest.mark.parametrize("is_bucket", [False, True])
+def test_deleting_one_of_many_similar_files_is_no_move(is_bucket, caplog, monkeypatch):
+    if is_bucket:
+        tag_as_in_a_bucket(monkeypatch)
+    for day in range(9):
+        Path(f"in/{day}").mkdir()
+        put(f"{day}/data.csv", {"id": day, "note": "x" * 1024})
+    stream = Stream(flow.folder("in"), "state", workers=2)
+    assert len(stream.ids()) == 9
+    shutil.rmtree("in/0")
+    for _ in range(2):
+        assert (stream.ids(), caplog.text) == ([], "")
+        stream.restart()
 
 
 def test_many_touched_files_are_counted(caplog):

@@ -6,9 +6,11 @@ file with the content of a departed one may be new data, so it is read, with a w
 
 from __future__ import annotations
 
+import heapq
 import json
 import math
 import os
+import time
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator, Mapping
 from contextlib import suppress
@@ -25,15 +27,22 @@ from laminar.flow.connectors.watching.lanes import (
     missing_since,
     restored_lanes,
 )
-from laminar.flow.connectors.watching.watcher import Watcher
+from laminar.flow.connectors.watching.move_hints import (
+    DISTINCTIVE_BYTES_MIN,
+    copy_hint,
+    hints_left,
+    hints_of_copy,
+    hints_of_recoding,
+    name_hint,
+)
+from laminar.flow.connectors.watching.watcher import CLOCK_SKEW_S_MAX, Watcher
 from laminar.io.hive import keys_of
-from laminar.io.read.sources import COMPRESSED
 from laminar.state.snapshot import Json
 
 RECENT_KEYS_MAX: Final = 200_000
-"""Bounds what a running job keeps about files that depart. Each has up to six keys."""
-DISTINCTIVE_BYTES_MIN: Final = 1024
-"""Smaller files have equal sizes too often for that to suggest a move."""
+"""Bounds what a running job keeps about files that depart. Each has a few keys."""
+COPIES_COMPARED_MAX: Final = 4
+"""Of the files with the name and size of a departed one, only the newest are opened."""
 
 
 class Origin(NamedTuple):
@@ -65,8 +74,8 @@ class Departures:
         self._recent: OrderedDict[Hashable, _Departed] = OrderedDict()
         self._latest: list[_Departed] = []
         """The files of this worker whose departure the last listing has shown."""
-        self._by_size: dict[int, str] = {}
-        """Likewise, the files of all workers. Among older ones, sizes would match by chance."""
+        self._hints: OrderedDict[Hashable, tuple[_Departed, float]] = OrderedDict()
+        """See :mod:`.move_hints`. Each file has the time at which it was found missing."""
         self._former_names: dict[str, list[str]] = {}
         """See :class:`.Watcher`. Kept until the file is read, which ``min_age_s`` may delay."""
         self._checkpointed: dict[str, Lane | None] = {}
@@ -74,7 +83,7 @@ class Departures:
 
     def update(self) -> None:
         """Call after each listing, before its files are read."""
-        latest = self._watcher.departed
+        latest = list(self._watcher.departed)
         if self._at_start is None:
             departed = [
                 _Departed(name.removesuffix(REPLACED), version)
@@ -87,9 +96,9 @@ class Departures:
                 key=lambda file: (missing_since(file.version) or math.inf, file.version[1])
             )
             self._at_start = {key: file for file in departed for key in _content_keys(*file)}
-            self._at_start |= {key: file for file in departed for key in _hints_left(*file)}
-            latest = dict(file for file in departed if missing_since(file.version) is None)
-        self._by_size = {stamp[0]: name for name, stamp in latest.items()}
+            for file in departed:
+                self._leave_hints(file, file.version)
+            latest = [file.name for file in departed if missing_since(file.version) is None]
         self._latest = [
             _Departed(name, version) for name in latest if (version := self._own_version(name))
         ]
@@ -100,15 +109,20 @@ class Departures:
             if lane_of(name) in self._lanes and name in self._watcher
         }
         for name, stamp in self._watcher.departed.items():
-            self._recent.update(dict.fromkeys(_hints_left(name, stamp), _Departed(name)))
+            self._leave_hints(_Departed(name, self._own_version(name)), stamp)
             if (lane := self._lanes.get(lane_of(name))) is None:
                 self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
             elif version := lane.done.get(name):
                 self._recent.update(
                     dict.fromkeys(_content_keys(name, version), _Departed(name, version))
                 )
-        while len(self._recent) > RECENT_KEYS_MAX:
-            self._recent.popitem(last=False)
+        for known in (self._recent, self._hints):
+            while len(known) > RECENT_KEYS_MAX:
+                known.popitem(last=False)
+
+    def _leave_hints(self, file: _Departed, stamp: Json) -> None:
+        missing_s = missing_since(stamp) or time.time()
+        self._hints.update(dict.fromkeys(hints_left(file.name, stamp), (file, missing_s)))
 
     def unnoticed_moves(self) -> Iterator[tuple[str, str]]:
         """The earlier and present names of read files whose move :meth:`origin_of` may not find."""
@@ -117,21 +131,28 @@ class Departures:
 
     def _moves_by_earlier_copies(self) -> Iterator[tuple[str, str]]:
         """A copy can be listed, and read, before its original is deleted."""
-        gone = {_copy_key(*file): file for file in self._latest if file.name not in self._watcher}
+        gone = {copy_hint(*file): file for file in self._latest if file.name not in self._watcher}
         base_names = {os.path.basename(file.name) for file in gone.values()}
+        alike: dict[Hashable, list[str]] = {}
         for name in self._watcher if gone else ():
-            if name.rpartition("/")[2] not in base_names:
-                continue
-            original = gone.get(_copy_key(name, self._watcher.stamp(name)))
-            is_unread = lane_of(name) in self._lanes and not self._own_version(name)
-            if original is None or is_unread:
-                continue
-            if not inode_of(original.version) or self._is_local_copy(name, original.version):
-                yield original.name, name
+            if name.rpartition("/")[2] in base_names:
+                alike.setdefault(copy_hint(name, self._watcher.stamp(name)), []).append(name)
+        for hint, original in gone.items():
+            names = alike.get(hint, [])
+            for name in heapq.nlargest(COPIES_COMPARED_MAX, names, key=self._watcher.stamp):
+                is_unread = lane_of(name) in self._lanes and not self._own_version(name)
+                if not is_unread and self._is_copy(name, original.version, len(names)):
+                    yield original.name, name
+                    break
 
-    def _is_local_copy(self, name: str, original: Json) -> bool:
+    def _is_copy(self, name: str, original: Json, files_alike: int) -> bool:
+        is_distinctive = files_alike == 1 and original[0] >= DISTINCTIVE_BYTES_MIN
+        if is_distinctive and not self._watcher.hashes_content:
+            return True
         version = self._present_version(name)
-        return bool(version) and version[-1] == original[-1] and version[2] != original[2]
+        if not version or version[-1] != original[-1]:
+            return False
+        return not inode_of(version) or inode_of(version) != inode_of(original)  # else a rename
 
     def _moves_to_other_workers(self) -> Iterator[tuple[str, str]]:
         """The worker of the present name may have been too busy to list the earlier one."""
@@ -155,7 +176,7 @@ class Departures:
     def origin_of(self, name: str, version: Json) -> Origin | None:
         """Where an unread file was before, if it seems to have been moved."""
         former_names = self._former_names.pop(name, [])
-        if not (self._at_start or self._recent):
+        if not (self._at_start or self._recent or self._hints):
             return None
         same_file, same_content, same_inode = _content_keys(name, version)
         if inode_of(version) and (found := self._find(same_file)):
@@ -164,15 +185,25 @@ class Departures:
             return origin
         if found := self._find(same_content):
             return Origin(found.name, is_certain=False)
-        for hint in _hints_sought(name, version):
-            if found := self._find(hint):
-                return Origin(found.name, is_certain=False)
-        is_distinctive = not inode_of(version) and version[0] >= DISTINCTIVE_BYTES_MIN
-        if is_distinctive and (earlier := self._by_size.get(version[0])):
-            return Origin(earlier, is_certain=False)
         found = self._find(same_inode) if inode_of(version) else None
         if found and self._has_rows_of(name, version, found.version):
             return Origin(found.name, is_certain=False)
+        earlier = self._hinted_origin(name, version)
+        return Origin(earlier, is_certain=False) if earlier else None
+
+    def _hinted_origin(self, name: str, version: Json) -> str | None:
+        hints = list(hints_of_recoding(name, version))
+        if not self._watcher.hashes_content:
+            hints += hints_of_copy(name, version)
+        for file, missing_s in filter(None, map(self._hints.get, hints)):
+            if version[1] / 1e9 <= missing_s + CLOCK_SKEW_S_MAX:  # a copy precedes the deletion
+                return file.name
+        # A file that grows by being replaced gets another inode.
+        if self._watcher.hashes_content and (namesake := self._hints.get(name_hint(name))):
+            file, _ = namesake
+            versions = [file.version] if file.version else self._checkpointed_versions(file.name)
+            if any(self._has_rows_of(name, version, read) for read in versions):
+                return file.name
         return None
 
     def _origin_in_other_lanes(
@@ -257,29 +288,6 @@ def _content_keys(name: str, version: Json) -> tuple[Hashable, Hashable, Hashabl
         version[-1],
         inode_of(version),
     )
-
-
-def _copy_key(name: str, stamp: Json) -> Hashable:
-    """What a copy with the same rows has in another folder."""
-    return stamp[0], os.path.basename(name), keys_of(name)
-
-
-def _hints_left(name: str, stamp: Json) -> Iterator[Hashable]:
-    """What may remain of a file whose content can no longer be compared."""
-    yield _copy_key(name, stamp)
-    if os.path.splitext(name)[1].lower() not in COMPRESSED:
-        yield "name", os.path.basename(name), keys_of(name)
-        yield "time", stamp[1] // 10**9
-
-
-def _hints_sought(name: str, version: Json) -> Iterator[Hashable]:
-    """The results of :func:`_hints_left` that would make a new file a suspected move."""
-    if not inode_of(version):  # in a bucket, a copy may get another entity tag
-        yield _copy_key(name, version)
-    uncompressed, suffix = os.path.splitext(name)
-    if suffix.lower() in COMPRESSED:
-        yield "name", os.path.basename(uncompressed), keys_of(name)
-        yield "time", version[1] // 10**9  # gzip keeps it
 
 
 def _listing_keys(name: str, stamp: Json) -> tuple[Hashable, Hashable]:

@@ -48,6 +48,9 @@ class _Directory:
 class Watcher(ABC):
     """The input files of a folder or a prefix, by their relative names. Methods block."""
 
+    hashes_content = False
+    """Whether a copy always has the content hash of its original. An entity tag may change."""
+
     def __init__(self, input_format: SourceFormat | None, wanted: FileFilter) -> None:
         self.departed: dict[str, list[int]] = {}
         """The former stamps of the files that the last poll found to be gone or replaced."""
@@ -172,6 +175,8 @@ class Watcher(ABC):
 class FolderWatcher(Watcher):
     """Watches a local folder. A file is reported under one name, whatever links it has."""
 
+    hashes_content = True
+
     def __init__(
         self, root: str, input_format: SourceFormat | None = None, wanted: FileFilter = ALL_FILES
     ) -> None:
@@ -182,6 +187,8 @@ class FolderWatcher(Watcher):
         """The stamp of each known file, by path."""
         self._links: dict[str, str] = {}
         """The targets of files that are reached through a link."""
+        self._aliases: set[str] = set()
+        """The links that are skipped."""
         self._rechecks: list[str] = []
         self._stamp_set: set[object] | None = None
         """The values of ``_stamps``, once they were needed after a poll."""
@@ -223,6 +230,10 @@ class FolderWatcher(Watcher):
                 digest.update(block)
                 remaining -= len(block)
         return digest.hexdigest().startswith(version[-1])
+
+    def is_unchanged(self, name: str, version: Json) -> bool:
+        """See :class:`Watcher`. A file that has left a link behind has moved."""
+        return super().is_unchanged(name, version) and self._root + name not in self._aliases
 
     def has_file(self, version: Json) -> bool:
         """See :class:`Watcher`."""
@@ -314,6 +325,7 @@ class FolderWatcher(Watcher):
         for path in directory.inodes.keys() - inodes.keys():
             for known in (self._stamps, self._links):
                 known.pop(path, None)
+            self._aliases.discard(path)
         new = [path for path, _ in inodes.items() - directory.inodes.items()]
         self._stamps |= dict.fromkeys(new)
         directory.inodes = inodes
@@ -334,9 +346,11 @@ class FolderWatcher(Watcher):
         folder, name = os.path.split(path)
         own = resolved(path) if os.path.islink(path) else os.path.join(resolved(folder), name)
         self._links.pop(path, None)
+        self._aliases.discard(path)
         if own == path:
             return False
         if own in self._stamps or own in self._links.values():
+            self._aliases.add(path)
             if self._is_new("link"):
                 self._skipped.other_notes.add(
                     f"links to files that are read are skipped, such as {path}"
