@@ -227,15 +227,20 @@ def test_a_named_run_starts_over_if_the_function_returns_other_columns(job):
     assert {len(pq.read_schema(path)) for path in job.out.iterdir()} == {1}
 
 
-def test_work_in_the_types_of_a_removed_output_is_discarded(job):
-    job.run()
-    copy, doubles = job.function, pa.schema({"id": pa.int64(), "odd": pa.float64()})
-    job.function = lambda t: copy(t).read_all().cast(doubles)
-    job.stop(job.calls + 3, append=True)
+@pytest.mark.parametrize("folders", [(), "odd"])
+def test_work_in_the_types_of_a_removed_output_is_discarded(job, folders):
+    options = {"append": True, "partition_by": folders}
+    job.run(**options)
+    copy, decimals = job.function, pa.schema({"id": pa.int64(), "odd": pa.decimal128(21, 2)})
+    job.function = lambda t: copy(t).read_all().cast(decimals)
+    job.stop(job.calls + 3, **options)
     job.out.rename(job.folder / "earlier")
-    assert "type of column 'odd' has changed" in job.run(append=True).notes[0]
+    assert "type of column 'odd' has changed" in job.run(**options).notes[0]
     assert job.ids == IDS
-    assert all(pq.read_schema(path) == doubles for path in job.out.iterdir())
+    if folders:
+        assert set(os.listdir(job.out)) == {"odd=0.00", "odd=1.00"}
+    else:
+        assert all(pq.read_schema(path) == decimals for path in job.out.iterdir())
 
 
 @pytest.mark.slow

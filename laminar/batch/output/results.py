@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from laminar.errors import ClosedError, ResumeError
 from laminar.io.naming import natural_key
+from laminar.io.nested import storage
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.used_readers import tracked_reader
 from laminar.io.schema import unpack_schema
@@ -46,8 +47,9 @@ def check_stored_alike(results: Iterable[TaskFiles], writing: OutputOptions) -> 
     types: dict[str, pa.DataType] = {}
     for packed in {result.schema for result in results if result.files}:
         for field in unpack_schema(packed):
-            is_alike = types.setdefault(field.name, field.type) == field.type
-            if not (is_alike or field.name in writing.partition_by):
+            # A folder's name does not show how its value was encoded.
+            kind = storage(field.type) if field.name in writing.partition_by else field.type
+            if types.setdefault(field.name, kind) != kind:
                 raise ResumeError(f"the type of column {field.name!r} has changed in the output")
 
 
