@@ -54,7 +54,9 @@ def test_rows_repeat_only_for_a_file_that_a_warning_names(seed, caplog, monkeypa
 
     for step in ["add", *random.choices(["add", "grow", "rename", "copy", "hide"], k=12)]:
         number, old = next(numbers), random.choice(list(files) or [None])
-        new, expected = Path(f"in/{number}/{old.name if step == 'copy' else f'{number}.csv'}"), []
+        new, expected = Path(f"in/{number}/{number}.csv"), []
+        if step == "copy" and random.random() < 0.5:
+            new = new.with_name(old.name)
         new.parent.mkdir()
         caplog.clear()
         if step == "add":

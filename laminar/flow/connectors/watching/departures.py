@@ -11,7 +11,7 @@ import json
 import math
 import os
 import time
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Hashable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -41,6 +41,7 @@ from laminar.state.snapshot import Json
 
 RECENT_KEYS_MAX: Final = 200_000
 """Bounds what a running job keeps about files that depart. Each has a few keys."""
+EQUAL_SIZES_MAX: Final = 256
 COPIES_COMPARED_MAX: Final = 4
 """Of the files with the name and size of a departed one, only the newest are opened."""
 
@@ -76,6 +77,8 @@ class Departures:
         """The files of this worker whose departure the last listing has shown."""
         self._hints: OrderedDict[Hashable, tuple[_Departed, float]] = OrderedDict()
         """See :mod:`.move_hints`. Each file has the time at which it was found missing."""
+        self._by_size: OrderedDict[Hashable, deque[str]] = OrderedDict()
+        """The departed files of other workers, whose content only a checkpoint has."""
         self._former_names: dict[str, list[str]] = {}
         """See :class:`.Watcher`. Kept until the file is read, which ``min_age_s`` may delay."""
         self._checkpointed: dict[str, Lane | None] = {}
@@ -112,11 +115,12 @@ class Departures:
             self._leave_hints(_Departed(name, self._own_version(name)), stamp)
             if (lane := self._lanes.get(lane_of(name))) is None:
                 self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
+                self._by_size.setdefault(stamp[0], deque(maxlen=EQUAL_SIZES_MAX)).append(name)
             elif version := lane.done.get(name):
                 self._recent.update(
                     dict.fromkeys(_content_keys(name, version), _Departed(name, version))
                 )
-        for known in (self._recent, self._hints):
+        for known in (self._recent, self._hints, self._by_size):
             while len(known) > RECENT_KEYS_MAX:
                 known.popitem(last=False)
 
@@ -226,6 +230,10 @@ class Departures:
             else:
                 is_unknown = not (versions or earlier in self._watcher)
             if is_unknown:
+                return Origin(earlier, is_certain=False)
+        for earlier in self._by_size.get(version[0], ()):
+            contents = [read[-1] for read in self._checkpointed_versions(earlier)]
+            if version[-1] in contents or (not contents and version[0] >= DISTINCTIVE_BYTES_MIN):
                 return Origin(earlier, is_certain=False)
         return None
 
