@@ -282,6 +282,19 @@ def test_deleting_one_of_many_similar_files_is_no_move(is_bucket, caplog, monkey
         stream.restart()
 
 
+def test_a_later_file_is_no_copy_of_one_that_had_its_size(caplog):
+    first, later = name_for(0, "first"), name_for(1, "later")
+    stream = Stream(flow.folder("in"), "state", workers=2)
+    put(first, {"id": 1, "note": "x" * 1024})
+    assert stream.ids() == [1]
+    Path("in", first).rename("archived")
+    assert stream.ids() == []
+    stream.positions.clear()  # as after seven days
+    put(later, {"id": 2, "note": "x" * 1024})
+    os.utime(f"in/{later}", (0, time.time() + 3600))
+    assert (stream.ids(), caplog.text) == ([2], "")
+
+
 def test_many_touched_files_are_counted(caplog):
     stream = Stream(flow.folder("in"), "state")
     for modified_s, expected in ((1, 30), (2, 0)):

@@ -14,6 +14,7 @@ import time
 from collections import OrderedDict, deque
 from collections.abc import Hashable, Iterator, Mapping
 from contextlib import suppress
+from functools import cache
 from typing import Final, NamedTuple
 
 from laminar.errors import InputError, NotFoundError
@@ -77,12 +78,13 @@ class Departures:
         """The files of this worker whose departure the last listing has shown."""
         self._hints: OrderedDict[Hashable, tuple[_Departed, float]] = OrderedDict()
         """See :mod:`.move_hints`. Each file has the time at which it was found missing."""
-        self._by_size: OrderedDict[Hashable, deque[str]] = OrderedDict()
-        """The departed files of other workers, whose content only a checkpoint has."""
+        self._by_size: OrderedDict[Hashable, deque[tuple[str, float]]] = OrderedDict()
+        """The files of other workers, and when they departed. Only checkpoints have their hash."""
         self._former_names: dict[str, list[str]] = {}
         """See :class:`.Watcher`. Kept until the file is read, which ``min_age_s`` may delay."""
         self._checkpointed: dict[str, Lane | None] = {}
         """Lanes of other workers, as they were loaded since the last listing."""
+        self._retained = cache(context.retained_positions) if context else None
 
     def update(self) -> None:
         """Call after each listing, before its files are read."""
@@ -106,6 +108,8 @@ class Departures:
             _Departed(name, version) for name in latest if (version := self._own_version(name))
         ]
         self._checkpointed = {}
+        if self._retained:
+            self._retained.cache_clear()
         self._former_names = {
             name: former
             for name, former in (self._former_names | self._watcher.former_names).items()
@@ -115,7 +119,8 @@ class Departures:
             self._leave_hints(_Departed(name, self._own_version(name)), stamp)
             if (lane := self._lanes.get(lane_of(name))) is None:
                 self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
-                self._by_size.setdefault(stamp[0], deque(maxlen=EQUAL_SIZES_MAX)).append(name)
+                equal = self._by_size.setdefault(stamp[0], deque(maxlen=EQUAL_SIZES_MAX))
+                equal.append((name, time.time()))
             elif version := lane.done.get(name):
                 self._recent.update(
                     dict.fromkeys(_content_keys(name, version), _Departed(name, version))
@@ -192,7 +197,7 @@ class Departures:
         found = self._find(same_inode) if inode_of(version) else None
         if found and self._has_rows_of(name, version, found.version):
             return Origin(found.name, is_certain=False)
-        earlier = self._hinted_origin(name, version)
+        earlier = self._hinted_origin(name, version) or self._origin_by_size(version)
         return Origin(earlier, is_certain=False) if earlier else None
 
     def _hinted_origin(self, name: str, version: Json) -> str | None:
@@ -200,7 +205,7 @@ class Departures:
         if not self._watcher.hashes_content:
             hints += hints_of_copy(name, version)
         for file, missing_s in filter(None, map(self._hints.get, hints)):
-            if version[1] / 1e9 <= missing_s + CLOCK_SKEW_S_MAX:  # a copy precedes the deletion
+            if _may_be_copy(version, missing_s):
                 return file.name
         # A file that grows by being replaced gets another inode.
         if self._watcher.hashes_content and (namesake := self._hints.get(name_hint(name))):
@@ -208,6 +213,15 @@ class Departures:
             versions = [file.version] if file.version else self._checkpointed_versions(file.name)
             if any(self._has_rows_of(name, version, read) for read in versions):
                 return file.name
+        return None
+
+    def _origin_by_size(self, version: Json) -> str | None:
+        for earlier, missing_s in self._by_size.get(version[0], ()):
+            if not _may_be_copy(version, missing_s):
+                continue
+            contents = [read[-1] for read in self._checkpointed_versions(earlier)]
+            if version[-1] in contents or (not contents and version[0] >= DISTINCTIVE_BYTES_MIN):
+                return earlier
         return None
 
     def _origin_in_other_lanes(
@@ -230,10 +244,6 @@ class Departures:
             else:
                 is_unknown = not (versions or earlier in self._watcher)
             if is_unknown:
-                return Origin(earlier, is_certain=False)
-        for earlier in self._by_size.get(version[0], ()):
-            contents = [read[-1] for read in self._checkpointed_versions(earlier)]
-            if version[-1] in contents or (not contents and version[0] >= DISTINCTIVE_BYTES_MIN):
                 return Origin(earlier, is_certain=False)
         return None
 
@@ -271,7 +281,7 @@ class Departures:
         return [*filter(None, map(lane.done.get, (name, name + REPLACED)))] if lane else []
 
     def _checkpointed_lane(self, split: str) -> Lane | None:
-        retained = self._context.retained_positions() if self._context else None
+        retained = self._retained() if self._retained else None
         for position in lane_positions(json.loads(retained[-1]) if retained else None):
             stored = (segment.partition("-")[0] for segment in position.get("segments", ()))
             if split in (*map(lane_of, position["done"]), *stored):
@@ -287,6 +297,11 @@ def lane_positions(positions: Json) -> Iterator[Json]:
     elif isinstance(positions, Mapping | list):
         for value in positions.values() if isinstance(positions, Mapping) else positions:
             yield from lane_positions(value)
+
+
+def _may_be_copy(version: Json, missing_s: float) -> bool:
+    """A copy is written before its original is found missing."""
+    return bool(version[1] / 1e9 <= missing_s + CLOCK_SKEW_S_MAX)
 
 
 def _content_keys(name: str, version: Json) -> tuple[Hashable, Hashable, Hashable]:
