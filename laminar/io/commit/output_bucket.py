@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import PurePosixPath
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from laminar.errors import NotFoundError, OutputError, StoreError
 from laminar.io.commit import outputs
@@ -45,6 +45,9 @@ from laminar.storage.cloud.retries import no_retries_once
 
 if TYPE_CHECKING:
     from laminar.io.hive import Keys
+
+_REPLACES_OUTPUT: Final = b"The job replaces an earlier output.\n"
+"""Ends a marker. Once that output's files are deleted, nothing else shows that it existed."""
 
 
 class BucketOutput:
@@ -148,7 +151,8 @@ class BucketOutput:
             unused = self._unused_uploads(files)
             earlier = set(self._list_replaceable(is_owner=True))
             replaced = earlier.union(upload.name for upload in unused) - names
-            self._begin_commit(markers)
+            contents = [name for name in earlier if not is_run_state(name)]
+            self._begin_commit(markers, replaces_output=not self._is_unpublished(contents))
             try:
                 self._bucket.delete(earlier & {SUCCESS})
                 self._complete(files)
@@ -198,10 +202,11 @@ class BucketOutput:
         with self._failing("clean up"):
             self._bucket.delete(names)
 
-    def _begin_commit(self, markers: Collection[str]) -> None:
+    def _begin_commit(self, markers: Collection[str], *, replaces_output: bool) -> None:
+        text = outputs.UNFINISHED_TEXT + (_REPLACES_OUTPUT if replaces_output else b"")
         try:
             for marker in markers:
-                self._bucket.write(marker, outputs.UNFINISHED_TEXT)
+                self._bucket.write(marker, text)
             self._claim.check()
         except StoreError:
             with suppress(StoreError):  # the marker stays
@@ -284,7 +289,7 @@ class BucketOutput:
         # Only the same job inherits the killed run's permission to replace an earlier output.
         is_same_job = self.resumed if is_owner else any(name.startswith(MANIFEST) for name in names)
         is_interrupted = self._resume and has_marker and SUCCESS not in contents
-        continues = is_interrupted and (is_same_job or _is_unpublished(contents))
+        continues = is_interrupted and (is_same_job or self._is_unpublished(contents))
         if self._for_table:
             if not (continues or self._belongs_to_table):
                 outputs.check_table_folder(self._display_name, contents)
@@ -297,6 +302,20 @@ class BucketOutput:
                 resume=self._resume,
             )
         return names
+
+    def _is_unpublished(self, names: Collection[str]) -> bool:
+        """Whether all these objects are from unfinished commits that have replaced no output."""
+        markers = {
+            PurePosixPath(name).stem.removeprefix(UNFINISHED): name
+            for name in filter(is_marker, names)
+        }
+        if not all(any(run_id and run_id in name for run_id in markers) for name in names):
+            return False
+        try:
+            texts = all_results(self._bucket.read, markers.values())
+        except NotFoundError:  # its run has just finished
+            return False
+        return not any(text.endswith(_REPLACES_OUTPUT) for text in texts)
 
     def _uploads(self) -> list[Upload]:
         return [upload for upload in self._bucket.uploads() if is_part(upload.name)]
@@ -323,11 +342,3 @@ class BucketOutput:
             yield
         except StoreError as error:
             raise OutputError(f"cannot {action} {error}") from error
-
-
-def _is_unpublished(names: Collection[str]) -> bool:
-    """Whether all these objects are from runs whose markers are among them."""
-    run_ids = [
-        PurePosixPath(name).stem.removeprefix(UNFINISHED) for name in filter(is_marker, names)
-    ]
-    return all(any(run_id and run_id in name for run_id in run_ids) for name in names)

@@ -8,6 +8,7 @@ import logging
 import random
 import threading
 from contextlib import suppress
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -96,6 +97,8 @@ class Store:
 class Run(threading.Thread):
     """A job that makes one request each time that it is stepped."""
 
+    overwrites = True
+
     def __init__(self, store, number, *, resume, saves, fault_at=-1, is_fault_fatal=False):
         super().__init__(daemon=True)
         self.published, self.has_succeeded, self.is_done = None, False, False
@@ -133,7 +136,9 @@ class Run(threading.Thread):
 
     def _job(self):
         store = self._store
-        with BucketOutput("s3://b/out", self._id, overwrite=True, resume=self._resume) as output:
+        with BucketOutput(
+            "s3://b/out", self._id, overwrite=self.overwrites, resume=self._resume
+        ) as output:
             names = output.saved().decode().split()
             if not set(names) <= {*store.open_uploads, *store.objects}:
                 names = []
@@ -190,6 +195,27 @@ def one_request_at_a_time(monkeypatch, caplog):
 def test_a_reader_sees_the_whole_output_of_one_run_or_fails(seed, monkeypatch):
     for history in range(100 * seed, 100 * (seed + 1)):
         check_history(history, monkeypatch)
+
+
+@pytest.mark.parametrize("has_output", [False, True])
+def test_only_a_killed_first_output_can_be_replaced_without_overwrite(has_output, monkeypatch):
+    monkeypatch.setattr(output_bucket, "open_bucket", lambda _: store)
+    for request in count(1):
+        store = Store(random.Random(request))
+        if has_output:
+            Run(store, 0, resume=False, saves=False).finish()
+        killed = Run(store, 1, resume=True, saves=False, fault_at=request, is_fault_fatal=True)
+        while not killed.is_done:
+            killed.step()
+        parts = [name for name in store.objects if name.startswith("part-")]
+        is_published = has_output or (parts and not any("unfinished" in name for name in parts))
+        other = Run(store, 2, resume=True, saves=False)
+        other.overwrites = False
+        while not other.is_done:
+            other.step()
+        assert other.has_succeeded == (not is_published), request
+        if killed.has_succeeded:
+            break
 
 
 @seeds(3, 50)
