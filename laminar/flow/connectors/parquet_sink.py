@@ -211,7 +211,8 @@ class ParquetFolder:
     def _checked(self, check: OutputCheck, *, is_new: bool) -> ParquetFolder:
         is_restored = check_folder(self, self.store(), check, is_new=is_new)
         run = check.run
-        kept = KeptTypes(run.store, f"{run.job}/sinks/types-{self.receipt_for([]).output}-")
+        # The underscore hides these objects from a job that watches the folder of its store.
+        kept = KeptTypes(run.store, f"{run.job}/_types-{self.receipt_for([]).output}-")
         # A user's sink may have nested the names of the segments in its own transactions.
         staged = re.findall(r'"(\d{6,}-[\w.-]+)"', json.dumps(check.transactions))
         types = OutputTypes(self.path, kept, [HIDDEN + name for name in staged])

@@ -358,7 +358,7 @@ def test_a_column_of_a_parquet_folder_keeps_its_type_across_runs():
         return duckdb.sql("from 'out/*.parquet' order by 1").fetchall()
 
     run(5)
-    next(Path("state/job").glob("sinks/types-*")).unlink()  # as in the store of an earlier release
+    next(Path("state/job").glob("_types-*")).unlink()  # as in the store of an earlier release
     with pytest.raises(JobError, match=r"column 'amount'.*move the published files out"):
         run(2.75)
     next(Path("out").glob("*.parquet")).rename("old.parquet")
