@@ -109,7 +109,7 @@ def test_map_partitions_resumes(tmp_path, commit, is_same_function, monkeypatch)
     kept = sorted(n for table in finished for n in table["n"].to_pylist())
     assert 0 < len(kept) < ROWS
     if is_same_function:  # the second run labels its rows differently, to show which were kept
-        monkeypatch.setattr(identity, "digest_of", lambda _: stored_digest(tmp_path))
+        monkeypatch.setattr(identity, "digest_of_values", lambda _: stored_digest(tmp_path))
     programs.mapped(tmp_path)
     rows = pq.read_table(tmp_path / "out").sort_by("n")
     assert rows.drop_columns("run").to_pylist() == EVENTS.to_pylist()

@@ -5,6 +5,7 @@ model tries each order of the runs that are committing. It keeps the states that
 outcomes of the runs and with what the readers see. If no state remains, the invariant is violated.
 """
 
+from dataclasses import replace
 from itertools import groupby, permutations
 from typing import NamedTuple
 
@@ -103,6 +104,8 @@ class BatchModel:
 
     def end(self, run):
         effect = self._undecided[run]
+        if self._finishes_an_overwrite(run, effect):
+            effect = self._undecided[run] = effect._replace(job=replace(run.job, mode="overwrite"))
         if run.is_undisturbed and run.outcome != "succeeded":
             may_refuse = any(self._may_refuse(effect, state) for state in self.states)
             if run.outcome == "crashed" or not may_refuse:
@@ -119,6 +122,17 @@ class BatchModel:
             self.has_interrupted_commit = True
         else:
             self._decide(run, {state for state in self.states if run not in state.applied})
+
+    def _finishes_an_overwrite(self, run, effect):
+        """In a bucket, a run that resumes a begun commit inherits its permission to replace."""
+        if not (self._target.in_bucket and run.job.mode == "create" and "resumed" in run.messages):
+            return False
+        overwrite = replace(run.job, mode="overwrite")
+        return any(
+            other.has_begun_commit
+            and (other.job, other_effect.source) == (overwrite, effect.source)
+            for other, other_effect in self._undecided.items()
+        )
 
     def _may_refuse(self, effect, state):
         if effect.apply(state) is None or self.nested_rows:
