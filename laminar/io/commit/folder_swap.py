@@ -5,6 +5,7 @@ Both move the earlier output to the folder ``old``, and bring it back if they ra
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Container
 from contextlib import suppress
@@ -25,6 +26,8 @@ def move_over(staging: Path, out: Path, old: Path, *, dropped: Container[str] | 
     if exists:
         rename(out, old)
     try:
+        if exists:
+            _check_no_foreign_entry(old)
         if exists and dropped is not None:  # a run without the lock may have added files
             _keep_files(old, staging, dropped)
         rename(staging, out)
@@ -32,6 +35,12 @@ def move_over(staging: Path, out: Path, old: Path, *, dropped: Container[str] | 
         if exists:
             rename(old, out)
         raise
+
+
+def _check_no_foreign_entry(old: Path) -> None:
+    """Other writers take no lock, so only an output that was moved aside can no longer change."""
+    if (name := outputs.foreign(old)) is not None:
+        raise OSError(errno.EEXIST, f"another writer has just added {name!r}: move it away")
 
 
 def _keep_files(source: Path, staging: Path, dropped: Container[str]) -> None:
@@ -65,6 +74,7 @@ def move_up(staging: Path, out: Path, old: Path) -> None:
         for source, target in moves:
             rename(source, target)
             done.append((source, target))
+        _check_no_foreign_entry(old)
         sync_folder(out)
     except OSError:
         for source, target in reversed(done):

@@ -178,6 +178,24 @@ def test_overlapping_first_appends_must_fit_each_other(tmp_path, other, monkeypa
     assert sorted(ids) == sorted([*range(20)] * (1 if other else 2))
 
 
+@pytest.mark.parametrize(
+    ("mode", "is_fixed"), [("overwrite", False), ("append", False), ("overwrite", True)]
+)
+def test_an_output_that_is_nested_during_the_commit_stays(tmp_path, mode, is_fixed, monkeypatch):
+    def nest_first(*arguments):
+        monkeypatch.setattr(Staging, "_replace_output", replace_output)
+        run(tmp_path / "out/inner", [2])
+        replace_output(*arguments)
+
+    run(tmp_path / "out", [1])
+    replace_output = Staging._replace_output
+    monkeypatch.setattr(Staging, "_replace_output", nest_first)
+    monkeypatch.setattr("laminar.io.commit.outputs.is_fixed", lambda _: is_fixed)
+    with pytest.raises(OutputError, match="another writer has just added 'inner'"):
+        run(tmp_path / "out", [3], **{mode: True})
+    assert visible(tmp_path) == [1, 2]
+
+
 def test_the_lock_file_of_another_user_is_locked_too(tmp_path, monkeypatch):
     def read_only(path, flags):
         if flags & os.O_RDWR:  # the tests may run as root

@@ -172,12 +172,15 @@ def test_folders_and_links_named_like_parts_are_never_replaced(tmp_path):
 
 
 def test_a_file_added_to_the_old_output_during_publish_is_kept(tmp_path, monkeypatch):
+    def write_late(old):  # as a process whose working directory has moved with the output
+        (old / "theirs").write_text("x")
+
     out = tmp_path / "out"
     out.mkdir()
     (out / OLD).write_text("x")
     with staged(out, overwrite=True) as staging:
         (staging.place / NEW).write_text("x")
-        monkeypatch.setattr(staging, "_check_output", lambda: (out / "theirs").write_text("x"))
+        monkeypatch.setattr("laminar.io.commit.folder_swap._check_no_foreign_entry", write_late)
         (note,) = staging.publish()
     assert listing(out) == [NEW]
     (left,) = (path for path in tmp_path.iterdir() if path != out)
