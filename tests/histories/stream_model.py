@@ -37,6 +37,7 @@ class StreamModel:
 
     def file_changes(self, name):
         self._unannounced.append((PurePath(name).name, self.files[name]))
+        self.recorded.difference_update(self.files[name])  # a backup from now on reads it again
 
     def store_is_replaced(self, recorded):
         self.recorded = set(recorded)
