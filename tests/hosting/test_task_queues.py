@@ -107,6 +107,8 @@ def test_jobs_in_a_prefork_worker_of_celery(tmp_path):
     celery = [sys.executable, "-P", "-m", "celery", "--app", "tasks"]
     options = ["--pool=prefork", "--concurrency=1", "--without-mingle", "--without-gossip"]
     submit = "import tasks; tasks.exceed_limit.delay(); tasks.run_jobs.delay()"
+    # With this broker, a running worker could take a message that is not written yet.
+    subprocess.run([sys.executable, "-c", submit], env=environment(), check=True)
     log = tmp_path / "log"
     with (
         log.open("w") as output,
@@ -119,7 +121,6 @@ def test_jobs_in_a_prefork_worker_of_celery(tmp_path):
         ) as worker,
     ):
         try:
-            subprocess.run([sys.executable, "-c", submit], env=environment(), check=True)
             deadline = time.monotonic() + 100
             while len(list(tmp_path.glob("*.json"))) < 2:
                 assert "raised unexpected" not in log.read_text(), log.read_text()

@@ -83,7 +83,11 @@ async def test_the_end_of_a_job_does_not_wait_for_the_spare_worker(monkeypatch):
 
 
 @pytest.mark.parametrize("anyio_backend", [("trio", {"clock": MockClock(autojump_threshold=0)})])
-async def test_an_unresponsive_worker_is_reported_and_then_replaced(anyio_backend):
+async def test_an_unresponsive_worker_is_reported_and_then_replaced(anyio_backend, monkeypatch):
+    async def run_inline(function, *arguments):  # the clock would jump ahead of a thread
+        return function(*arguments)
+
+    monkeypatch.setattr("anyio.to_thread.run_sync", run_inline)
     host, events = Host(), []
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(JobWorkers(host, assign=str, on_event=events.append).run, Links())
