@@ -228,8 +228,8 @@ class ParquetFolder:
         overdue = {name for name in unused if is_overdue(name, marks)}
         for transaction in restored:
             overdue.difference_update(transaction.merged)  # another worker may be deleting them
-            # A merge for the next checkpoint has the name of its last segment.
-            overdue.difference_update(f"{file[-1].name}m" for file in transaction.pending)
+            # The writer may have merged these for a checkpoint that never completed.
+            overdue.difference_update(map(_merged_name, transaction.pending))
         if overdue:
             _log.warning(
                 "%s: %s belongs to an earlier commit, but is still hidden: if the folder was "
@@ -383,9 +383,13 @@ class FileTransaction:
                 if len(segments) == 1:
                     files += segments
                 else:
-                    files.append(self._sink.store().merge(segments, f"{segments[-1].name}m"))
+                    files.append(self._sink.store().merge(segments, _merged_name(segments)))
                     merged += [segment.name for segment in segments]
         return Prepared(self._name, files, merged, self._policy.pending, self._sink.slot).encode()
+
+
+def _merged_name(segments: Sequence[Segment]) -> str:
+    return f"{segments[-1].name}m"
 
 
 def _recover(store: SegmentStore, segments: Sequence[Segment], epoch: int) -> Segment:

@@ -84,7 +84,7 @@ class Departures:
         """See :class:`.Watcher`. Kept until the file is read, which ``min_age_s`` may delay."""
         self._checkpointed: dict[str, Lane | None] = {}
         """Lanes of other workers, as they were loaded since the last listing."""
-        self._retained = cache(context.retained_positions) if context else None
+        self._last_positions = cache(self._read_last_positions)
 
     def update(self) -> None:
         """Call after each listing, before its files are read."""
@@ -108,8 +108,7 @@ class Departures:
             _Departed(name, version) for name in latest if (version := self._own_version(name))
         ]
         self._checkpointed = {}
-        if self._retained:
-            self._retained.cache_clear()
+        self._last_positions.cache_clear()
         self._former_names = {
             name: former
             for name, former in (self._former_names | self._watcher.former_names).items()
@@ -185,7 +184,7 @@ class Departures:
     def origin_of(self, name: str, version: Json) -> Origin | None:
         """Where an unread file was before, if it seems to have been moved."""
         former_names = self._former_names.pop(name, [])
-        if not (self._at_start or self._recent or self._hints):
+        if not self._hints:  # every departed file leaves some
             return None
         same_file, same_content, same_inode = _content_keys(name, version)
         if inode_of(version) and (found := self._find(same_file)):
@@ -280,9 +279,12 @@ class Departures:
         lane = self._checkpointed[split]
         return [*filter(None, map(lane.done.get, (name, name + REPLACED)))] if lane else []
 
+    def _read_last_positions(self) -> list[Json]:
+        retained = self._context.retained_positions() if self._context else None
+        return list(lane_positions(json.loads(retained[-1]))) if retained else []
+
     def _checkpointed_lane(self, split: str) -> Lane | None:
-        retained = self._retained() if self._retained else None
-        for position in lane_positions(json.loads(retained[-1]) if retained else None):
+        for position in self._last_positions():
             stored = (segment.partition("-")[0] for segment in position.get("segments", ()))
             if split in (*map(lane_of, position["done"]), *stored):
                 with suppress(NotFoundError):  # its worker has replaced a segment meanwhile

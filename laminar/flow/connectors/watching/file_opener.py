@@ -167,7 +167,7 @@ class FileOpener:
         if origin and origin.is_certain and origin.name != file.name:
             return True, f"{_RENAMED} {origin.name}"
         if before and is_equal:
-            return self._compared_to_equal(file.name, before, version)
+            return self._compared_to_equal(before, version)
         if before and before[0]:  # an empty file had no rows to repeat
             return False, _CHANGED
         if origin:
@@ -177,7 +177,7 @@ class FileOpener:
             )
         return False, ""
 
-    def _compared_to_equal(self, name: str, before: Json, version: Json) -> tuple[bool, str]:
+    def _compared_to_equal(self, before: Json, version: Json) -> tuple[bool, str]:
         """Like :meth:`_compared`, for a file that differs from ``before`` only in its time."""
         is_replaced = inode_of(before) not in (0, inode_of(version))
         is_rotated = is_replaced and self._watcher.has_file(before)

@@ -102,8 +102,10 @@ class FileTyping:
 
     def _absence_notes(self, name: str, facts: FileFacts, absent: Sequence[str]) -> list[str]:
         """Raises :class:`~laminar.errors.InputError` for a file of another data set."""
+        if not absent:
+            return []
         folder_columns = dict((*facts.source.outer_keys, *keys_of(name)))
-        if not absent or set(self.options.select or ()).difference(absent, folder_columns):
+        if set(self.options.select or ()).difference(absent, folder_columns):
             return [f"column {column!r} is null, because the file lacks it" for column in absent]
         # JSON has no header, so it lacks any field that happens to be null in all rows.
         if len(absent) > 1 and facts.source.format != "json":
