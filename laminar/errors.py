@@ -50,6 +50,7 @@
         │   └── ResumeError        the interrupted run is incompatible with this one
         ├── FunctionError          the function of ``map_partitions`` failed
         ├── QueryError             a SQL query is invalid or has failed
+        │   ├── StaleFilterError   a rerun has changed the keys that pruned a scan
         │   └── ExtremeValueError  a value does not fit the exact sums of a sliding window
         ├── StateTooLargeError     the state of a streaming job does not fit into memory
         ├── WorkerError            a worker process died or reported a failure
@@ -371,6 +372,10 @@ class QueryError(JobError):
 
 class ExtremeValueError(QueryError):
     """A value does not fit the exact sums of a sliding window. The query starts again."""
+
+
+class StaleFilterError(QueryError):
+    """A task that ran again gave other keys than had pruned a scan. The query starts again."""
 
 
 class OutputError(JobError):

@@ -102,6 +102,7 @@ class StageView:
     largest_task: str
     phases: Mapping[str, float]
     """The seconds of its tasks in reading, fetching, computing and writing."""
+    skipped: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -109,6 +109,8 @@ class StageProgress:
     """A key with a large share of the rows. Keys are sampled for a report or a dashboard."""
     hot_key_share: float = 0.0
     """The fraction of the sampled rows that have ``hot_key``."""
+    skipped: tuple[str, ...] = ()
+    """What each scan of a query skips, like ``sales: skipped 133 of 140 files``."""
 
     @property
     def task_seconds(self) -> float:

@@ -103,6 +103,8 @@ class Engine:
         settings = SETTINGS | {
             "execution.target_partitions": str(self.partitions),
             "execution.batch_size": str(batch_rows),
+            # Integer keys within this range index an array, which is faster than a hash table.
+            "execution.perfect_hash_join_small_build_threshold": str(memory.key_range_max),
             "execution.sort_spill_reservation_bytes": str(min(10 * MIB, 4 * memory.batch_bytes)),
         }
         if session.time_zone:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pyarrow as pa
@@ -16,8 +16,10 @@ from laminar.errors import ConfigError
 from laminar.io.commit.tables import open_table
 from laminar.io.output_options import OutputOptions
 from laminar.query.corrections.faults import Fault
-from laminar.query.distribution.stages import Stage
-from laminar.query.engine import check_version
+from laminar.query.distribution.context import QueryContext
+from laminar.query.distribution.steps import Stage
+from laminar.query.engine import Engine, check_version
+from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.inputs.tables import Table, shared_number, table_of
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
@@ -105,7 +107,7 @@ class QueryPlan:
 
     def inputs_of(self, stage: Stage) -> set[int]:
         """The numbers of the stages whose rows, Bloom filters or samples ``stage`` needs."""
-        inputs = set(stage.filters)
+        inputs = {test.stage for test in stage.filters}
         if stage.sample is not None:
             inputs.add(stage.sample)
         for node in _stage_nodes(stage):
@@ -113,12 +115,24 @@ class QueryPlan:
                 inputs.add(node.stage)
         return inputs
 
-    def table_rows(self, scan: Operator) -> float:
-        """The estimated row count of the table that a scan reads."""
-        table = self._scanned_table(scan)
-        if table is None:
-            return 0
-        return table.size_bytes / max(1.0, table.plan.layout.row_bytes)
+    def start(
+        self, job: SqlJob, open_engine: Callable[[], Engine]
+    ) -> tuple[QueryPlan, QueryContext]:
+        """Return a copy for one run, to whose tables the returned context adds pruned ones."""
+        pruner = RowGroupPruner(open_engine, dict(self.tables))
+        plan = replace(self, tables=pruner.tables)
+        return plan, QueryContext(pruner, plan.scanned_bytes, self.batch_rows, job.function_names)
+
+    def describe_skipped(self, stage: Stage) -> tuple[str, ...]:
+        """Say what each scan of a stage skips, like ``sales: skipped 3 of 4 files``."""
+        lines = []
+        for node in _stage_nodes(stage):
+            if isinstance(node, Operator) and (table := self._scanned_table(node)):
+                if skipped := table.describe_skipped():
+                    lines.append(f"{table.name}: skipped {skipped}")
+                if scans.has_row_filter(node):
+                    lines.append(f"{table.name}: decoded only the rows that pass a filter")
+        return tuple(lines)
 
     def scanned_bytes(self, plan: Plan) -> float:
         """The estimated size in memory of the columns that are scanned at or below ``plan``."""
@@ -157,8 +171,8 @@ class QueryPlan:
                 sources.append(f"stage {node.stage}")
             elif table is not None and table.name:
                 sources.append(table.name)
-        for number in stage.filters:
-            sources.append(f"stage {number}")
+        for test in stage.filters:
+            sources.append(f"stage {test.stage}")
         inputs = ", ".join(dict.fromkeys(sources)) or "constants"
         return f"{inputs} → {_describe_output(stage)}"
 

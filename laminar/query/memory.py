@@ -71,6 +71,11 @@ class Memory:
         return self.engine_bytes // 2 // self.threads
 
     @property
+    def key_range_max(self) -> int:
+        """The widest range of join keys for which a task can afford four bytes per value."""
+        return min(4 << 20, self.engine_bytes // 256 // self.threads)
+
+    @property
     def row_group_bytes(self) -> int:
         """The most that a scan may read of one row group, which DataFusion holds whole."""
         return max(32 * MIB, self.limit_bytes // 8) // self.threads

@@ -37,6 +37,7 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.text_uses import InputColumn, UsedAsTextError
 from laminar.query.distribution.cutting import cut, spread
 from laminar.query.distribution.demands import Demand, map_scans
+from laminar.query.distribution.estimation.plans import Estimator
 from laminar.query.distribution.stages import StagePlanner
 from laminar.query.engine import SPARK_FUNCTIONS, Engine, engine_partitions
 from laminar.query.engine_errors import engine_errors, reason_of
@@ -47,7 +48,7 @@ from laminar.query.inputs.choosing import (
     used_inputs,
     uses_clock,
 )
-from laminar.query.inputs.pruning import RowGroupPruner
+from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.memory import Memory
@@ -95,7 +96,8 @@ def _explain_stages(job: SqlJob, plan: QueryPlan, root: Plan, engine: Engine) ->
     def placeholder_scan(read: Any) -> Operator:
         return scans.arrow_scan(engine.encoded_schema(read.schema), [f"stage {read.stage}"])
 
-    planner = StagePlanner(1, Memory(0), plan.scanned_bytes, has_functions=bool(job.functions))
+    plan, query = plan.start(job, lambda: engine)
+    planner = StagePlanner(query, 1, Memory(0))
     for stage in planner.stages(root, plan.schema, plan.shared):
         if stage is None:
             continue
@@ -434,20 +436,23 @@ def _distribute(
         except QueryError as error:
             raise NotDistributableError(str(error)) from error
 
-    pruner = RowGroupPruner(engine, dict(plan.tables))
+    pruner = RowGroupPruner(lambda: engine, dict(plan.tables))
+    estimate = Estimator(pruner.estimate)
     plan = replace(plan, tables=pruner.tables)
     trees = []
     for physical in compiled.plans:
-        narrowed = map_scans(_decode_plan(engine, physical), pruner.scan, functions)
+        narrowed = map_scans(_decode_plan(engine, physical), pruner.by_demand, functions)
         tree = cut(
             narrowed,
             schema_of,
             plan.batch_rows,
-            plan.table_rows,
+            estimate,
             is_ordered=physical.partition_count == 1,
             is_result=physical is compiled.plans[-1],
         )
         trees.append(tree)
+        if physical is not compiled.plans[-1]:
+            pruner.shared.append(estimate(tree))
     *shared, root = trees
     schema = pa.schema(map(pa.Field.with_name, schema_of(root), plan.schema.names))
     exchanges = tuple(map(spread, shared, compiled.schemas))

@@ -11,7 +11,8 @@ each round as a new stage, so the rounds of stage 3 have the numbers 3, 10003 an
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
@@ -33,11 +34,16 @@ from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.batch.worker.user_code import UserCode
 from laminar.io.read.access.input_file import check_unchanged
+from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.demands import limited_scan
 from laminar.query.distribution.stage_outputs import Size
-from laminar.query.distribution.stages import Stage, StagePlanner
+from laminar.query.distribution.stages import StagePlanner
+from laminar.query.distribution.steps import Stage
+from laminar.query.engine import Engine
 from laminar.query.inputs.tables import table_of
 from laminar.query.job import QueryPlan, SqlJob
+from laminar.query.observations import Observations
 from laminar.query.plan import scans
 from laminar.query.planning import plan_query
 from laminar.query.stage_builder import StageBuilder, called_functions
@@ -92,7 +98,15 @@ class QueryProgram:
             plan = await anyio.to_thread.run_sync(
                 partial(plan_query, self.job, self.cache, cautious=True)
             )
-        outputs = await _Execution(self.job, plan, job, pool).run()
+        with ExitStack() as cleanup:
+
+            def open_engine() -> Engine:
+                folder = cleanup.enter_context(temporary_folder())
+                return Engine(folder, self.job.memory, 1, plan.batch_rows, plan.session)
+
+            running_plan, context = plan.start(self.job, open_engine)
+            context.observes_values = not cautious
+            outputs = await _Execution(self.job, running_plan, context, job, pool).run()
         await anyio.to_thread.run_sync(_check_inputs_unchanged, plan)
         results = [result for output in outputs for result in output.value]
         check_stored_alike(results, self.job.spec.writing)
@@ -113,7 +127,11 @@ class _PartialRound(NamedTuple):
 class _Execution:
     """One run of a query: submits its stages, and releases outputs that are no longer needed."""
 
-    def __init__(self, query: SqlJob, plan: QueryPlan, job: batch.Job, pool: Pool) -> None:
+    def __init__(
+        self, query: SqlJob, plan: QueryPlan, context: QueryContext, job: batch.Job, pool: Pool
+    ) -> None:
+        self._context = context
+        self._observations = Observations()
         self._query = query
         self._plan = plan
         self._job = job
@@ -131,22 +149,21 @@ class _Execution:
 
     async def run(self) -> Sequence[Output]:
         """Run the stages, and return the outputs of the stage that writes the result."""
-        planner = StagePlanner(
-            self._pool.workers,
-            self._query.memory,
-            self._plan.scanned_bytes,
-            has_functions=bool(self._query.functions),
-        )
+        planner = StagePlanner(self._context, self._pool.workers, self._query.memory)
         stages = planner.stages(self._plan.root, self._plan.schema, self._plan.shared)
         result_stage = None
         self._job.phase = "running"
         while True:
-            while stage := next(stages, None):  # the planner yields None to wait for a size
+            # The planner may read footers. It yields None to wait for a size.
+            for stage in await anyio.to_thread.run_sync(_plan_next_stages, stages):
                 self._waiting.append(stage)
                 self._releasable.update(stage.releases)
                 result_stage = stage.number if stage.output is None else None
+            while self._context.warnings:
+                self._job.warn(self._context.warnings.pop(0))
             self._submit_and_release()
             completed = await self._job.next_completed()
+            self._observations.check_unchanged(self._context.relied_on)
             if completed.stage == result_stage:
                 return completed.outputs
             self._finish_round(planner, completed.stage, completed.outputs)
@@ -165,7 +182,8 @@ class _Execution:
             return
         self._outputs[stage_number] = outputs
         self._outputs[round_number] = outputs
-        planner.sizes[stage_number] = Size(rows, sum(output.size_bytes for output in outputs))
+        size_bytes = sum(output.size_bytes for output in outputs)
+        planner.sizes[stage_number] = Size(rows, size_bytes, self._observations.seal(stage_number))
 
     def _submit_and_release(self) -> None:
         """Submit the stages whose inputs are complete, and release what no later stage reads."""
@@ -195,7 +213,10 @@ class _Execution:
             self._pool.cores,
             self._job.request.destination,
         )
-        return builder.build(stage, self._begin_round(stage))
+        built = builder.build(stage, self._begin_round(stage))
+        if not stage.observed:
+            return built
+        return replace(built, check=self._observations.begin(stage.number))
 
     def _begin_round(self, stage: Stage) -> QueryPlan:
         """Return the plan, with only the first pieces of a table if those may have enough rows."""
@@ -216,6 +237,13 @@ class _Execution:
         self._partial_rounds[round_number] = _PartialRound(stage, rows_needed)
         partial_table = table.with_pieces(table.pieces[:piece_count])
         return replace(plan, tables={**plan.tables, table.number: partial_table})
+
+
+def _plan_next_stages(stages: Iterator[Stage | None]) -> list[Stage]:
+    planned = []
+    while stage := next(stages, None):
+        planned.append(stage)
+    return planned
 
 
 def _combine_results(results: Sequence[TaskFiles]) -> TaskFiles:

@@ -21,7 +21,7 @@ from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
 from laminar.io.memory_budget import MIB
 from laminar.io.write.temporary_folder import temporary_folder
-from laminar.query.distribution.stages import Stage
+from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan import building
@@ -31,6 +31,7 @@ from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.emission import Emission
 from laminar.query.worker.feeds import Fetch
+from laminar.query.worker.key_values import STAGE_VALUES_MAX, VALUES_MAX
 from laminar.query.worker.ranges import Ranges, sample_rows
 from laminar.query.worker.tasks import BoundPlan, StageWork, Task
 from laminar.shuffle.retained.options import WriteHints
@@ -64,7 +65,13 @@ class StageBuilder:
         partitions, readers = _partitions_and_readers(emission)
         # A user's function may return the same array again, with other values.
         hints = WriteHints(are_immutable=not calls_functions, neighbours=partitions // readers)
-        emission = replace(emission, sample_rows=sample_rows(len(tasks)), hints=hints)
+        emission = replace(
+            emission,
+            sample_rows=sample_rows(len(tasks)),
+            hints=hints,
+            observed=tuple(stage.observed.values()),
+            values_max=min(VALUES_MAX, STAGE_VALUES_MAX // len(tasks)),
+        )
         work = StageWork(
             name,
             emission,
@@ -98,6 +105,7 @@ class StageBuilder:
             partitions=partitions,
             readers=readers,
             function=", ".join(functions),
+            skipped=round_plan.describe_skipped(stage),
         )
 
     def _divide_into_tasks(
@@ -131,9 +139,9 @@ class StageBuilder:
             words = word_count(sum(output.rows for output in self.outputs[build_stage]))
             return replace(emission, bloom_words=math.ceil(words / emission.partitions))
         filters = []
-        for filter_stage in stage.filters:
-            all_tasks = range(len(self.outputs[filter_stage]))
-            filters.append(Input(filter_stage, all_tasks))
+        for test in stage.filters:
+            all_tasks = range(len(self.outputs[test.stage]))
+            filters.append((Input(test.stage, all_tasks), test.positions))
         keeps_rows = stage.output != "sample"
         return replace(emission, sampled=stage.order, filters=tuple(filters), keeps_rows=keeps_rows)
 
@@ -189,7 +197,7 @@ def _input_portions(task: Task, plans: Sequence[BoundPlan], emission: Emission) 
         for feed in task.feeds + plans[task.plan].shared:
             if isinstance(feed, Fetch):
                 portions.append(feed.portion)
-    for source in emission.filters:
+    for source, _ in emission.filters:
         portions.append(Portion(source))
     return portions
 

@@ -8,11 +8,10 @@ from laminar.batch.exchange import merge_plan
 from laminar.io.naming import part_name
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query import stored_partitions
-from laminar.query.distribution import key_filters, stages
-from laminar.query.distribution.join_costs import JoinCosts, StageScope
+from laminar.query.distribution import stages
+from laminar.query.distribution.joins.costs import JoinCosts
 from laminar.query.plan import operators as ops
-from laminar.query.plan import properties
-from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan import scans
 from laminar.query.plan.operators import Operator, Read
 from laminar.query.tasks import builder
 from laminar.query.worker.feeds import Fetch
@@ -20,16 +19,11 @@ from laminar.query.worker.feeds import Fetch
 
 def with_filters(monkeypatch, *, bloom, broadcasts=False):
     """Every build side that may do so filters the probe side, by its keys or by a Bloom filter."""
-
-    def is_allowed(join, _):
-        return properties.join_type(join) in key_filters.MATCHED_PROBE_ROWS_ONLY
-
-    monkeypatch.setattr(stages, "can_filter", is_allowed)
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
-    monkeypatch.setattr(JoinCosts, "is_worth_a_broadcast", lambda *_, **__: not bloom)
+    monkeypatch.setattr(JoinCosts, "appraise", lambda _, key_filter, *__, **___: key_filter)
+    monkeypatch.setattr(JoinCosts, "fits_a_semi_join", lambda *_: not bloom)
     monkeypatch.setattr(JoinCosts, "is_worth_a_bloom_filter", lambda *_: bloom)
-    if not broadcasts:
-        monkeypatch.setattr(StageScope, "can_absorb", lambda *_: False)
+    monkeypatch.setattr(JoinCosts, "is_worth_a_broadcast", lambda *_: broadcasts)
 
 
 def with_merged_outputs(monkeypatch):
@@ -69,7 +63,6 @@ def mechanisms(stages, added):
     """The names of those in the planner's ``stages``, and in the stages ``added`` to the job."""
     nodes = [node for stage in stages if stage.plan for node in ops.walk(stage.plan)]
     operators = [node for node in nodes if isinstance(node, Operator)]
-    reads = Counter(node.stage for node in nodes if isinstance(node, Read))
     plans = (stage.plan for stage in stages if stage.plan and stage.output != "bloom")
     keyed = [
         it
@@ -79,18 +72,11 @@ def mechanisms(stages, added):
         and it.distribution in ("hash", "gather")
         and any(stage.number == it.stage and stage.keys for stage in stages)
     ]
-    builds = [
-        it.inputs[0]
-        for it in operators
-        if it.kind is Kind.HASH_JOIN and properties.join_type(it) is JoinType.RIGHT_SEMI
-    ]
     feeds = (feed for stage in added for task in stage.arguments for feed in task.feeds)
     fetches = [feed for feed in feeds if isinstance(feed, Fetch) and feed.partitions]
     used = {
-        "key filter": any(
-            isinstance(it, Read) and it.distribution == "broadcast" and reads[it.stage] > 1
-            for it in builds
-        ),
+        "key filter": any(b"filter key" in it.message.encode() for it in operators),
+        "row filter": any(map(scans.has_row_filter, operators)),
         "Bloom filter": any(stage.filters for stage in stages),
         "reuse": any(count > 1 for count in Counter(it.stage for it in keyed).values()),
         "one task": any(it.distribution == "gather" for it in keyed),

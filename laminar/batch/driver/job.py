@@ -114,6 +114,7 @@ class Job:
             inputs=(*stage.follows, *stage.input_stages()),
             function=stage.function,
             started_s=self.seconds,
+            skipped=stage.skipped,
         )
         self.progress.stage_added(initial_progress, stage.name_of, merge_count)
         self.show()

@@ -52,6 +52,8 @@ class Stage:
     """Names what a task works on, where its index would say little in the report."""
     on_result: Callable[[int, Any], None] | None = None
     """A hook for the partition and the result of each call, before its task has finished."""
+    skipped: tuple[str, ...] = ()
+    """What the tasks need not read of each input, for the report."""
 
     def input_stages(self) -> list[int]:
         """The numbers of the stages whose outputs the tasks read, in ascending order."""

@@ -231,6 +231,7 @@ def _stage_view(stage: StageProgress, sanitize: Callable[[str], str]) -> StageVi
             "computing": stage.computing_s,
             "writing": stage.writing_s,
         },
+        skipped=tuple(map(sanitize, stage.skipped)),
     )
 
 

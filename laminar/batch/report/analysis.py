@@ -9,7 +9,7 @@ from laminar.support.units import duration, plural, size
 
 
 def format_analysis(overview: Overview) -> str:
-    """The job's bottleneck, its notable events, and four lines for each stage."""
+    """The job's bottleneck, its notable events, and a few lines for each stage."""
     lines = [overview.limit, *overview.findings, ""]
     for stage in overview.graph:
         lines.extend(_stage_lines(stage))
@@ -18,6 +18,7 @@ def format_analysis(overview: Overview) -> str:
 
 def _stage_lines(stage: StageView) -> Iterator[str]:
     yield f"stage {stage.number}: {stage.description}"
+    yield from (f"  {line}" for line in stage.skipped)
 
     output = f"{plural(stage.rows, 'row')}, {size(stage.size_bytes)}"
     if stage.spilled_bytes:

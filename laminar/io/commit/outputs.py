@@ -23,6 +23,7 @@ from laminar.errors import (
     OutputError,
     PartitioningError,
     ResumeError,
+    StaleFilterError,
 )
 from laminar.io.commit.file_operations import folder_lock, is_locked
 from laminar.io.naming import (
@@ -45,7 +46,7 @@ _log = logging.getLogger(__name__)
 LOST_AND_FOUND: Final = "lost+found"
 """Belongs to the file system of a mount point; it is not user data."""
 
-MISLED: Final = (ColumnTypeError, ExtremeValueError, PartitioningError)
+MISLED: Final = (ColumnTypeError, ExtremeValueError, PartitioningError, StaleFilterError)
 """After these errors a job starts over, because the files that it has finished may be wrong."""
 
 STARTS_OVER: Final = (*MISLED, ResumeError)

@@ -25,12 +25,19 @@ import pyarrow as pa
 from laminar.arrow.codec import has_dictionaries
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
-from laminar.query.distribution.estimates import has_smaller_probe_side
+from laminar.query.distribution.estimation.plans import Estimator
+from laminar.query.distribution.joins.planner import (
+    BY_BUILD_ROW,
+    BY_PROBE_ROW,
+    EXISTENCE_SIDE,
+    can_drop_repeats,
+)
 from laminar.query.distribution.leaves import corrected_leaf
+from laminar.query.distribution.partitioning import find_outputs
 from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column
-from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import (
     BUILD_SIDE,
     PROBE_SIDE,
@@ -42,15 +49,11 @@ from laminar.query.plan.operators import (
     Plan,
 )
 
-BY_PROBE_ROW: Final = (
-    JoinType.INNER,
-    JoinType.RIGHT,
-    JoinType.RIGHT_SEMI,
-    JoinType.RIGHT_ANTI,
-    JoinType.RIGHT_MARK,
-)
-"""Joins whose output for a probe row does not depend on other probe rows. Only these can use a
-broadcast: in another join, every worker would emit the build rows that it alone has not matched."""
+REPEATS_MIN: Final = 4
+"""The subquery of ``IN`` or ``EXISTS`` is made distinct if each row is expected this many times."""
+
+SWAPPED_BYTES_MIN: Final = 1 << 20
+"""A join without keys keeps a build side of up to this size, even if the other side is smaller."""
 
 
 class _Needs(NamedTuple):
@@ -64,7 +67,7 @@ def cut(
     plan: Plan,
     schema_of: Callable[[Plan], pa.Schema],
     batch_rows: int,
-    table_rows: Callable[[Operator], float],
+    estimate: Estimator,
     *,
     is_ordered: bool,
     is_result: bool = False,
@@ -72,7 +75,6 @@ def cut(
     """Return ``plan`` with exchanges. Each scalar subquery becomes a broadcast.
 
     ``schema_of`` gives the schema of a stage, and also checks that DataFusion accepts the stage.
-    ``table_rows`` gives the row count of a scan's table.
 
     With ``is_ordered``, the order of the output is kept. With ``is_result``, the output is the
     query's result, whose partitions are read in order, so it can be sorted in several partitions.
@@ -80,7 +82,7 @@ def cut(
     plan, subqueries = building.without_subqueries(plan)
     cut_subqueries = []
     for subquery in subqueries:
-        rows = cut(subquery, schema_of, batch_rows, table_rows, is_ordered=False)
+        rows = cut(subquery, schema_of, batch_rows, estimate, is_ordered=False)
         # A second row is an error, which the operator that takes the value raises.
         cut_subqueries.append(building.limit(rows, 2))
     scalars = [_make_exchange(rows, "broadcast", schema_of(rows)) for rows in cut_subqueries]
@@ -88,7 +90,7 @@ def cut(
     def stage_schema(stage: Plan) -> pa.Schema:
         return schema_of(building.with_subqueries(stage, scalars))
 
-    cutter = _Cutter(stage_schema, batch_rows, table_rows)
+    cutter = _Cutter(stage_schema, batch_rows, estimate)
     main_query = cutter.cut_final_sort(plan) if is_result else None
     if main_query is None:
         main_query = cutter.cut(plan, _Needs(order=is_ordered))
@@ -106,7 +108,7 @@ class _Cutter:
 
     schema_of: Callable[[Plan], pa.Schema]
     batch_rows: int
-    table_rows: Callable[[Operator], float]
+    estimate: Estimator
 
     def cut(self, plan: Plan, needs: _Needs) -> Plan:
         """Cut ``plan``. If its top stage has become deep and its rows may move, end the stage."""
@@ -147,7 +149,7 @@ class _Cutter:
             if not input_needs.order:
                 return plan.with_inputs(self._cut_and_sort_input(plan, input_needs))
         if properties.is_partitioned_join(plan):
-            return self._cut_partitioned_join(plan, needs, input_needs)
+            return self._cut_partitioned_join(plan, needs, input_needs.order)
         if plan.kind in ops.JOINS:
             return self._cut_shared_build_join(plan, input_needs)
         inputs = [self.cut(child, input_needs) for child in plan.inputs]
@@ -158,10 +160,8 @@ class _Cutter:
         keys = properties.hash_keys(repartition)
         if not keys:
             raise NotDistributableError("a repartition that does not hash")
-        if needs.order:
-            is_sorted = any(map(properties.declares_order, ops.walk_operators(child)))
-            if is_sorted and (properties.preserves_order(repartition) or _has_one_partition(child)):
-                raise NotDistributableError("a repartition that keeps the order of its input")
+        if needs.order and _may_be_sorted(repartition):
+            raise NotDistributableError("a repartition that keeps the order of its input")
         return self._hash_exchange(self.cut(child, _Needs()), keys)
 
     def _cut_and_gather(self, plan: Plan, needs: _Needs) -> Plan:
@@ -239,33 +239,77 @@ class _Cutter:
 
     # -- joins -----------------------------------------------------------------------------------
 
-    def _cut_partitioned_join(self, join: Operator, needs: _Needs, probe_needs: _Needs) -> Plan:
+    def _cut_partitioned_join(self, join: Operator, needs: _Needs, needs_order: bool) -> Plan:
+        """Put exchanges below and above a join, so that its strategy is free to change.
+
+        ``stages`` omits those exchanges that turn out to move no row.
+        """
         if properties.is_null_aware(join):
             raise NotDistributableError("a partitioned join for NOT IN")
-        build = self.cut(join.inputs[BUILD_SIDE], _Needs(partitioning=True))
-        probe = self.cut(join.inputs[PROBE_SIDE], probe_needs)
-        if not probe_needs.order and has_smaller_probe_side(join, self.table_rows):
-            build_width = len(self.schema_of(build))
-            probe_width = len(self.schema_of(probe))
-            join = building.swap_join_sides(join, build_width, probe_width)
-            build, probe = probe, build
-        if isinstance(probe, Exchange) and properties.join_type(join) in BY_PROBE_ROW:
-            probe = replace(probe, is_optional=not needs.partitioning)
+        probe = join.inputs[PROBE_SIDE]
+        if needs_order and _may_be_sorted(probe):
+            build = self.cut(join.inputs[BUILD_SIDE], _Needs(partitioning=True))
+            return join.with_inputs(build, self.cut(probe, _Needs(partitioning=True, order=True)))
 
-        build_keys = properties.join_keys(join, BUILD_SIDE)
-        exchanges = ops.hash_exchanges(join.with_inputs(build, probe))
-        if all(len(exchange.keys) == len(build_keys) for exchange in exchanges):
-            # Both sides are partitioned by the whole key, so a further exchange moves no row. Such
-            # an exchange ends a deep stage, or lets the build keys filter the probe side.
-            can_filter_probe = ops.contains(build, Kind.FILTER) and ops.hash_exchanges(probe)
-            if _is_deep(build) or (can_filter_probe and not isinstance(build, Exchange)):
-                build = self._hash_exchange(build, build_keys)
-            if _is_deep(probe) and not needs.order:
-                probe = self._hash_exchange(probe, properties.join_keys(join, PROBE_SIDE))
-        return join.with_inputs(build, probe)
+        sides = [self._cut_join_side(join, side) for side in (BUILD_SIDE, PROBE_SIDE)]
+        free_join = join.with_inputs(*(replace(side, is_optional=True) for side in sides))
+        if not needs.partitioning:
+            return free_join
+        outputs = (find_outputs(free_join, index, side.keys) for index, side in enumerate(sides))
+        keys = tuple(
+            filter(None, (first or second for first, second in zip(*outputs, strict=True)))
+        )
+        if len(keys) < len(sides[BUILD_SIDE].keys):
+            return join.with_inputs(*sides)
+        return replace(self._hash_exchange(free_join, keys), is_implied=True)
+
+    def _cut_join_side(self, join: Operator, side: int) -> Exchange:
+        rows = join.inputs[side]
+        is_implied = True
+        if isinstance(rows, Operator) and rows.kind is Kind.REPARTITION:
+            [rows] = rows.inputs
+            is_implied = False
+        exchange = self._hash_exchange(self.cut(rows, _Needs()), properties.join_keys(join, side))
+        exchange = replace(exchange, is_implied=is_implied)
+        is_existence_test = EXISTENCE_SIDE.get(properties.join_type(join)) == side
+        if is_existence_test and can_drop_repeats(exchange.schema):
+            estimate = self.estimate(exchange)
+            if estimate.rows >= REPEATS_MIN * estimate.group_count(estimate.columns):
+                columns = expressions.identity_projection(exchange.schema.names)
+                return replace(exchange, input=building.without_repeats(exchange.input, columns))
+        return exchange
+
+    def _broadcast_probe_side(self, join: Operator, needs: _Needs) -> Plan | None:
+        """Swap the sides of a join without keys, if DataFusion has chosen the larger build side."""
+        build, probe = join.inputs
+        if (
+            join.kind is Kind.HASH_JOIN
+            or needs.partitioning
+            or (needs.order and _may_be_sorted(probe))
+        ):
+            return None
+        if not isinstance(build, Operator) or build.kind is not Kind.COALESCE_PARTITIONS:
+            return None
+        if (
+            properties.row_limit(build) is not None
+            or properties.join_type(join) not in BY_BUILD_ROW
+        ):
+            return None
+        if self.estimate(build).size_bytes <= max(
+            SWAPPED_BYTES_MIN, 4 * self.estimate(probe).size_bytes
+        ):
+            return None
+        rows = self.cut(build.inputs[0], _Needs())
+        broadcast = self._exchange(self.cut(probe, _Needs()), "broadcast")
+        widths = len(self.schema_of(rows)), len(broadcast.schema)
+        swapped = building.swap_join_sides(join.with_inputs(rows, broadcast), *widths)
+        # The operators above were planned for the partitions of the former probe side.
+        return self._exchange(swapped, "gather") if _has_one_partition(probe) else swapped
 
     def _cut_shared_build_join(self, join: Operator, needs: _Needs) -> Plan:
         """Cut a join in which every partition of the probe side needs the whole build side."""
+        if (swapped := self._broadcast_probe_side(join, needs)) is not None:
+            return swapped
         build, probe = join.inputs
         if _has_one_partition(probe):
             return join.with_inputs(self._cut_and_gather(build, _Needs()), self.cut(probe, needs))
@@ -331,6 +375,16 @@ def _has_one_partition(plan: Plan) -> bool:
     if plan.kind in (Kind.UNION, Kind.REPARTITION):
         return False
     return _has_one_partition(plan.inputs[-1])  # a join has the partitions of its probe side
+
+
+def _may_be_sorted(plan: Plan) -> bool:
+    """Whether DataFusion may know an order of the output of ``plan``, which is not cut yet."""
+    if not isinstance(plan, Operator):
+        return False
+    mixes_rows = plan.kind is Kind.REPARTITION and not properties.preserves_order(plan)
+    if mixes_rows and not _has_one_partition(plan.inputs[0]):
+        return False
+    return properties.declares_order(plan) or any(map(_may_be_sorted, plan.inputs))
 
 
 def _is_deep(plan: Plan) -> bool:

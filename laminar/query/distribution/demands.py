@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.expressions import Column, Parsed, columns_in, substitute_columns
+from laminar.query.plan.expressions import columns_in, substitute_columns
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Expression, Operator, Plan
 
@@ -97,7 +97,7 @@ def _collect_demand(
     outputs: list[Expression] = []
     for _, expression in scans.output_columns(scan):
         # The columns stay the same, but opaque calls become unknown.
-        outputs.append(substitute_columns(expression, _same_column, functions))
+        outputs.append(substitute_columns(expression, expressions.same_column, functions))
 
     def on_table_columns(expression: Expression) -> Expression:
         return substitute_columns(expression, lambda column: outputs[column.position], functions)
@@ -108,25 +108,14 @@ def _collect_demand(
             outputs = [on_table_columns(value) for _, value in properties.named_outputs(operator)]
         elif operator.kind is Kind.FILTER:
             condition = on_table_columns(properties.filter_condition(operator))
-            conditions += _split_conjunction(condition)
+            conditions += expressions.conjuncts(condition)
             projection = properties.embedded_projection(operator)
-            if projection:
+            if projection is not None:
                 outputs = [outputs[position] for position in projection]
         limit = _row_limit(operator)
         if limit is not None:
             return Demand(tuple(conditions), limit)
     return Demand(tuple(conditions))
-
-
-def _same_column(column: Column) -> Expression:
-    return expressions.column(column.name, column.position)
-
-
-def _split_conjunction(condition: Expression) -> list[Expression]:
-    parsed = Parsed.of(condition)
-    if parsed.operator == "And":
-        return parsed.operands
-    return [condition]
 
 
 def _row_limit(operator: Operator) -> int | None:

@@ -17,13 +17,21 @@ from typing import Final
 
 from laminar.query.plan import expressions, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.columns import trace_columns
-from laminar.query.plan.expressions import Column
-from laminar.query.plan.operators import Exchange, Operator, Plan
+from laminar.query.plan.columns import trace
+from laminar.query.plan.fields import Kind
+from laminar.query.plan.operators import Exchange, Expression, Operator, Plan
 
 DEPTH_MAX: Final = 6
 """The most levels of operators below an exchange that is dropped. These operators join the stage
 above, in which ``cutting`` has left only a margin."""
+
+_KEEPS_PARTITIONS: Final = (
+    Kind.PROJECTION,
+    Kind.FILTER,
+    Kind.COOPERATIVE,
+    Kind.AGGREGATE,
+    *ops.FILE_SCANS,
+)
 
 
 def scanned_key(exchange: Exchange) -> tuple[Operator, tuple[str, ...]] | None:
@@ -32,21 +40,17 @@ def scanned_key(exchange: Exchange) -> tuple[Operator, tuple[str, ...]] | None:
     Returns None unless the key consists of distinct, unchanged columns of one partitionable scan.
     """
     plan = exchange.input
-    columns: Sequence[Column | None] = [expressions.as_column(key) for key in exchange.keys]
-    if not columns or ops.depth(plan) > DEPTH_MAX:
+    keys: Sequence[Expression] = exchange.keys
+    if not keys or ops.depth(plan) > DEPTH_MAX:
         return None
-    while isinstance(plan, Operator) and len(plan.inputs) <= 1:
-        origin = trace_columns(plan, columns)
-        if origin is None:
-            return None
+    while isinstance(plan, Operator) and plan.kind in _KEEPS_PARTITIONS:
+        keys = trace(plan, 0, keys)
         if plan.kind in ops.FILE_SCANS:
-            names = tuple(column.name for column in origin.columns)
-            are_distinct = len(set(names)) == len(names)
-            if scans.leaf_partitions(plan) > 1 and are_distinct:
+            names = tuple(column.name for column in filter(None, map(expressions.as_column, keys)))
+            if scans.leaf_partitions(plan) > 1 and len(set(names)) == len(keys):
                 return plan, names
             return None
         plan = plan.inputs[0]
-        columns = origin.columns
     return None
 
 
@@ -73,6 +77,4 @@ def scan_by_partition(plan: Plan, key: tuple[str, ...]) -> Plan:
         return plan
     if plan.kind in ops.FILE_SCANS:
         return replace(plan, partitioned_by=key)
-    # A key filter may have added a semi join, whose last input leads to the scan.
-    *filter_inputs, rows = plan.inputs
-    return plan.with_inputs(*filter_inputs, scan_by_partition(rows, key))
+    return plan.with_inputs(scan_by_partition(plan.inputs[0], key))

@@ -1,91 +1,93 @@
-"""Tracks the readers of each stage's output, so that ``stages`` can reuse and release outputs.
-
-Most outputs have one reader. A build side that also serves as a runtime filter has several, which
-are counted. An output whose readers are not counted is *pinned* until the last stage.
-"""
+"""Finds the exchanges that a query repeats, so that ``stages`` computes their rows once."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
-from dataclasses import replace
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from laminar.query.plan import operators as ops
-from laminar.query.plan.operators import Exchange, Plan, Read
+from laminar.query.plan.fields import Kind
+from laminar.query.plan.operators import Exchange, Operator, Plan, Read
+from laminar.query.worker.key_values import KeyValues
 
 
-class Size(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Size:
     """The measured size of a stage's output."""
 
     rows: int
     size_bytes: int
+    values: Mapping[int, KeyValues] = field(default_factory=dict)
+    """The values of the observed columns, by position."""
 
 
-class _ReusableOutput(NamedTuple):
+@dataclass(slots=True)
+class Reusable:
+    """An exchange whose output is kept until the last stage."""
+
     exchange: Exchange
     scalars: Sequence[Read]
-    """The subquery results that the exchange ran with. Other values may give other rows."""
-    read: Read
+    """The subquery results that the exchange runs with. Other values may give other rows."""
+    read: Read | None = None
+    """None while the stages below the exchange are being planned."""
 
 
 class StageOutputs:
-    """The outputs of the planned stages of one query, by stage number."""
+    """The repeated exchanges of one query."""
 
     def __init__(self) -> None:
-        self._extra_reads: Counter[int] = Counter()
-        """The remaining reads of each output, minus one: negative after the last read."""
-        self._pinned: list[int] = []
-        self._repeated_exchanges: list[Exchange] = []
-        self._reusable: list[_ReusableOutput] = []
-
-    @property
-    def pinned(self) -> tuple[int, ...]:
-        """The stages whose outputs are kept until the last stage."""
-        return tuple(dict.fromkeys(self._pinned))
-
-    def pin(self, stage: int) -> None:
-        """Keep the output of ``stage`` until the last stage of the query."""
-        self._pinned.append(stage)
-
-    def expect_extra_reads(self, stage: int, count: int) -> None:
-        """Keep the output of ``stage`` for ``count`` further reads."""
-        self._extra_reads[stage] += count
-
-    def record_reads(self, plan: Plan | None, bloom_stages: Sequence[int] = ()) -> tuple[int, ...]:
-        """Count the reads of a new stage, and return the stages whose last reader it is."""
-        sources = list(bloom_stages)
-        if plan is not None:
-            sources += [read.stage for read in ops.reads(plan)]
-        counted = [stage for stage in sources if stage not in self._pinned]
-        self._extra_reads.subtract(counted)
-        return tuple(stage for stage in dict.fromkeys(counted) if self._extra_reads[stage] < 0)
+        self._is_enabled = False
+        self._occurrences: list[Exchange] = []
+        self._reusable: list[Reusable] = []
 
     def enable_reuse(self, root: Plan) -> None:
-        """Find the hash exchanges that ``root`` repeats, and that give the same rows each time."""
-        seen: list[Exchange] = []
-        for node in ops.walk(root, across=True):
-            if not isinstance(node, Exchange) or not node.keys:
-                continue
-            exchange = _normalize(node)
-            if exchange in seen and not ops.is_random(exchange):
-                self._repeated_exchanges.append(exchange)
-            seen.append(exchange)
+        """Count the hash exchanges of ``root``."""
+        self._is_enabled = True
+        self._occurrences = list(_hash_exchanges(root))
 
-    def find_reusable(self, exchange: Exchange, scalars: Sequence[Read]) -> Read | None:
-        """Return the output of an equal exchange that is already planned, if there is one."""
+    def expect_repeats(self, exchange: Exchange) -> None:
+        """Keep the small output of an exchange that the planner has added, and may add again."""
+        if self._is_enabled:
+            self._occurrences += [_normalize(exchange)] * 2
+
+    def aggregation_readers(self, plan: Plan) -> int:
+        """Count the places that share ``plan``, if it is the exchange of an aggregation; or 1."""
+        if not isinstance(plan, Exchange) or not isinstance(plan.input, Operator):
+            return 1
+        if plan.input.kind is not Kind.AGGREGATE or plan.is_implied:
+            return 1
+        return self.readers(plan)
+
+    def readers(self, exchange: Exchange) -> int:
+        """Count the places of the query that can share the output of ``exchange``."""
+        count = self._occurrences.count(_normalize(exchange))
+        return count if count > 1 and not ops.is_random(exchange) else 1
+
+    def find(self, exchange: Exchange, scalars: Sequence[Read]) -> Reusable | None:
+        """Return an equal exchange that is already planned, if there is one."""
         exchange = _normalize(exchange)
         for earlier in self._reusable:
             if earlier.exchange == exchange and earlier.scalars in ((), scalars):
-                return earlier.read
+                return earlier
         return None
 
-    def keep_if_repeated(self, exchange: Exchange, scalars: Sequence[Read], read: Read) -> None:
-        """Pin the output ``read`` of ``exchange`` for reuse, if the query repeats the exchange."""
-        exchange = _normalize(exchange)
-        if exchange in self._repeated_exchanges:
-            self._reusable.append(_ReusableOutput(exchange, scalars, read))
-            self.pin(read.stage)
+    def begin(self, exchange: Exchange, scalars: Sequence[Read]) -> Reusable | None:
+        """Record that an exchange is being planned. Returns None unless the query repeats it."""
+        readers = self.readers(exchange)
+        if readers == 1:
+            return None
+        if exchange.keys:  # the other readers will not run the exchanges below this one
+            for inner in list(_hash_exchanges(exchange.input)) * (readers - 1):
+                if inner in self._occurrences:
+                    self._occurrences.remove(inner)
+        self._reusable.append(Reusable(_normalize(exchange), scalars))
+        return self._reusable[-1]
+
+
+def _hash_exchanges(plan: Plan) -> Iterator[Exchange]:
+    for node in ops.walk(plan, across=True):
+        if isinstance(node, Exchange) and node.keys:
+            yield _normalize(node)
 
 
 def _normalize(exchange: Exchange) -> Exchange:

@@ -1,16 +1,7 @@
 """Turns exchanges into stages while the query runs, adapting to the sizes of finished stages.
 
-The build side of a partitioned join runs first. If it is small, it is broadcast, and the probe side
-is not shuffled::
-
-    HashJoin(partitioned)          HashJoin(shared build side)
-      Exchange(hash k)       ->      Read(stage 1, broadcast)
-        Scan(customers)              Scan(orders)
-      Exchange(hash k)
-        Scan(orders)
-
-Where that would be wrong, the build keys filter the probe side before the shuffle. If both sides
-are shuffled, the smaller one becomes the build side.
+``joins`` chooses how each join runs, and ``filters`` uses finished stages to narrow later scans. An
+exchange is omitted if its input turns out to be partitioned by its keys.
 
 The planner is a generator, which waits only where it needs a size. Stages that need none are
 planned at once, and the inputs of an operator are interleaved, so independent stages overlap.
@@ -18,32 +9,39 @@ planned at once, and the inputs of an operator are interleaved, so independent s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Sequence
-from dataclasses import dataclass, replace
-from typing import Final, TypeAlias, TypeGuard, TypeVar
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final, TypeGuard
 
 import pyarrow as pa
 
-from laminar.io.schema import physical_schema
+from laminar.query.distribution.context import QueryContext
+from laminar.query.distribution.filters import key_filters, pruning
+from laminar.query.distribution.filters.row_filters import add_row_filters
+from laminar.query.distribution.filters.top_k import bound_top_k
 from laminar.query.distribution.in_place import scan_by_partition
-from laminar.query.distribution.join_costs import JoinCosts, StageScope
-from laminar.query.distribution.key_filters import (
-    KeyFilter,
-    can_filter,
-    filter_exchanges,
-    with_bloom_filter,
+from laminar.query.distribution.joins.costs import JoinCosts
+from laminar.query.distribution.joins.planner import FILTER_DEPTH, JoinPlanner
+from laminar.query.distribution.partitioning import is_partitioned_by
+from laminar.query.distribution.stage_outputs import Size
+from laminar.query.distribution.steps import (
+    BloomTest,
+    Measured,
+    Stage,
+    StageScope,
+    Steps,
+    TypedValues,
+    interleave,
 )
-from laminar.query.distribution.stage_outputs import Size, StageOutputs
 from laminar.query.memory import Memory
 from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.operators import Distribution, Exchange, Operator, Plan, Read, SortKey
-
-T = TypeVar("T")
+from laminar.query.plan.literals import has_literals
+from laminar.query.plan.operators import Exchange, Expression, KeyFilter, Operator, Plan, Read
 
 TINY_BYTES: Final = 1 << 20
-"""Up to this size, a table is broadcast unmeasured, and one task finishes all hash partitions."""
+"""Up to this size, one task finishes all partitions of a hash exchange."""
 
 SINGLE_SORT_BYTES: Final = 16 << 20
 """Up to this size, sorting a result in one task is faster than partitioning it by range."""
@@ -52,61 +50,21 @@ _ADDS_NO_ROWS: Final = (Kind.AGGREGATE, Kind.PROJECTION, Kind.FILTER, Kind.SORT)
 _UNNUMBERED: Final = 0
 
 
-@dataclass(frozen=True, slots=True)
-class Stage:
-    """Operators that run without an exchange between them."""
-
-    number: int
-    plan: Plan | None
-    """The operators; None if one task plans and runs the whole query."""
-    schema: pa.Schema
-    output: Distribution | None
-    """How the output is distributed; None for the result of the query."""
-    keys: tuple[int, ...] = ()
-    """The positions of the columns that the output is hashed by."""
-    releases: tuple[int, ...] = ()
-    """The earlier stages whose output no later stage reads."""
-    shared: tuple[Read, ...] = ()
-    """The results of the shared queries that have run, which scans refer to by position."""
-    order: tuple[SortKey, ...] = ()
-    """The sort key by which this stage forms ranges, or which it samples for the next stage."""
-    filters: tuple[int, ...] = ()
-    """The stages whose Bloom filters the key of an output row must pass."""
-    sample: int | None = None
-    """For a range output: the stage whose samples give the boundaries."""
-
-    @property
-    def output_schema(self) -> pa.Schema:
-        """``schema`` with plain strings in place of views, which keep whole pages in memory."""
-        return physical_schema(self.schema, ())
-
-
-Steps: TypeAlias = Generator[Stage | None, None, T]
-"""A planning coroutine: yields each new stage, or None while it waits for a size; returns ``T``."""
-
-
 class StagePlanner:
-    """Plans the stages of one query. The caller runs them, and reports their :attr:`sizes`.
+    """Plans the stages of one query. The caller runs them, and reports their :attr:`sizes`."""
 
-    ``scanned_bytes`` estimates the size of the inputs below a plan. ``has_functions`` says that the
-    query has user-defined functions, which may be volatile, or slow even on few rows.
-    """
-
-    def __init__(
-        self,
-        workers: int,
-        memory: Memory,
-        scanned_bytes: Callable[[Plan], float],
-        *,
-        has_functions: bool = False,
-    ) -> None:
+    def __init__(self, query: QueryContext, workers: int, memory: Memory) -> None:
         self.sizes: dict[int, Size | None] = {}
         """The size of each complete stage, by number. A caller that runs no stage enters None."""
-        self._costs = JoinCosts(workers, memory.broadcast_bytes, scanned_bytes)
-        self._has_functions = has_functions
+        self._query = query
+        self._costs = JoinCosts(query, workers, memory.broadcast_bytes)
+        self._joins = JoinPlanner(query, self._costs, self)
         self._stages: list[Stage] = []
-        self._outputs = StageOutputs()
         self._shared: tuple[Read, ...] = ()
+        self._result_scope = self._new_scope(())
+        """The scope of the last stage, which owns the outputs that any stage may read."""
+        self._bloom_stages: dict[int, int] = {}
+        """The stage that builds the Bloom filter of a stage's keys, by the number of the latter."""
 
     def stages(
         self, root: Plan | None, schema: pa.Schema, shared: Iterable[Exchange] = ()
@@ -115,45 +73,54 @@ class StagePlanner:
 
         After a None, planning can continue once :attr:`sizes` has a new entry.
         """
-        if root is not None and not self._has_functions:
-            self._outputs.enable_reuse(root)
+        scope = self._result_scope
+        if root is not None and not self._query.functions:
+            self._query.outputs.enable_reuse(root)
         for exchange in shared:
-            read = yield from self._run_and_pin(exchange)
+            read = yield from self.run(exchange, scope, {})
             self._shared += (read,)
-        plan = None
-        releases: tuple[int, ...] = ()
-        if root is not None:
-            scope = StageScope(self._costs.broadcast_bytes, ops.depth(root))
-            plan = yield from self._resolve(root, scope)
-            releases = self._outputs.record_reads(plan) + self._outputs.pinned
-        number = len(self._stages) + 1
-        yield Stage(number, plan, schema, output=None, releases=releases, shared=self._shared)
+            yield from self.measure(read)
+            self._query.pruner.shared.append(self._query.estimate(read))
+        plan = None if root is None else (yield from self.resolve(root, scope, depth=0))
+        yield from self._emit(Stage(_UNNUMBERED, plan, schema, output=None), scope)
 
-    def _resolve(self, plan: Plan, scope: StageScope) -> Steps[Plan]:
-        """Plan the exchanges of one stage, and return the stage with reads in their place."""
+    def resolve(self, plan: Plan, scope: StageScope, depth: int) -> Steps[Plan]:
+        """Plan the exchanges of a part of a stage, and return it with reads in their place."""
         if isinstance(plan, Read):
             return plan
         if isinstance(plan, Exchange):
-            if plan.stored_key:
-                unshuffled = scan_by_partition(plan.input, plan.stored_key)
-                return (yield from self._resolve(unshuffled, scope))
-            return (yield from self._resolve_exchange(plan, scope))
+            return (yield from self._resolve_exchange(plan, scope, depth))
         if plan.kind is Kind.SCALAR_SUBQUERIES:
-            subqueries = [child for child in plan.inputs[1:] if isinstance(child, Exchange)]
-            scalars = yield from _interleave(map(self._run_and_pin, subqueries))
-            scope.scalars = scalars
-            main_query = yield from self._resolve(plan.inputs[0], scope)
-            scope.scalars = ()
-            return plan.with_inputs(main_query, *scalars)
-        if properties.is_partitioned_join(plan):
-            build, probe = plan.inputs
-            keeps_partitions = self._costs.keeps_stored_partitions
-            if isinstance(build, Exchange) and not keeps_partitions(build, probe, scope):
-                return (yield from self._resolve_join(plan, build, probe, scope))
-        inputs = yield from _interleave(self._resolve(child, scope) for child in plan.inputs)
-        return plan.with_inputs(*inputs)
+            return (yield from self._resolve_subqueries(plan, scope, depth))
+        if plan.kind in ops.JOINS:
+            return (yield from self._joins.resolve(plan, scope, depth))
+        if plan.kind is Kind.SORT and properties.stops_early(plan) and not plan.is_placed:
+            plan = yield from bound_top_k(self._query, self, plan, scope)
+        inputs = (self.resolve(child, scope, depth + 1) for child in plan.inputs)
+        return plan.with_inputs(*(yield from interleave(inputs)))
 
-    def _resolve_exchange(self, exchange: Exchange, scope: StageScope) -> Steps[Plan]:
+    def _resolve_subqueries(self, plan: Operator, scope: StageScope, depth: int) -> Steps[Plan]:
+        """Run scalar subqueries, and then their main query, pruned by their values."""
+        main_query, *children = plan.inputs
+        subqueries = [child for child in children if isinstance(child, Exchange)]
+        compared = pruning.subqueries_in_filters(main_query)
+        runs = []
+        for position, subquery in enumerate(subqueries):
+            result = subquery.schema.field(0)
+            observed = {expressions.column(result.name, 0): result.type}
+            runs.append(self.run(subquery, scope, observed if position in compared else {}))
+        scalars = yield from interleave(runs)
+        results = {}
+        for position in compared:
+            if (measured := (yield from self.measure(scalars[position]))) is not None:
+                results[position] = measured
+        main_query = pruning.prune_by_subqueries(self._query, main_query, results)
+        scope.scalars = scalars
+        main_query = yield from self.resolve(main_query, scope, depth + 1)
+        scope.scalars = ()
+        return plan.with_inputs(main_query, *scalars)
+
+    def _resolve_exchange(self, exchange: Exchange, scope: StageScope, depth: int) -> Steps[Plan]:
         """Run the stage below ``exchange``, or inline it into its only reader if it is tiny.
 
         ::
@@ -162,110 +129,48 @@ class StagePlanner:
               Aggregate(final)      ->    Aggregate(final)
                 Exchange(hash k)            Read(stage 1, gather)
         """
-        hash_input = self._input_of_inlinable_stage(exchange, scope)
+        if exchange.stored_key:
+            unshuffled = scan_by_partition(exchange.input, exchange.stored_key)
+            return (yield from self.resolve(unshuffled, scope, depth))
+        is_repeated = self._query.outputs.readers(exchange) > 1
+        if (exchange.is_optional or exchange.is_implied) and not is_repeated:
+            return (yield from self._run_unless_partitioned(exchange, scope, depth))
+        hash_input = self._input_of_inlinable_stage(exchange, depth)
         if hash_input is not None:
-            read = yield from self._run_or_reuse(hash_input, scope.scalars)
-            size = yield from self._wait_for_size(read)
-            if size is not None and size.size_bytes <= min(TINY_BYTES, SINGLE_SORT_BYTES):
+            read = yield from self.run(hash_input, scope, {})
+            measured = yield from self.measure(read)
+            if measured and measured.size.size_bytes <= min(TINY_BYTES, SINGLE_SORT_BYTES):
                 return _replace_leaf(exchange.input, replace(read, distribution="gather"))
             exchange = replace(exchange, input=_replace_leaf(exchange.input, read))
         if exchange.distribution == "range":
             return (yield from self._run_range_exchange(exchange, scope))
-        return (yield from self._run_or_reuse(exchange, scope.scalars))
+        return (yield from self.run(exchange, scope, {}))
 
-    def _input_of_inlinable_stage(self, exchange: Exchange, scope: StageScope) -> Exchange | None:
+    def _run_unless_partitioned(
+        self, exchange: Exchange, scope: StageScope, depth: int
+    ) -> Steps[Plan]:
+        inner = self._new_scope(scope.scalars)
+        rows = yield from self.resolve(exchange.input, inner, depth=0)
+        used_bytes = self._costs.broadcast_bytes - inner.free_bytes
+        is_shallow = depth + ops.depth(rows) + FILTER_DEPTH < ops.DEPTH_MAX
+        if is_shallow and used_bytes <= scope.free_bytes and is_partitioned_by(rows, exchange.keys):
+            scope.free_bytes -= used_bytes
+            scope.owned += inner.owned
+            return rows
+        read = yield from self._send(exchange, rows, inner, {})
+        scope.owned.append(read.stage)
+        return read
+
+    def _input_of_inlinable_stage(self, exchange: Exchange, depth: int) -> Exchange | None:
         """Return the hash exchange whose size decides whether to inline ``exchange.input``."""
-        if self._has_functions or exchange.distribution not in ("gather", "merge", "range"):
+        if self._query.functions or exchange.distribution not in ("gather", "merge", "range"):
             return None
         node = exchange.input
         while isinstance(node, Operator) and node.kind in _ADDS_NO_ROWS:
             [node] = node.inputs
-        if not isinstance(node, Exchange) or not node.keys or node.stored_key:
+        if not isinstance(node, Exchange) or not node.keys or node.stored_key or node.is_implied:
             return None
-        if not scope.has_room_for(exchange.input):
-            return None
-        return node
-
-    # -- joins -----------------------------------------------------------------------------------
-
-    def _resolve_join(
-        self, join: Operator, build: Exchange, probe: Plan, scope: StageScope
-    ) -> Steps[Plan]:
-        """Run the build side of a partitioned join, and choose the join strategy by its size."""
-        costs = self._costs
-        filters_probe = can_filter(join, build)
-        key_filter = None
-
-        # A tiny table is not worth measuring first.
-        if scope.can_absorb(probe) and costs.try_reserve_unmeasured(build, scope, TINY_BYTES):
-            unhashed = Exchange(build.input, "broadcast", build.schema)
-            broadcast = yield from self._run_or_reuse(unhashed, scope.scalars)
-            if filters_probe:
-                key_filter = KeyFilter(join, broadcast, build.keys)
-            return (yield from self._broadcast_join(join, broadcast, probe, scope, key_filter))
-
-        build_read = yield from self._run_or_reuse(build, scope.scalars)
-        size = yield from self._wait_for_size(build_read)
-        if size is None:
-            probe = yield from self._resolve(probe, scope)
-            return join.with_inputs(build_read, probe)
-
-        if costs.is_worth_a_broadcast(size, probe, filters_probe=filters_probe):
-            broadcast = replace(build_read, distribution="broadcast")
-            if filters_probe and costs.fits_a_semi_join(size):
-                key_filter = KeyFilter(join, broadcast, build.keys)
-            if scope.can_absorb(probe) and scope.try_reserve(size.rows, size.size_bytes):
-                return (yield from self._broadcast_join(join, broadcast, probe, scope, key_filter))
-
-        if filters_probe and _is_hashed_by_whole_key(probe, len(build.keys)):
-            probe = yield from self._add_runtime_filter(build_read, size, probe, key_filter)
-        probe = yield from self._resolve(probe, scope)
-        join = join.with_inputs(build_read, probe)
-        # Only the build side must fit in memory, and DataFusion chose it from estimates.
-        if isinstance(probe, Read):
-            probe_size = yield from self._wait_for_size(probe)
-            if probe_size is not None and probe_size.size_bytes < size.size_bytes:
-                return building.swap_join_sides(join, len(build_read.schema), len(probe.schema))
-        return join
-
-    def _broadcast_join(
-        self,
-        join: Operator,
-        build: Read,
-        probe: Exchange,
-        scope: StageScope,
-        key_filter: KeyFilter | None,
-    ) -> Steps[Plan]:
-        """Drop the exchange ``probe``, so that its input runs in the stage of the join."""
-        if key_filter is not None:
-            filtered_probe = key_filter.filter_nested_build_side(probe)
-            if filtered_probe is not None:
-                self._outputs.expect_extra_reads(build.stage, 1)
-                probe = filtered_probe
-        scope.depth += ops.depth(probe.input)
-        probe_rows = yield from self._resolve(probe.input, scope)
-        return building.with_shared_build_side(join).with_inputs(build, probe_rows)
-
-    def _add_runtime_filter(
-        self, build: Read, build_size: Size, probe: Plan, key_filter: KeyFilter | None
-    ) -> Steps[Plan]:
-        """Filter the exchanges of ``probe`` by ``key_filter``, or else by a cheap Bloom filter."""
-        exchanges = ops.hash_exchanges(probe)
-        if key_filter is not None:
-            self._outputs.expect_extra_reads(build.stage, len(exchanges))
-            return filter_exchanges(probe, key_filter.filter_exchange)
-        skips_a_shuffle = any(exchange.stored_key for exchange in exchanges)
-        if skips_a_shuffle or not self._costs.is_worth_a_bloom_filter(build_size, probe):
-            return probe
-
-        # The schema of the stage, unlike that of ``build``, includes computed keys.
-        build_stage = self._stages[build.stage - 1]
-        build_rows = Read(build.stage, "hash", build_stage.schema)
-        self._outputs.expect_extra_reads(build.stage, 1)
-        stage = Stage(_UNNUMBERED, build_rows, build_stage.schema, "bloom", build_stage.keys)
-        bloom = yield from self._emit(stage, scalars=())
-        self._outputs.expect_extra_reads(bloom.stage, len(exchanges) - 1)
-        return with_bloom_filter(probe, bloom.stage)
+        return node if depth + ops.depth(exchange.input) < ops.DEPTH_MAX else None
 
     # -- range partitioning ----------------------------------------------------------------------
 
@@ -275,16 +180,21 @@ class StagePlanner:
         A Parquet table is scanned twice. Any other input is computed once, and kept unsorted.
         """
         stage = Stage(_UNNUMBERED, exchange.input, exchange.schema, "range", order=exchange.order)
+        inner = self._new_scope(scope.scalars)
         sample_stage = yield from self._sample_table(exchange, scope)
-        if sample_stage is not None:
-            return (yield from self._emit(replace(stage, sample=sample_stage), scope.scalars))
-        spread = replace(exchange, distribution="spread")
-        unsorted = yield from self._run_or_reuse(spread, scope.scalars)
-        size = yield from self._wait_for_size(unsorted)
-        if size is not None and (size.size_bytes <= SINGLE_SORT_BYTES or size.rows == 0):
-            return replace(unsorted, distribution="gather")
-        stage = replace(stage, plan=unsorted, sample=unsorted.stage)
-        return (yield from self._emit(stage, scalars=()))
+        if sample_stage is None:
+            unsorted = yield from self.run(replace(exchange, distribution="spread"), inner, {})
+            measured = yield from self.measure(unsorted)
+            size = None if measured is None else measured.size
+            if size is not None and (size.size_bytes <= SINGLE_SORT_BYTES or size.rows == 0):
+                scope.owned += inner.owned
+                return replace(unsorted, distribution="gather")
+            stage = replace(stage, plan=unsorted)
+            sample_stage = unsorted.stage
+            inner.scalars = ()
+        read = yield from self._emit(replace(stage, sample=sample_stage), inner)
+        scope.owned.append(read.stage)
+        return read
 
     def _sample_table(self, exchange: Exchange, scope: StageScope) -> Steps[int | None]:
         """Sample the sort keys of a large Parquet table, which cost little to read twice.
@@ -292,79 +202,122 @@ class StagePlanner:
         Returns the number of the sampling stage; None for any other input, or without rows.
         """
         scan = exchange.input
-        if self._has_functions or not _is_unlimited_parquet_scan(scan):
+        if self._query.functions or not _is_unlimited_parquet_scan(scan):
             return None
-        if self._costs.scanned_bytes(scan) <= SINGLE_SORT_BYTES:
+        if self._query.scanned_bytes(scan) <= SINGLE_SORT_BYTES:
             return None
         positions = [key.position for key in exchange.order]
         key_scan = scans.with_output_columns(scan, positions)
         key_schema = pa.schema(map(exchange.schema.field, positions))
         order = tuple(key._replace(position=index) for index, key in enumerate(exchange.order))
         stage = Stage(_UNNUMBERED, key_scan, key_schema, "sample", order=order)
-        sample = yield from self._emit(stage, scope.scalars)
-        self._outputs.pin(sample.stage)
-        size = yield from self._wait_for_size(sample)
-        if size is not None and size.rows == 0:
+        sample = yield from self._emit(stage, self._new_scope(scope.scalars))
+        scope.owned.append(sample.stage)
+        measured = yield from self.measure(sample)
+        if measured is not None and measured.size.rows == 0:
             return None
         return sample.stage
 
     # -- emitting stages -------------------------------------------------------------------------
 
-    def _run_and_pin(self, exchange: Exchange) -> Steps[Read]:
-        """Run a shared query or a scalar subquery, whose result any later stage may read."""
-        read = yield from self._run_or_reuse(exchange, scalars=())
-        self._outputs.pin(read.stage)
+    def run(self, exchange: Exchange, scope: StageScope, observed: TypedValues) -> Steps[Read]:
+        """Plan the stage below ``exchange``, unless an equal one already computes its rows."""
+        if (earlier := self._query.outputs.find(exchange, scope.scalars)) is not None:
+            while earlier.read is None:
+                yield None
+            return earlier.read
+        reusable = self._query.outputs.begin(exchange, scope.scalars)
+        inner = self._new_scope(scope.scalars)
+        rows = yield from self.resolve(exchange.input, inner, depth=0)
+        read = yield from self._send(exchange, rows, inner, observed)
+        if reusable is not None:
+            reusable.read = read
+            scope = self._result_scope
+        scope.owned.append(read.stage)
         return read
 
-    def _run_or_reuse(self, exchange: Exchange, scalars: Sequence[Read]) -> Steps[Read]:
-        """Run ``exchange``, unless an equal exchange already computes its rows."""
-        read = self._outputs.find_reusable(exchange, scalars)
-        if read is None:
-            read = yield from self._run_exchange(exchange, scalars)
-            self._outputs.keep_if_repeated(exchange, scalars, read)
-        return read
+    def measure(self, read: Read) -> Steps[Measured | None]:
+        """Wait for the stage of ``read``. Returns None if the query is only explained."""
+        while read.stage not in self.sizes:
+            yield None
+        size = self.sizes[read.stage]
+        if size is None:
+            return None
+        self._query.estimate.correct_stage(read, size)
+        observed = self._stages[read.stage - 1].observed
+        return Measured(read, size, {value: size.values[at] for value, at in observed.items()})
 
-    def _run_exchange(self, exchange: Exchange, scalars: Sequence[Read]) -> Steps[Read]:
-        """Emit the stage below ``exchange``, after all stages that it reads."""
-        scope = StageScope(self._costs.broadcast_bytes, ops.depth(exchange.input), scalars)
-        # The semi joins of key filters already use some of the stage's memory.
-        for filter_keys in ops.reads(exchange.input):
-            size = self.sizes.get(filter_keys.stage)
-            if size is not None:
-                scope.try_reserve(size.rows, size.size_bytes)
-        plan = yield from self._resolve(exchange.input, scope)
-        read = yield from self._emit(_stage_for(exchange, plan), scalars)
-        return replace(read, schema=exchange.schema)  # without computed keys
+    def _send(
+        self, exchange: Exchange, rows: Plan, scope: StageScope, observed: TypedValues
+    ) -> Steps[Read]:
+        """Emit the stage that sends the resolved plan ``rows`` into ``exchange``."""
+        observed = {
+            value: value_type
+            for value, value_type in observed.items()
+            if self._query.observes_values and has_literals(value_type)
+        }
+        read = yield from self._emit(_stage_for(exchange, rows, observed), scope)
+        return replace(read, schema=exchange.schema, keys=exchange.keys)  # without computed keys
 
-    def _emit(self, stage: Stage, scalars: Sequence[Read]) -> Steps[Read]:
+    def _emit(self, stage: Stage, scope: StageScope) -> Steps[Read]:
         """Number ``stage``, yield it to the caller, and return a read of its output."""
+        marked = stage.plan
+        if marked is not None:
+            stage = yield from self._apply_filters(stage, marked, scope)
         number = len(self._stages) + 1
-        plan = stage.plan
-        if plan is not None:
-            plan = building.with_subqueries(plan, scalars)
-        releases = self._outputs.record_reads(plan, stage.filters)
-        stage = replace(stage, number=number, plan=plan, releases=releases, shared=self._shared)
+        blooms = [self._bloom_stages[owned] for owned in scope.owned if owned in self._bloom_stages]
+        stage = replace(stage, number=number, releases=(*scope.owned, *blooms), shared=self._shared)
         self._stages.append(stage)
+        self._query.estimate.add_stage(number, marked)
         yield stage
         return Read(number, stage.output or "gather", stage.schema)
 
-    def _wait_for_size(self, read: Read) -> Steps[Size | None]:
-        while read.stage not in self.sizes:
-            yield None
-        return self.sizes[read.stage]
+    def _apply_filters(self, stage: Stage, marked: Plan, scope: StageScope) -> Steps[Stage]:
+        """Replace the markers of a stage with semi joins and Bloom filters."""
+
+        def try_reserve(key_filter: KeyFilter) -> bool:
+            size = self.sizes[key_filter.build.stage]
+            return bool(size and self._costs.fits_a_semi_join(size) and scope.try_reserve(size))
+
+        marked = key_filters.add_semi_joins(marked, try_reserve)
+        plan = key_filters.without_markers(marked)
+        outputs = [value for _, value in expressions.identity_projection(stage.schema.names)]
+        tests = []
+        for build, build_keys, keys, *_ in key_filters.filters_on_output(marked, outputs):
+            size = self.sizes[build.stage]
+            can_build = stage.output is not None and build_keys == build.keys
+            if size and can_build and self._costs.is_worth_a_bloom_filter(size, plan):
+                bloom_stage = yield from self._build_bloom_filter(build)
+                tests.append(BloomTest(bloom_stage, tuple(map(outputs.index, keys))))
+        plan = building.with_subqueries(add_row_filters(self._query, plan), scope.scalars)
+        return replace(stage, plan=plan, filters=tuple(tests))
+
+    def _build_bloom_filter(self, build: Read) -> Steps[int]:
+        if build.stage not in self._bloom_stages:
+            # The schema of the stage, unlike that of ``build``, includes computed keys.
+            source = self._stages[build.stage - 1]
+            rows = Read(build.stage, "hash", source.schema)
+            stage = Stage(_UNNUMBERED, rows, source.schema, "bloom", source.keys)
+            bloom = yield from self._emit(stage, self._new_scope(()))
+            self._bloom_stages[build.stage] = bloom.stage
+        return self._bloom_stages[build.stage]
+
+    def _new_scope(self, scalars: Sequence[Read]) -> StageScope:
+        return StageScope(self._costs.broadcast_bytes, scalars)
 
 
-def _stage_for(exchange: Exchange, plan: Plan) -> Stage:
+def _stage_for(exchange: Exchange, plan: Plan, observed: TypedValues) -> Stage:
     """Build the stage that sends ``plan`` into ``exchange``. Computed keys become extra columns."""
     schema = exchange.schema
     columns = expressions.identity_projection(schema.names)
-    key_positions = []
-    for key, key_type in zip(exchange.keys, exchange.key_types, strict=True):
+    positions: dict[Expression, int] = {}
+    key_types = dict(zip(exchange.keys, exchange.key_types, strict=True))
+    for key, key_type in {**key_types, **observed}.items():
         column = expressions.as_column(key)
         if column is not None:
-            key_positions.append(column.position)
+            positions[key] = column.position
         else:
-            key_positions.append(len(columns))
+            positions[key] = len(columns)
             columns.append(("computed key", key))
             schema = schema.append(pa.field("computed key", key_type))
     if len(schema) > len(exchange.schema):
@@ -374,16 +327,10 @@ def _stage_for(exchange: Exchange, plan: Plan) -> Stage:
         plan,
         schema,
         exchange.distribution,
-        keys=tuple(key_positions),
+        keys=tuple(positions[key] for key in exchange.keys),
         order=exchange.order,
-        filters=exchange.filters,
+        observed={value: positions[value] for value in observed},
     )
-
-
-def _is_hashed_by_whole_key(probe: Plan, key_count: int) -> bool:
-    """Whether ``probe`` has hash exchanges, and each of them has as many keys as the join."""
-    key_counts = {len(exchange.keys) for exchange in ops.hash_exchanges(probe)}
-    return key_counts == {key_count}
 
 
 def _is_unlimited_parquet_scan(plan: Plan) -> TypeGuard[Operator]:
@@ -397,20 +344,3 @@ def _replace_leaf(chain: Plan, read: Read) -> Plan:
     if isinstance(chain, Operator):
         return chain.with_inputs(_replace_leaf(chain.inputs[0], read))
     return read
-
-
-def _interleave(branches: Iterable[Steps[T]]) -> Steps[list[T]]:
-    """Advance each branch as far as it can go, wait only when all do, and return their results."""
-    unfinished = dict(enumerate(branches))
-    results = {}
-    while True:
-        for index, branch in list(unfinished.items()):
-            try:
-                while stage := next(branch):
-                    yield stage
-            except StopIteration as stop:
-                results[index] = stop.value
-                del unfinished[index]
-        if not unfinished:
-            return [results[index] for index in sorted(results)]
-        yield None

@@ -105,7 +105,9 @@ class QueryInput:
         self._dirty_columns |= table.dirty_columns
         if self._has_final_types:
             table = replace(table, dirty_columns=frozenset())
-        self._table = replace(table, time_zone=self._job.session.time_zone)
+        self._table = replace(
+            table, time_zone=self._job.session.time_zone, listed_files=len(self.files)
+        )
         return self._table
 
     def stand_ins(self) -> Iterator[SourceFile | None]:

@@ -40,8 +40,6 @@ _NEGATED: Final = {
     "LtEq": "Gt",
     "Gt": "LtEq",
 }
-_MIRRORED: Final = {"Lt": "Gt", "LtEq": "GtEq", "Gt": "Lt", "GtEq": "LtEq"}
-"""The comparison that gives the same result with swapped operands, where that is another one."""
 
 
 class PredicateBuilder:
@@ -90,6 +88,12 @@ class PredicateBuilder:
             return self._on_statistic("nulls", operands[0])
         return UNKNOWN
 
+    def bounds(self, value: Expression) -> tuple[Expression, Expression] | None:
+        """Build the lowest and the highest ``value`` of a part; None if statistics cannot tell."""
+        if self.is_exact(value) or self._is_monotonic(value):
+            return self._on_statistic("low", value), self._on_statistic("high", value)
+        return None
+
     def _for_comparison(
         self, left: Expression, operator: str, right: Expression, outcome: bool
     ) -> Expression:
@@ -101,7 +105,7 @@ class PredicateBuilder:
             return UNKNOWN
         if not expressions.columns_in(left).names:  # 5 < x becomes x > 5
             left, right = right, left
-            operator = _MIRRORED.get(operator, operator)
+            operator = expressions.MIRRORED.get(operator, operator)
         if not outcome:
             operator = _NEGATED[operator]
         return self._compare_bounds(left, operator, right)
@@ -133,9 +137,8 @@ class PredicateBuilder:
             return False
         column_type = self._types[column.name]
         if is_number(column_type):
-            return parsed.casts_to_number
-        is_utc_timestamp = pa.types.is_timestamp(column_type) and column_type.tz in UTC_NAMES
-        return (is_utc_timestamp or column_type == pa.date32()) and parsed.casts_to_utc
+            return is_number(parsed.target_type)
+        return _has_steady_clock(column_type) and _has_steady_clock(parsed.target_type)
 
     def _on_statistic(self, statistic: str, expression: Expression) -> Expression:
         """Replace each column in ``expression`` with one of its :data:`STATISTICS`."""
@@ -145,6 +148,13 @@ class PredicateBuilder:
             return expressions.column(str(position), position)
 
         return expressions.substitute_columns(expression, statistic_column)
+
+
+def _has_steady_clock(data_type: pa.DataType) -> bool:
+    """Whether a type is a date, or a timestamp whose clock never goes back."""
+    if pa.types.is_timestamp(data_type):
+        return data_type.tz in UTC_NAMES
+    return data_type == pa.date32()
 
 
 def _all_of(predicates: Sequence[Expression]) -> Expression:

@@ -11,26 +11,24 @@ the scan's conditions. For ``x = 5``::
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import replace
-from itertools import compress
+from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
 from laminar.errors import QueryError
-from laminar.io.read.file_facts import Piece
-from laminar.io.read.plan import Split
 from laminar.io.read.where.bounds import Known, bounds_of
 from laminar.query.distribution.demands import Demand
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors
 from laminar.query.inputs.predicates import PredicateBuilder
-from laminar.query.inputs.tables import Table, table_of, write_arrow
+from laminar.query.inputs.tables import Table, write_arrow
 from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.expressions import UNKNOWN
+from laminar.query.plan.expressions import UNKNOWN, as_column, columns_in
+from laminar.query.plan.literals import Value, values_of
+from laminar.query.worker.key_values import KeyValues
 
 
 class Pruning(NamedTuple):
@@ -44,11 +42,33 @@ class Pruning(NamedTuple):
 
 def prune(engine: Engine, table: Table, demand: Demand, parts: Sequence[Known]) -> Pruning:
     """Test the conditions of ``demand`` on the statistics and partition values of ``parts``."""
-    columns = demand.columns
+    found = _statistics_of(engine, table, demand.columns, parts)
+    if found is None:
+        return Pruning([True] * len(parts), is_exact=not demand.conditions)
+    builder, statistics = found
+    is_exact = all(map(builder.is_exact, demand.conditions))
+    predicates = map(builder.predicate, demand.conditions)
+    known_predicates = [predicate for predicate in predicates if predicate != UNKNOWN]
+    may_match = np.ones(len(parts), np.bool_)
+    if known_predicates:
+        scan = _write_statistics(engine, statistics)
+        for predicate in known_predicates:
+            try:
+                may_match &= [
+                    outcome is not False for outcome in _evaluate(engine, scan, predicate)
+                ]
+            except QueryError:  # if a row causes this error too, the query reports it
+                is_exact = False
+    return Pruning(may_match.tolist(), is_exact)
+
+
+def _statistics_of(
+    engine: Engine, table: Table, columns: Collection[str], parts: Sequence[Known]
+) -> tuple[PredicateBuilder, list[pa.Array[Any]]] | None:
+    """Return the columns of the table of statistics, and the builder of expressions on them."""
     fields = {field.name: field for field in table.schema if field.name in columns}
     if not parts or not columns or len(fields) < len(columns):
-        return Pruning([True] * len(parts), is_exact=not demand.conditions)
-
+        return None
     scanned_schema = table.scanned_schema(engine)
     types = {}
     constant_columns = []
@@ -59,20 +79,46 @@ def prune(engine: Engine, table: Table, demand: Demand, parts: Sequence[Known]) 
         statistics += [bounds.low.cast(types[name]), bounds.high.cast(types[name]), bounds.nulls]
         if bounds.is_constant:
             constant_columns.append(name)
+    return PredicateBuilder(types, constant_columns), statistics
 
-    builder = PredicateBuilder(types, constant_columns)
-    is_exact = all(map(builder.is_exact, demand.conditions))
-    predicates = map(builder.predicate, demand.conditions)
-    known_predicates = [predicate for predicate in predicates if predicate != UNKNOWN]
-    may_match = np.ones(len(parts), np.bool_)
-    if known_predicates:
+
+class KeyBounds(NamedTuple):
+    """The lowest and the highest value of an expression in a part. None is an unknown bound."""
+
+    low: Value = None
+    high: Value = None
+    is_null: bool = False
+    """Whether the expression is null in all rows."""
+
+    def may_have(self, values: KeyValues) -> bool:
+        """Whether the part may have one of ``values``, other than null."""
+        if self.low is None or self.high is None:
+            return not self.is_null and values.listed != ()
+        return values.overlaps(self.low, self.high)
+
+
+def key_bounds(
+    engine: Engine, table: Table, key: ops.Expression, parts: Sequence[Known]
+) -> list[KeyBounds]:
+    """Compute the bounds of ``key`` in each of ``parts``."""
+    unknown = [KeyBounds()] * len(parts)
+    found = _statistics_of(engine, table, columns_in(key).names, parts)
+    if found is None or (bounds := found[0].bounds(key)) is None:
+        return unknown
+    builder, statistics = found
+    if as_column(key) is not None:
+        lows, highs = map(values_of, statistics[:2])
+    else:
         scan = _write_statistics(engine, statistics)
-        for predicate in known_predicates:
-            try:
-                may_match &= _evaluate(engine, scan, predicate)
-            except QueryError:  # if a row causes this error too, the query reports it
-                is_exact = False
-    return Pruning(may_match.tolist(), is_exact)
+        try:
+            lows, highs = (_evaluate(engine, scan, bound) for bound in bounds)
+        except QueryError:  # if a row causes this error too, the query reports it
+            return unknown
+    is_exact = builder.is_exact(key)
+    return [
+        KeyBounds(low, high, is_exact and low is None)
+        for low, high in zip(lows, highs, strict=True)
+    ]
 
 
 def _write_statistics(engine: Engine, arrays: list[pa.Array[Any]]) -> ops.Operator:
@@ -83,67 +129,11 @@ def _write_statistics(engine: Engine, arrays: list[pa.Array[Any]]) -> ops.Operat
     return scans.arrow_scan(engine.encoded_schema(batch.schema), ["bounds.arrow"])
 
 
-def _evaluate(engine: Engine, scan: ops.Operator, predicate: ops.Expression) -> list[bool]:
-    """Return for each row of ``scan`` whether ``predicate`` is true or null."""
+def _evaluate(engine: Engine, scan: ops.Operator, value: ops.Expression) -> list[Value]:
+    """Compute ``value`` for each row of ``scan``."""
     outcomes = []
     with engine_errors("a filter"):
-        plan = engine.load(ops.encode(building.project(scan, [("may", predicate)])))
+        plan = engine.load(ops.encode(building.project(scan, [("value", value)])))
         for batch in engine.execute(plan, 0):
-            outcomes += batch[0].to_pylist()
-    return [outcome is not False for outcome in outcomes]
-
-
-class RowGroupPruner:
-    """Prunes row groups, by giving each scan a copy of its table with only those that it needs."""
-
-    def __init__(self, engine: Engine, tables: dict[int, Table]) -> None:
-        self._engine = engine
-        self.tables = tables
-        """All tables by number, to which the pruned copies are added."""
-        self._copy_numbers: dict[object, int] = {}
-        """The number of each copy, by original table and kept pieces. Equal scans share a copy."""
-
-    def scan(self, scan: ops.Operator, demand: Demand) -> ops.Operator:
-        """Return ``scan``, pointing to a pruned table if ``demand`` excludes any piece."""
-        table = table_of(scan, self.tables)
-        # DataFusion itself skips what it need not read of local Parquet files.
-        if table is None or table.is_local_parquet:
-            return scan
-        pieces = self._needed_pieces(scan, table, demand)
-        if len(pieces) == len(table.pieces):
-            return scan
-        piece_ids = tuple((split.source, piece.index) for split, piece in pieces)
-        key = (table.number, piece_ids)
-        if key not in self._copy_numbers:
-            pruned_table = table.with_pieces(pieces)
-            self.tables[pruned_table.number] = pruned_table
-            self._copy_numbers[key] = pruned_table.number
-        return replace(scan, table=self._copy_numbers[key])
-
-    def _needed_pieces(
-        self, scan: ops.Operator, table: Table, demand: Demand
-    ) -> list[tuple[Split, Piece]]:
-        pieces = table.pieces
-        if table.is_plain:  # DataFusion has already applied the conditions on folders
-            sources = {table.source_of(file.path) for file in scans.files_of(scan)}
-            pieces = [(split, piece) for split, piece in pieces if split.source in sources]
-        columns = demand.columns
-        statistics = []
-        for split, piece in pieces:
-            statistics.append((table.statistics(split, piece, columns), split.constants))
-        pruning = prune(self._engine, table, demand, statistics)
-        pieces = list(compress(pieces, pruning.may_match))
-        all_rows_pass = pruning.is_exact and table.spec.reading.where is None
-        if demand.rows is not None and all_rows_pass:
-            return _first_pieces(pieces, demand.rows)
-        return pieces
-
-
-def _first_pieces(pieces: list[tuple[Split, Piece]], rows: int) -> list[tuple[Split, Piece]]:
-    """Return the shortest prefix of ``pieces`` that is known to have ``rows`` rows, or all."""
-    known_rows = 0
-    for index, (_, piece) in enumerate(pieces):
-        if known_rows >= rows:
-            return pieces[:index]
-        known_rows += piece.rows or 0
-    return pieces
+            outcomes += values_of(batch[0])
+    return outcomes

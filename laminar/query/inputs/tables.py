@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from itertools import count, groupby
+from itertools import count, groupby, pairwise
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
@@ -37,18 +37,21 @@ from laminar.io.read.access.input_file import check_unchanged, planned_size
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.dataset import split_of
 from laminar.io.read.file_facts import FileFacts, Piece, fixed_bytes
-from laminar.io.read.parquet.facts import group_ranges
+from laminar.io.read.parquet.facts import group_ranges, metadata_of
 from laminar.io.read.plan import Plan, Split, estimated_bytes, runs_of
 from laminar.io.read.readers import reading
 from laminar.io.read.sources import Ranges, local_path
 from laminar.io.schema import conform, selected, unpack_schema
+from laminar.query.distribution.estimation.model import ColumnEstimate
 from laminar.query.engine import Engine
 from laminar.query.inputs.plain_parquet import are_plain, without_encodings
 from laminar.query.memory import split_batch
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.fields import Kind
+from laminar.query.plan.scans import ScannedFile
 from laminar.query.script import shared_name
+from laminar.support.units import plural
 
 FILE_COLUMN: Final = "file of the row"
 """The hidden column that implements ``input_file_name()``."""
@@ -90,7 +93,15 @@ class Table:
     """In lower case, the columns that would be text with the skipped files."""
     is_sample: bool = False
     """Whether the query will be compiled again, with the types of the files that it needs."""
+    listed_files: int = 0
+    """The files of the input, including those that were skipped without being opened."""
+    unpruned: Table | None = None
+    """The table of which this one has only some pieces."""
 
+    column_estimates: dict[str, ColumnEstimate] = field(default_factory=dict)
+    """A cache for ``profiles``."""
+    _offsets: dict[str, list[int]] = field(default_factory=dict)
+    """A cache of the start of each row group, by file."""
     _ranges: dict[tuple[str, str], list[Ranges]] = field(default_factory=dict)
     """A cache of the statistics of each row group, by file and column."""
 
@@ -160,6 +171,11 @@ class Table:
         """The estimated size of all rows in memory."""
         return estimated_bytes(self.plan.splits, self.plan.layout)
 
+    @cached_property
+    def row_count(self) -> float:
+        """The number of rows, which is estimated for text files."""
+        return self.size_bytes / max(1.0, self.plan.layout.row_bytes)
+
     def share_max(self, columns: Sequence[str]) -> float:
         """Return the largest fraction of the table's size that ``columns`` can have."""
         row_bytes = self.plan.layout.row_bytes
@@ -192,16 +208,58 @@ class Table:
         position = int(base_name.removesuffix(".parquet"))
         return self.files[position].source
 
-    def row_group_count(self, path: str) -> int:
-        """Count the row groups of the file behind a path in the scan of a plain table."""
-        return self._row_group_counts[self.source_of(path)]
+    def ranges_to_scan(self, file: ScannedFile) -> list[tuple[ScannedFile, int]]:
+        """Return the byte ranges to read of a local file, each with its number of row groups."""
+        source = self.source_of(file.path)
+        kept = self._row_groups.get(source, [])
+        if not kept:
+            return []
+        if len(kept) == len(self.facts[source].pieces):
+            return [(file, len(kept))]
+        starts = [*self._row_group_offsets(source), file.size_bytes]
+        if any(start >= stop for start, stop in pairwise(starts)):
+            return [(file, len(kept))]  # ranges cannot tell such row groups apart
+        ranges = []
+        for _, pairs in groupby(enumerate(sorted(kept)), lambda pair: pair[1] - pair[0]):
+            run = [index for _, index in pairs]
+            ranges.append((file.with_offsets(range(starts[run[0]], starts[run[-1] + 1])), len(run)))
+        return ranges
 
     @cached_property
-    def _row_group_counts(self) -> Counter[str]:
-        counts: Counter[str] = Counter()
+    def _row_groups(self) -> dict[str, list[int]]:
+        by_source: dict[str, list[int]] = {}
         for split in self.plan.splits:
-            counts[split.source] += len(split.pieces)
-        return counts
+            by_source.setdefault(split.source, []).extend(split.pieces)
+        return by_source
+
+    def _row_group_offsets(self, source: str) -> list[int]:
+        """The offset by which DataFusion assigns each row group of a file to a byte range."""
+        if source not in self._offsets:
+            metadata = self.metadata(source)
+            chunks = (
+                metadata.row_group(index).column(0) for index in range(metadata.num_row_groups)
+            )
+            self._offsets[source] = [
+                chunk.dictionary_page_offset
+                if chunk.has_dictionary_page
+                else chunk.data_page_offset
+                for chunk in chunks
+            ]
+        return self._offsets[source]
+
+    def metadata(self, source: str) -> Any:
+        """Return the footer of a Parquet file. Raises :class:`~laminar.errors.InputError`."""
+        with self._reading_footer(source):
+            return metadata_of(self.facts[source])
+
+    @contextmanager
+    def _reading_footer(self, source: str) -> Iterator[None]:
+        facts = self.facts[source]
+        split = split_of(facts, ())
+        with reading(split):
+            yield
+            if not facts.footer:  # it was read again
+                check_unchanged(split)
 
     @cached_property
     def pieces(self) -> list[tuple[Split, Piece]]:
@@ -221,9 +279,10 @@ class Table:
         source = split.source
         if split.format != "parquet":
             return {}
+        columns = set(columns).difference(name for name, _ in split.constants)
         uncached = [column for column in columns if (source, column) not in self._ranges]
         if uncached:
-            with reading(split):
+            with self._reading_footer(source):
                 by_row_group = group_ranges(self.facts[source], uncached)
             for column in uncached:
                 self._ranges[source, column] = by_row_group
@@ -248,11 +307,26 @@ class Table:
             kept_pieces = [piece for _, piece in pairs]
             splits.append(split_of(self.facts[split.source], kept_pieces))
         plan = replace(self.plan, splits=tuple(splits))
-        return replace(self, number=next(_table_numbers), plan=plan)
+        return replace(self, number=next(_table_numbers), plan=plan, unpruned=self.unpruned or self)
+
+    def describe_skipped(self) -> str:
+        """Say which part of the input this table omits; empty if it omits nothing."""
+        whole = self.unpruned or self
+        counts = [("file", len(self._row_groups), max(self.listed_files, len(whole._row_groups)))]
+        if self.unpruned and all(file.format == "parquet" for file in self.files):
+            # Only the row groups of the files that are read, so that none counts twice.
+            total = sum(len(whole._row_groups[source]) for source in self._row_groups)
+            counts.append(("row group", sum(map(len, self._row_groups.values())), total))
+        parts = [
+            f"{total - kept:,} of {plural(total, unit)}"
+            for unit, kept, total in counts
+            if kept < total
+        ]
+        return " and ".join(parts)
 
     def for_worker(self) -> Table:
         """Return a copy without the metadata that only planning needs."""
-        return replace(self, facts={}, _ranges={})
+        return replace(self, facts={}, unpruned=None, column_estimates={}, _offsets={}, _ranges={})
 
     def for_task(self, splits: Sequence[Split]) -> Table:
         """Return a copy with just what a task needs to read ``splits``."""

@@ -7,26 +7,45 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from itertools import starmap
 from typing import Final
 
 from laminar.query.plan.expressions import boolean
 from laminar.query.plan.fields import (
+    AggregateExec,
     ColumnIndex,
     EmptyExec,
     Expr,
     FilterExec,
+    GlobalLimitExec,
     HashJoinExec,
     JoinFilter,
     JoinOn,
     JoinType,
     Kind,
     LocalLimitExec,
+    PartitionMode,
     ProjectionExec,
+    Schema,
     SortExec,
     SortExpr,
 )
-from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan
-from laminar.query.plan.properties import join_keys, join_type
+from laminar.query.plan.operators import (
+    BUILD_SIDE,
+    PROBE_SIDE,
+    Exchange,
+    Expression,
+    Operator,
+    Plan,
+)
+from laminar.query.plan.properties import (
+    JOIN_FIELDS,
+    NO_COLUMNS,
+    JoinCondition,
+    join_condition,
+    join_keys,
+    join_type,
+)
 from laminar.query.plan.protobuf import Message
 
 _NO_LIMIT: Final = -1
@@ -60,18 +79,36 @@ def limit(plan: Plan, rows: int) -> Operator:
     return Operator(Kind.LOCAL_LIMIT, Message.of((LocalLimitExec.FETCH, rows)), (plan,))
 
 
+def nth_row(plan: Plan, count: int) -> Operator:
+    """Keep only row number ``count``, counted from 1, of a plan with one partition."""
+    message = Message.of((GlobalLimitExec.SKIP, count - 1), (GlobalLimitExec.FETCH, 1))
+    return Operator(Kind.GLOBAL_LIMIT, message, (plan,))
+
+
+def filter_rows(plan: Plan, condition: Expression, column_count: int, batch_rows: int) -> Operator:
+    """Keep the rows that meet ``condition``, in batches of ``batch_rows``."""
+    message = Message.of((FilterExec.EXPR, condition), (FilterExec.BATCH_SIZE, batch_rows))
+    message = message.replace(FilterExec.PROJECTION, *range(column_count))
+    return Operator(Kind.FILTER, message, (plan,))
+
+
 def copy_batches(plan: Plan, column_count: int, batch_rows: int) -> Operator:
     """Copy the rows of ``plan`` into new batches.
 
     A filter that is always true does this, because it copies batches below half of its batch size.
     """
-    all_columns = [(FilterExec.PROJECTION, position) for position in range(column_count)]
-    message = Message.of(
-        (FilterExec.EXPR, boolean(True)),
-        *all_columns,
-        (FilterExec.BATCH_SIZE, 2 * batch_rows),
-    )
-    return Operator(Kind.FILTER, message, (plan,))
+    return filter_rows(plan, boolean(True), column_count, 2 * batch_rows)
+
+
+def without_repeats(plan: Plan, columns: Iterable[tuple[str, Expression]]) -> Operator:
+    """Project ``plan``, and drop the repeated rows of each partition as far as memory allows."""
+    # Only aggregate functions would need the input's schema.
+    fields: list[tuple[int, str | bytes | int]] = [(AggregateExec.INPUT_SCHEMA, b"")]
+    for name, expression in columns:
+        fields.append((AggregateExec.GROUP_EXPR, expression))
+        fields.append((AggregateExec.GROUP_EXPR_NAME, name))
+        fields.append((AggregateExec.GROUPS, False))
+    return Operator(Kind.AGGREGATE, Message.of(*fields), (plan,))
 
 
 def empty(schema: Message) -> Operator:
@@ -100,12 +137,12 @@ def schema_probe(plan: Plan) -> Operator:
 # -- sorts ---------------------------------------------------------------------------------------
 
 
-def sort(plan: Plan, keys: Sequence[Message]) -> Operator:
+def sort(plan: Plan, keys: Sequence[Message], rows_max: int = _NO_LIMIT) -> Operator:
     """Sort each partition. DataFusion skips the sort if it can prove that the input is sorted."""
     key_fields = [(SortExec.EXPR, Message.of((Expr.SORT, key))) for key in keys]
     message = Message.of(
         *key_fields,
-        (SortExec.FETCH, _NO_LIMIT),
+        (SortExec.FETCH, rows_max),
         (SortExec.PRESERVE_PARTITIONING, True),
     )
     return Operator(Kind.SORT, message, (plan,))
@@ -156,20 +193,31 @@ def with_shared_build_side(join: Operator) -> Operator:
 
 
 def semi_join(
-    join: Operator, build: Plan, probe: Plan, on: Iterable[tuple[Expression, Expression]]
+    build: Plan, probe: Plan, on: Iterable[tuple[Expression, Expression]], *, nulls_are_equal: bool
 ) -> Operator:
-    """Keep the rows of ``probe`` whose key is in ``build``, comparing nulls as ``join`` does."""
-    key_fields = [(HashJoinExec.ON, _key_pair(left, right)) for left, right in on]
+    """Keep the rows of ``probe`` whose key is in ``build``, which all partitions share."""
     message = Message.of(
-        *key_fields,
         (HashJoinExec.JOIN_TYPE, JoinType.RIGHT_SEMI),
-        (HashJoinExec.NULL_EQUALITY, join.message.integer(HashJoinExec.NULL_EQUALITY)),
+        (HashJoinExec.NULL_EQUALITY, nulls_are_equal),
     )
+    message = message.replace(HashJoinExec.ON, *starmap(_key_pair, on))
     return Operator(Kind.HASH_JOIN, message, (build, probe))
 
 
+def inner_join(
+    build: Exchange, probe: Exchange, condition: JoinCondition | None, projection: Sequence[int]
+) -> Operator:
+    """Build a partitioned join on the keys of its inputs."""
+    message = Message.of((HashJoinExec.PARTITION_MODE, PartitionMode.PARTITIONED))
+    message = message.replace(HashJoinExec.ON, *map(_key_pair, build.keys, probe.keys))
+    message = message.replace(HashJoinExec.PROJECTION, *(projection or [NO_COLUMNS]))
+    if condition is not None:
+        message = message.replace(HashJoinExec.FILTER, _encode_condition(condition))
+    return Operator(Kind.HASH_JOIN, message, (build, probe), is_placed=True)
+
+
 def swap_join_sides(join: Operator, build_width: int, probe_width: int) -> Operator:
-    """Swap the inputs of a hash join without changing its output.
+    """Swap the inputs of a join without changing its output.
 
     The widths are the column counts of the inputs before the swap::
 
@@ -177,27 +225,33 @@ def swap_join_sides(join: Operator, build_width: int, probe_width: int) -> Opera
           a(x, y)               b(z)
           b(z)                  a(x, y)
     """
+    # A nested loop join without a condition is a cross join that can have a projection.
+    kind = Kind.NESTED_LOOP_JOIN if join.kind is Kind.CROSS_JOIN else join.kind
+    numbers = JOIN_FIELDS[kind]
     new_type = _SWAPPED_JOIN_TYPE[join_type(join)]
-    key_pairs = map(_key_pair, join_keys(join, PROBE_SIDE), join_keys(join, BUILD_SIDE))
-    message = join.message.replace(HashJoinExec.JOIN_TYPE, new_type)
-    message = message.replace(HashJoinExec.ON, *key_pairs)
-    if message.has(HashJoinExec.FILTER):
-        join_filter = _swap_filter_sides(message.message(HashJoinExec.FILTER))
-        message = message.replace(HashJoinExec.FILTER, join_filter)
+    message = join.message.replace(numbers.JOIN_TYPE, new_type)
+    if kind is Kind.HASH_JOIN:
+        key_pairs = map(_key_pair, join_keys(join, PROBE_SIDE), join_keys(join, BUILD_SIDE))
+        message = message.replace(HashJoinExec.ON, *key_pairs)
+    if (condition := join_condition(join)) is not None:
+        sources = [(1 - side, position) for side, position in condition.sources]
+        swapped = _encode_condition(condition._replace(sources=sources))
+        message = message.replace(numbers.FILTER, swapped)
     if new_type in _EMITS_BOTH_SIDES:
-        positions = message.packed(HashJoinExec.PROJECTION) or range(build_width + probe_width)
+        positions = message.packed(numbers.PROJECTION) or range(build_width + probe_width)
         projection = [_position_after_swap(old, build_width, probe_width) for old in positions]
-        message = message.replace(HashJoinExec.PROJECTION, *projection)
-    build, probe = join.inputs
-    return Operator(join.kind, message, (probe, build))
+        message = message.replace(numbers.PROJECTION, *projection)
+    return replace(join, kind=kind, message=message, inputs=join.inputs[::-1])
 
 
-def _swap_filter_sides(join_filter: Message) -> Message:
-    columns = []
-    for column in join_filter.messages(JoinFilter.COLUMN_INDICES):
-        other_side = 1 - column.integer(ColumnIndex.SIDE)
-        columns.append(column.replace(ColumnIndex.SIDE, other_side))
-    return join_filter.replace(JoinFilter.COLUMN_INDICES, *columns)
+def _encode_condition(condition: JoinCondition) -> Message:
+    sources = [
+        Message.of((ColumnIndex.INDEX, position), (ColumnIndex.SIDE, side))
+        for side, position in condition.sources
+    ]
+    schema = Message().replace(Schema.COLUMNS, *condition.fields)
+    message = Message.of((JoinFilter.EXPRESSION, condition.expression), (JoinFilter.SCHEMA, schema))
+    return message.replace(JoinFilter.COLUMN_INDICES, *sources)
 
 
 def _position_after_swap(position: int, build_width: int, probe_width: int) -> int:

@@ -10,30 +10,38 @@ An expression is passed around as bytes, and parsed one level at a time::
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import lru_cache
 from typing import Final, NamedTuple
+
+import pyarrow as pa
 
 from laminar.query.plan import fields
 from laminar.query.plan.fields import (
-    ArrowType,
     BinaryExpr,
     Case,
     Cast,
+    Expr,
     InList,
     LikeExpr,
     Node,
+    ScalarSubqueryExpr,
     ScalarUdf,
     ScalarValue,
-    Timestamp,
     UnaryExpr,
     WhenThen,
 )
+from laminar.query.plan.literals import decode_type
 from laminar.query.plan.operators import Expression
 from laminar.query.plan.protobuf import Message
 
 UNKNOWN: Final[Expression] = b""
 """Stands for an expression whose value does not follow from the columns of one row."""
 
+MIRRORED: Final = {"Eq": "Eq", "Lt": "Gt", "LtEq": "GtEq", "Gt": "Lt", "GtEq": "LtEq"}
+"""The comparison that gives the same result with swapped operands."""
+
+_NODES: Final = {node.value: node for node in Node}
 _VOLATILE_FUNCTIONS: Final = ("random", "rand", "uuid", "input_file_name", "file_row_index")
 _OPERAND_FIELDS: Final[dict[Node, tuple[int, ...]]] = {
     **dict.fromkeys(Node, (UnaryExpr.EXPR,)),
@@ -44,19 +52,6 @@ _OPERAND_FIELDS: Final[dict[Node, tuple[int, ...]]] = {
     Node.FUNCTION: (ScalarUdf.ARGS,),
     Node.LIKE: (LikeExpr.EXPR, LikeExpr.PATTERN),
 }
-_NUMBER_TYPES: Final = (
-    ArrowType.INT8,
-    ArrowType.INT16,
-    ArrowType.INT32,
-    ArrowType.INT64,
-    ArrowType.UINT8,
-    ArrowType.UINT16,
-    ArrowType.UINT32,
-    ArrowType.UINT64,
-    ArrowType.FLOAT32,
-    ArrowType.FLOAT64,
-    ArrowType.DECIMAL128,
-)
 UTC_NAMES: Final = (None, "", "UTC", "+00:00")
 
 
@@ -70,9 +65,14 @@ class Column(NamedTuple):
 class ColumnUse(NamedTuple):
     """The columns that an expression refers to."""
 
-    names: set[str]
+    columns: frozenset[Column]
     determines_value: bool
     """Whether the value of the expression follows from these columns alone."""
+
+    @property
+    def names(self) -> set[str]:
+        """The names of the columns."""
+        return {reference.name for reference in self.columns}
 
 
 class Parsed(NamedTuple):
@@ -86,7 +86,8 @@ class Parsed(NamedTuple):
     def of(cls, expression: Expression) -> Parsed:
         """Parse ``expression``, leaving its operands encoded."""
         wrapper = Message.decode(expression)
-        node = next(filter(wrapper.has, Node), Node.OTHER)
+        nodes = (_NODES[number] for number, _ in wrapper.fields if number in _NODES)
+        node = next(nodes, Node.OTHER)
         if node in (Node.OTHER, Node.COLUMN, Node.LITERAL):
             return cls(node, Message())
         return cls(node, wrapper.message(node))
@@ -108,25 +109,32 @@ class Parsed(NamedTuple):
 
     @property
     def is_negated(self) -> bool:
-        """Whether an ``IN`` list is a ``NOT IN``."""
-        return bool(self.message.integer(InList.NEGATED))
+        """Whether an ``IN`` list is a ``NOT IN``, or a ``LIKE`` is a ``NOT LIKE``."""
+        field = LikeExpr.NEGATED if self.node is Node.LIKE else InList.NEGATED
+        return bool(self.message.integer(field))
 
     @property
-    def casts_to_number(self) -> bool:
-        """Whether a cast gives an integer, a float or a decimal."""
-        target_type = self.message.message(Cast.ARROW_TYPE)
-        return any(map(target_type.has, _NUMBER_TYPES))
+    def function_name(self) -> str:
+        """The name of the function that is called; empty for other expressions."""
+        return self.message.text(ScalarUdf.NAME) if self.node is Node.FUNCTION else ""
 
     @property
-    def casts_to_utc(self) -> bool:
-        """Whether a cast gives a date, or a timestamp whose clock never goes back."""
-        target_type = self.message.message(Cast.ARROW_TYPE)
-        if target_type.has(ArrowType.TIMESTAMP):
-            zone = target_type.message(ArrowType.TIMESTAMP).text(Timestamp.TIMEZONE)
-            return zone in UTC_NAMES
-        return target_type.has(ArrowType.DATE32)
+    def children(self) -> list[Expression]:
+        """All subexpressions, including the branches of a ``CASE``."""
+        children = self.operands
+        if self.node is Node.CASE:
+            for branch in self.message.messages(Case.WHEN_THEN_EXPR):
+                children += branch.repeated(WhenThen.WHEN_EXPR)
+                children += branch.repeated(WhenThen.THEN_EXPR)
+        return children
+
+    @property
+    def target_type(self) -> pa.DataType:
+        """The type that a cast gives."""
+        return decode_type(self.message.message(Cast.ARROW_TYPE))
 
 
+@lru_cache(maxsize=1024)
 def as_column(expression: Expression) -> Column | None:
     """Return the column if ``expression`` is a bare column reference, and otherwise None."""
     wrapper = Message.decode(expression)
@@ -142,23 +150,39 @@ def columns_in(expression: Expression) -> ColumnUse:
     Every function is assumed to be deterministic, so :func:`substitute_columns` must already have
     replaced the calls of volatile functions and of the user's functions.
     """
+    if (reference := as_column(expression)) is not None:
+        return ColumnUse(frozenset([reference]), determines_value=True)
     parsed = Parsed.of(expression)
-    if parsed.node is Node.COLUMN:
-        reference = as_column(expression)
-        if reference is not None:
-            return ColumnUse({reference.name}, determines_value=True)
-    operands = parsed.operands
-    if parsed.node is Node.CASE:
-        for branch in parsed.message.messages(Case.WHEN_THEN_EXPR):
-            operands += branch.repeated(WhenThen.WHEN_EXPR)
-            operands += branch.repeated(WhenThen.THEN_EXPR)
-    names: set[str] = set()
+    columns: frozenset[Column] = frozenset()
     determines_value = parsed.node is not Node.OTHER
-    for operand in operands:
-        use = columns_in(operand)
-        names |= use.names
+    for child in parsed.children:
+        use = columns_in(child)
+        columns |= use.columns
         determines_value = determines_value and use.determines_value
-    return ColumnUse(names, determines_value)
+    return ColumnUse(columns, determines_value)
+
+
+def conjuncts(condition: Expression) -> list[Expression]:
+    """Split a condition at each ``AND``."""
+    parsed = Parsed.of(condition)
+    if parsed.operator != "And":
+        return [condition]
+    return [part for operand in parsed.operands for part in conjuncts(operand)]
+
+
+def as_subquery(expression: Expression) -> int | None:
+    """Return the position of the scalar subquery whose value ``expression`` is, or None."""
+    wrapper = Message.decode(expression)
+    if not wrapper.has(Expr.SCALAR_SUBQUERY):
+        return None
+    return wrapper.message(Expr.SCALAR_SUBQUERY).integer(ScalarSubqueryExpr.INDEX)
+
+
+def subqueries_in(expression: Expression) -> set[int]:
+    """Return the positions of the scalar subqueries that ``expression`` uses."""
+    if (position := as_subquery(expression)) is not None:
+        return {position}
+    return set().union(*map(subqueries_in, Parsed.of(expression).children))
 
 
 def is_constant(expression: Expression) -> bool:
@@ -170,6 +194,7 @@ def is_constant(expression: Expression) -> bool:
 # -- building ------------------------------------------------------------------------------------
 
 
+@lru_cache(maxsize=4096)
 def column(name: str, position: int) -> Expression:
     """Build a column reference with the same bytes as DataFusion's, which omit default values."""
     values: list[tuple[int, str | int]] = []
@@ -193,6 +218,23 @@ def binary(operator: str, *operands: Expression) -> Expression:
     return Message.of((Node.BINARY, message)).encode()
 
 
+def in_list(value: Expression, items: Sequence[Expression]) -> Expression:
+    """Build ``value IN (items)``."""
+    message = Message.of((InList.EXPR, value)).replace(InList.LIST, *items)
+    return Message.of((Node.IN_LIST, message)).encode()
+
+
+def is_null(value: Expression) -> Expression:
+    """Build ``value IS NULL``."""
+    return Message.of((Node.IS_NULL, Message.of((UnaryExpr.EXPR, value)))).encode()
+
+
+def without_statistics(condition: Expression) -> Expression:
+    """Build ``CASE WHEN condition THEN TRUE END``, by which DataFusion does not prune."""
+    branch = Message.of((WhenThen.WHEN_EXPR, condition), (WhenThen.THEN_EXPR, boolean(True)))
+    return Message.of((Node.CASE, Message.of((Case.WHEN_THEN_EXPR, branch)))).encode()
+
+
 def boolean(value: bool) -> Expression:
     """Build the literal ``TRUE`` or ``FALSE``."""
     return Message.of((Node.LITERAL, Message.of((ScalarValue.BOOL_VALUE, value)))).encode()
@@ -205,40 +247,46 @@ def substitute_columns(
     expression: Expression,
     replacement_for: Callable[[Column], Expression],
     user_functions: Collection[str] = (),
+    subqueries: Mapping[int, Expression] | None = None,
 ) -> Expression:
-    """Replace every column reference in ``expression``.
+    """Replace every column reference in ``expression``, and the given scalar ``subqueries``.
 
     Calls of volatile functions and of ``user_functions``, and subexpressions of an unknown kind,
     become :data:`UNKNOWN`.
     """
+    if (reference := as_column(expression)) is not None:
+        return replacement_for(reference)
     node, message = Parsed.of(expression)
     if node is Node.LITERAL:
         return expression
-    if node is Node.COLUMN:
-        reference = as_column(expression)
-        if reference is not None:
-            return replacement_for(reference)
+    if subqueries and (position := as_subquery(expression)) is not None:
+        return subqueries.get(position, UNKNOWN)
     if node is Node.OTHER or (node is Node.FUNCTION and _is_opaque(message, user_functions)):
         return UNKNOWN
 
+    def substitute(operand: Expression) -> Expression:
+        return substitute_columns(operand, replacement_for, user_functions, subqueries)
+
     def substitute_fields(parent: Message, numbers: Sequence[int]) -> Message:
         for field in numbers:
-            operands = []
-            for operand in parent.repeated(field):
-                operands.append(substitute_columns(operand, replacement_for, user_functions))
-            parent = parent.replace(field, *operands)
+            parent = parent.replace(field, *map(substitute, parent.repeated(field)))
         return parent
 
     if node is Node.CASE:
         hidden_value = _unwrap_optimizer_barrier(message)
         if hidden_value is not None:
-            return substitute_columns(hidden_value, replacement_for, user_functions)
+            return substitute(hidden_value)
         branches = []
         for branch in message.messages(Case.WHEN_THEN_EXPR):
             branches.append(substitute_fields(branch, (WhenThen.WHEN_EXPR, WhenThen.THEN_EXPR)))
         message = message.replace(Case.WHEN_THEN_EXPR, *branches)
     message = substitute_fields(message, _OPERAND_FIELDS[node])
     return Message.of((node, message)).encode()
+
+
+def same_column(reference: Column) -> Expression:
+    """The replacement with which :func:`substitute_columns` only marks what is unknown."""
+    return column(reference.name, reference.position)
 
 
 def _is_opaque(call: Message, user_functions: Collection[str]) -> bool:

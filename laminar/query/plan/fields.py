@@ -95,6 +95,16 @@ class SortPreservingMergeExec:
     FETCH = 3
 
 
+class UnnestExec:
+    SCHEMA = 2
+    LIST_TYPE_COLUMNS = 3
+    STRUCT_TYPE_COLUMNS = 4
+
+
+class ListUnnest:
+    INDEX_IN_INPUT_SCHEMA = 1
+
+
 class RepartitionExec:
     PARTITIONING = 5
     PRESERVE_ORDER = 6
@@ -114,9 +124,12 @@ class AggregateExec:
     MODE = 3
     INPUT = 4
     GROUP_EXPR_NAME = 5
+    INPUT_SCHEMA = 7
     NULL_EXPR = 8
+    GROUPS = 9
     LIMIT = 11
     HAS_GROUPING_SET = 12
+    SCHEMA = 14
 
 
 class AggregateMode:
@@ -171,6 +184,8 @@ class HashJoinExec:
 
 class NestedLoopJoinExec:
     JOIN_TYPE = 3
+    FILTER = 4
+    PROJECTION = 5
 
 
 class PartitionMode:
@@ -183,10 +198,13 @@ class JoinOn:
 
 
 class JoinFilter:
+    EXPRESSION = 1
     COLUMN_INDICES = 2
+    SCHEMA = 3
 
 
 class ColumnIndex:
+    INDEX = 1
     SIDE = 2
 
 
@@ -210,10 +228,29 @@ class GenerateSeries:
     INT64_ARGS = 4
 
 
+class GenerateSeriesArgsInt64:
+    START = 1
+    END = 2
+    STEP = 3
+
+
 class FileScanExec:
     """A scan of Parquet or Arrow files."""
 
     BASE_CONF = 1
+
+
+class ParquetScanExec:
+    PREDICATE = 3
+    PARQUET_OPTIONS = 4
+
+
+class TableParquetOptions:
+    GLOBAL = 1
+
+
+class ParquetOptions:
+    PUSHDOWN_FILTERS = 5
 
 
 class FileScanExecConf:
@@ -287,6 +324,11 @@ class Expr:
 
     AGGREGATE_EXPR = 4
     SORT = 10
+    SCALAR_SUBQUERY = 22
+
+
+class ScalarSubqueryExpr:
+    INDEX = 3
 
 
 class Column:
@@ -296,6 +338,36 @@ class Column:
 
 class ScalarValue:
     BOOL_VALUE = 1
+    UTF8_VALUE = 2
+    LARGE_UTF8_VALUE = 3
+    INT8_VALUE = 4
+    INT16_VALUE = 5
+    INT32_VALUE = 6
+    INT64_VALUE = 7
+    UINT8_VALUE = 8
+    UINT16_VALUE = 9
+    UINT32_VALUE = 10
+    UINT64_VALUE = 11
+    FLOAT32_VALUE = 12
+    FLOAT64_VALUE = 13
+    DATE_32_VALUE = 14
+    DECIMAL128_VALUE = 20
+    UTF8_VIEW_VALUE = 23
+    TIMESTAMP_VALUE = 26
+
+
+class ScalarTimestampValue:
+    TIME_MICROSECOND_VALUE = 1
+    TIME_NANOSECOND_VALUE = 2
+    TIME_SECOND_VALUE = 3
+    TIME_MILLISECOND_VALUE = 4
+    TIMEZONE = 5
+
+
+class Decimal128:
+    VALUE = 1
+    P = 2
+    S = 3
 
 
 class UnaryExpr:
@@ -335,6 +407,7 @@ class InList:
 
 
 class LikeExpr:
+    NEGATED = 1
     EXPR = 3
     PATTERN = 4
 
@@ -343,6 +416,7 @@ class ScalarUdf:
     NAME = 1
     ARGS = 2
     FUN_DEFINITION = 3
+    RETURN_TYPE = 4
 
 
 class SortExpr:
@@ -376,6 +450,7 @@ class Field:
 
 
 class ArrowType:
+    BOOL = 2
     UINT8 = 3
     INT8 = 4
     UINT16 = 5
@@ -386,10 +461,19 @@ class ArrowType:
     INT64 = 10
     FLOAT32 = 12
     FLOAT64 = 13
+    UTF8 = 14
     DATE32 = 17
     TIMESTAMP = 20
     DECIMAL128 = 24
+    LARGE_UTF8 = 32
+    UTF8_VIEW = 35
+
+
+class Decimal128Type:
+    PRECISION = 3
+    SCALE = 4
 
 
 class Timestamp:
+    TIME_UNIT = 1
     TIMEZONE = 2

@@ -14,8 +14,9 @@ at each stage boundary. ``distribution.stages`` runs the input of each exchange,
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from operator import is_
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import pyarrow as pa
@@ -90,9 +91,15 @@ class Operator:
     """For a scan that replaces a hash exchange: the columns that its files are partitioned by."""
     table: int | None = None
     """For a pruned scan: the number of the table that has only the row groups to read."""
+    key_filters: tuple[KeyFilter, ...] = ()
+    """For a marker, which passes on its input: the filters that may drop rows at this place."""
+    is_placed: bool = False
+    """Whether the adaptive planner has built this join or top-k, and so must not rework it."""
 
     def with_inputs(self, *inputs: Plan) -> Operator:
-        """Return a copy of this operator that reads ``inputs``."""
+        """Return this operator with ``inputs``. It keeps its identity if they are its own."""
+        if len(inputs) == len(self.inputs) and all(map(is_, inputs, self.inputs)):
+            return self
         return replace(self, inputs=inputs)
 
 
@@ -116,12 +123,12 @@ class Exchange:
     key_types: tuple[pa.DataType, ...] = ()
     is_optional: bool = False
     """Whether only the join directly above needs the exchange, so a broadcast can replace it."""
+    is_implied: bool = False
+    """Whether the input has this partitioning already, unless the joins below are changed."""
     order: tuple[SortKey, ...] = ()
     """The sort key of a range exchange."""
     stored_key: tuple[str, ...] = ()
     """If the files below are already partitioned by ``keys``: the names of those columns."""
-    filters: tuple[int, ...] = ()
-    """The stages whose Bloom filters a row's key must pass for the row to be sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +141,19 @@ class Read:
     """The leading columns of the output. Further columns, such as computed keys, are not read."""
     files: tuple[str, ...] = ()
     """The file on a worker that holds each partition's rows; set when tasks are created."""
+    keys: tuple[Expression, ...] = ()
+    """The expressions by which the stage has hashed its output."""
+
+
+class KeyFilter(NamedTuple):
+    """States that a row is needed only if its ``keys`` equal the keys of some row of ``build``."""
+
+    build: Read
+    build_keys: tuple[Expression, ...]
+    keys: tuple[Expression, ...]
+    nulls_are_equal: bool
+    selectivity: float = 1.0
+    """The estimated fraction of the rows that pass."""
 
 
 Plan: TypeAlias = Operator | Exchange | Read
@@ -185,6 +205,20 @@ def walk_operators(plan: Plan, *, across: bool = False) -> Iterator[Operator]:
     for node in walk(plan, across=across):
         if isinstance(node, Operator):
             yield node
+
+
+def inputs_of(plan: Plan) -> tuple[Plan, ...]:
+    """Return the inputs of any node."""
+    if isinstance(plan, Exchange):
+        return (plan.input,)
+    return plan.inputs if isinstance(plan, Operator) else ()
+
+
+def with_inputs(plan: Plan, inputs: Sequence[Plan]) -> Plan:
+    """Return any node with ``inputs``. It keeps its identity if they are its own."""
+    if isinstance(plan, Exchange) and inputs[0] is not plan.input:
+        return replace(plan, input=inputs[0])
+    return plan.with_inputs(*inputs) if isinstance(plan, Operator) else plan
 
 
 def reads(plan: Plan) -> list[Read]:

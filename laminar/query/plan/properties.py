@@ -6,6 +6,7 @@ The other modules of the planner call these functions instead of interpreting Da
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from laminar.query.plan.fields import (
@@ -13,6 +14,7 @@ from laminar.query.plan.fields import (
     AggregateExpr,
     AggregateMode,
     CoalescePartitionsExec,
+    ColumnIndex,
     Expr,
     FileScanExec,
     FileScanExecConf,
@@ -20,6 +22,7 @@ from laminar.query.plan.fields import (
     GlobalLimitExec,
     HashJoinExec,
     HashRepartition,
+    JoinFilter,
     JoinOn,
     JoinType,
     Kind,
@@ -29,6 +32,7 @@ from laminar.query.plan.fields import (
     PartitionMode,
     ProjectionExec,
     RepartitionExec,
+    Schema,
     SortExec,
     SortExpr,
     SortPreservingMergeExec,
@@ -46,6 +50,13 @@ from laminar.query.plan.operators import (
     walk_operators,
 )
 from laminar.query.plan.protobuf import Message
+
+JOIN_FIELDS: Final[dict[Kind, type[HashJoinExec | NestedLoopJoinExec]]] = {
+    Kind.HASH_JOIN: HashJoinExec,
+    Kind.NESTED_LOOP_JOIN: NestedLoopJoinExec,
+}
+NO_COLUMNS: Final = 2**32 - 1
+"""The only position in the projection of a join that emits no column."""
 
 _KEEPS_ROWS: Final = {
     Kind.COALESCE_PARTITIONS,
@@ -201,6 +212,11 @@ def row_limit(operator: Operator) -> int | None:
     return message.integer(field)
 
 
+def top_k_of(sort: Operator) -> tuple[list[Message], int]:
+    """Return the sort keys and the row count of a sort with a limit."""
+    return _sort_keys(sort.message, SortExec.EXPR), sort.message.integer(SortExec.FETCH)
+
+
 def has_top_k(plan: Plan) -> bool:
     """Whether a stage has a sort with a limit. All partitions of that sort share a threshold."""
     operators = walk_operators(plan)
@@ -218,26 +234,28 @@ def _is_limit(fetch: int) -> bool:
 def named_outputs(operator: Operator) -> list[tuple[str, Expression]]:
     """Return the name and the expression of each column of a projection.
 
-    For a plain partial aggregation these are the group keys, which are its first columns. For any
+    For a plain aggregation these are the group keys, which are its first columns. For any
     other operator the result is empty.
     """
     message = operator.message
     if operator.kind is Kind.PROJECTION:
         names = message.repeated(ProjectionExec.EXPR_NAME)
         values = message.repeated(ProjectionExec.EXPR)
-    elif _is_plain_partial_aggregation(operator):
-        names = message.repeated(AggregateExec.GROUP_EXPR_NAME)
-        values = message.repeated(AggregateExec.GROUP_EXPR)
+    elif is_plain_aggregation(operator):
+        return group_keys(operator)
     else:
         return []
     return [(name.decode(), value) for name, value in zip(names, values, strict=True)]
 
 
-def embedded_projection(operator: Operator) -> list[int]:
-    """Return the positions of the input columns that a filter or hash join emits; empty for all."""
+def embedded_projection(operator: Operator) -> list[int] | None:
+    """Return the positions of the input columns that a filter or a join emits; None for all."""
     if operator.kind is Kind.FILTER:
         return operator.message.packed(FilterExec.PROJECTION)
-    return operator.message.packed(HashJoinExec.PROJECTION)
+    if operator.kind not in JOIN_FIELDS:
+        return None
+    positions = operator.message.packed(JOIN_FIELDS[operator.kind].PROJECTION)
+    return [] if positions == [NO_COLUMNS] else positions or None
 
 
 def filter_condition(operator: Operator) -> Expression:
@@ -250,15 +268,43 @@ def filter_condition(operator: Operator) -> Expression:
 
 def join_type(join: Operator) -> JoinType:
     """Return the type of any join. A cross join counts as an inner join."""
-    if join.kind is Kind.HASH_JOIN:
-        return JoinType(join.message.integer(HashJoinExec.JOIN_TYPE))
-    if join.kind is Kind.NESTED_LOOP_JOIN:
-        return JoinType(join.message.integer(NestedLoopJoinExec.JOIN_TYPE))
+    if join.kind in JOIN_FIELDS:
+        return JoinType(join.message.integer(JOIN_FIELDS[join.kind].JOIN_TYPE))
     return JoinType.INNER
 
 
+class JoinCondition(NamedTuple):
+    """The condition that a join tests on pairs of rows, apart from its keys."""
+
+    expression: Expression
+    sources: Sequence[tuple[int, int]]
+    """For each column that the expression refers to, its side and its position in that side."""
+    fields: Sequence[Message]
+    """The serialized Arrow field of each such column."""
+
+
+def join_condition(join: Operator) -> JoinCondition | None:
+    """Return the condition of any join; None if the join only has keys."""
+    if join.kind not in JOIN_FIELDS or not join.message.has(JOIN_FIELDS[join.kind].FILTER):
+        return None
+    message = join.message.message(JOIN_FIELDS[join.kind].FILTER)
+    sources = [
+        (source.integer(ColumnIndex.SIDE), source.integer(ColumnIndex.INDEX))
+        for source in message.messages(JoinFilter.COLUMN_INDICES)
+    ]
+    fields = message.message(JoinFilter.SCHEMA).messages(Schema.COLUMNS)
+    return JoinCondition(message.repeated(JoinFilter.EXPRESSION)[0], sources, fields)
+
+
+def nulls_are_equal(join: Operator) -> bool:
+    """Whether a null key of a hash join matches another null."""
+    return join.kind is Kind.HASH_JOIN and bool(join.message.integer(HashJoinExec.NULL_EQUALITY))
+
+
 def join_keys(join: Operator, side: int) -> tuple[Expression, ...]:
-    """Return the keys of a hash join's ``BUILD_SIDE`` or ``PROBE_SIDE``."""
+    """Return the keys of a hash join's ``BUILD_SIDE`` or ``PROBE_SIDE``; none for other joins."""
+    if join.kind is not Kind.HASH_JOIN:
+        return ()
     field = (JoinOn.LEFT, JoinOn.RIGHT)[side]
     return tuple(pair.repeated(field)[0] for pair in join.message.messages(HashJoinExec.ON))
 
@@ -302,12 +348,18 @@ def emits_slices(plan: Plan) -> bool:
     return plan.kind is Kind.AGGREGATE
 
 
-def _is_plain_partial_aggregation(operator: Operator) -> bool:
-    """Whether ``operator`` is a partial aggregation with neither grouping sets nor a limit."""
+def group_keys(aggregation: Operator) -> list[tuple[str, Expression]]:
+    """Return the name and the expression of each group key."""
+    names = aggregation.message.repeated(AggregateExec.GROUP_EXPR_NAME)
+    values = aggregation.message.repeated(AggregateExec.GROUP_EXPR)
+    return [(name.decode(), value) for name, value in zip(names, values, strict=True)]
+
+
+def is_plain_aggregation(operator: Operator) -> bool:
+    """Whether ``operator`` is an aggregation with neither grouping sets nor a limit."""
     message = operator.message
     return (
         operator.kind is Kind.AGGREGATE
-        and message.integer(AggregateExec.MODE) == AggregateMode.PARTIAL
         and not message.has(AggregateExec.NULL_EXPR)
         and not message.has(AggregateExec.LIMIT)
         and not message.integer(AggregateExec.HAS_GROUPING_SET)
@@ -315,6 +367,18 @@ def _is_plain_partial_aggregation(operator: Operator) -> bool:
 
 
 # -- windows -------------------------------------------------------------------------------------
+
+
+def window_names(window: Operator) -> list[str]:
+    """Return the names of the columns that a window appends."""
+    return [function.text(WindowExpr.NAME) for function in _window_functions(window)]
+
+
+def window_partition_keys(window: Operator) -> set[Expression]:
+    """Return the expressions by which all functions of a window are partitioned."""
+    functions = _window_functions(window)
+    keys = [set(function.repeated(WindowExpr.PARTITION_BY)) for function in functions]
+    return set.intersection(*keys)
 
 
 def buffered_reads(plan: Plan) -> list[Read]:

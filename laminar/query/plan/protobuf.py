@@ -122,6 +122,11 @@ class Message:
         return self.replace(number)
 
 
+def signed(value: int) -> int:
+    """Interpret a decoded integer in two's complement."""
+    return value - 2**64 if value >= 2**63 else value
+
+
 _decode_cached = lru_cache(maxsize=512)(Message.decode)
 
 

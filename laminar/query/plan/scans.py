@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly
-from laminar.query.plan.expressions import column, identity_projection
+from laminar.query.plan.expressions import binary, column, conjuncts, identity_projection
 from laminar.query.plan.fields import (
     EmptyExec,
     Field,
@@ -22,17 +23,24 @@ from laminar.query.plan.fields import (
     FileRange,
     FileScanExec,
     FileScanExecConf,
+    GenerateSeries,
+    GenerateSeriesArgsInt64,
     Kind,
     MemoryScanExec,
+    ParquetOptions,
+    ParquetScanExec,
     PartitionedFile,
     ProjectionExpr,
     ProjectionExprs,
     ScanLimit,
     Schema,
     Statistics,
+    TableParquetOptions,
 )
 from laminar.query.plan.operators import FILE_SCANS, STORE, Expression, Operator
-from laminar.query.plan.protobuf import Message
+from laminar.query.plan.protobuf import Message, signed
+
+_ROW_FILTER_OPTION: Final = Message.of((ParquetOptions.PUSHDOWN_FILTERS, True)).encode()
 
 
 class ScannedFile(NamedTuple):
@@ -112,8 +120,13 @@ def schema_of(fields: Iterable[tuple[str, Message]]) -> Message:
 
 def scanned_columns(scan: Operator) -> list[str]:
     """Return the names of the file columns that ``scan`` may read."""
-    config = config_of(scan)
-    names = [field.text(Field.NAME) for field in file_fields(scan)]
+    return list(_scanned_columns(config_of(scan).without(FileScanExecConf.FILE_GROUPS)))
+
+
+@lru_cache(maxsize=256)
+def _scanned_columns(config: Message) -> list[str]:
+    fields = config.message(FileScanExecConf.SCHEMA).messages(Schema.COLUMNS)
+    names = [field.text(Field.NAME) for field in fields]
     if not config.has(FileScanExecConf.PROJECTION_EXPRS):
         return names
     # A search in the bytes finds a column reference inside any kind of expression.
@@ -138,12 +151,50 @@ def output_columns(scan: Operator) -> list[tuple[str, Expression]]:
 def with_output_columns(scan: Operator, positions: Iterable[int]) -> Operator:
     """Return a copy of a file scan that emits only its output columns at ``positions``."""
     columns = output_columns(scan)
+    return with_projection(scan, [columns[position] for position in positions])
+
+
+def with_projection(scan: Operator, columns: Iterable[tuple[str, Expression]]) -> Operator:
+    """Return a copy of a file scan that emits these expressions on the columns of its files."""
     outputs = []
-    for position in positions:
-        name, expression = columns[position]
+    for name, expression in columns:
         outputs.append(Message.of((ProjectionExpr.ALIAS, name), (ProjectionExpr.EXPR, expression)))
     projection = Message().replace(ProjectionExprs.PROJECTIONS, *outputs)
     return with_config(scan, config_of(scan).replace(FileScanExecConf.PROJECTION_EXPRS, projection))
+
+
+# -- predicates ----------------------------------------------------------------------------------
+
+
+def predicates_of(scan: Operator) -> list[Expression]:
+    """Return the conditions by which a Parquet scan may skip rows. Operators above repeat them."""
+    if scan.kind is not Kind.PARQUET_SCAN or not scan.message.has(ParquetScanExec.PREDICATE):
+        return []
+    return conjuncts(scan.message.repeated(ParquetScanExec.PREDICATE)[0])
+
+
+def with_predicates(scan: Operator, predicates: Sequence[Expression]) -> Operator:
+    """Return a Parquet scan that may skip the rows that fail any of ``predicates``."""
+    predicate = binary("And", *dict.fromkeys(predicates))
+    return replace(scan, message=scan.message.replace(ParquetScanExec.PREDICATE, predicate))
+
+
+def with_row_filter(scan: Operator, predicates: Sequence[Expression]) -> Operator:
+    """Make a Parquet scan test ``predicates`` in order, and decode only the rows that pass."""
+    table_options = scan.message.message(ParquetScanExec.PARQUET_OPTIONS)
+    # The options may have floats, which cannot be decoded. A later field replaces an earlier one.
+    options = b"".join(table_options.repeated(TableParquetOptions.GLOBAL)) + _ROW_FILTER_OPTION
+    table_options = table_options.replace(TableParquetOptions.GLOBAL, options)
+    message = scan.message.replace(ParquetScanExec.PARQUET_OPTIONS, table_options)
+    return with_predicates(replace(scan, message=message), predicates)
+
+
+def has_row_filter(scan: Operator) -> bool:
+    """Whether a scan is the result of :func:`with_row_filter`."""
+    if scan.kind is not Kind.PARQUET_SCAN:
+        return False
+    table_options = scan.message.message(ParquetScanExec.PARQUET_OPTIONS)
+    return b"".join(table_options.repeated(TableParquetOptions.GLOBAL)).endswith(_ROW_FILTER_OPTION)
 
 
 # -- files and partitions ------------------------------------------------------------------------
@@ -158,6 +209,16 @@ def leaf_partitions(leaf: Operator) -> int:
     if leaf.kind is Kind.GENERATE_SERIES:
         return 1
     return max(1, leaf.message.integer(EmptyExec.PARTITIONS))
+
+
+def known_row_count(leaf: Operator) -> int | None:
+    """Count the rows of a series of integers, give or take one; None for other operators."""
+    if leaf.kind is not Kind.GENERATE_SERIES or not leaf.message.has(GenerateSeries.INT64_ARGS):
+        return None
+    arguments = leaf.message.message(GenerateSeries.INT64_ARGS)
+    start = signed(arguments.integer(GenerateSeriesArgsInt64.START))
+    end = signed(arguments.integer(GenerateSeriesArgsInt64.END))
+    return max(1, (end - start) // (signed(arguments.integer(GenerateSeriesArgsInt64.STEP)) or 1))
 
 
 def first_path(scan: Operator) -> str:
@@ -182,20 +243,21 @@ def files_of(scan: Operator) -> list[ScannedFile]:
     return sorted(files, key=_base_name)  # a table names its files by their positions
 
 
-def divide_files(
-    files: Sequence[ScannedFile], count: int, row_group_count: Callable[[str], int]
-) -> list[list[ScannedFile]]:
-    """Form about ``count`` groups of equal size, splitting large files and combining small ones."""
-    target_bytes = sum(file.size_bytes for file in files) / count
+def divide_files(files: Sequence[tuple[ScannedFile, int]], count: int) -> list[list[ScannedFile]]:
+    """Form about ``count`` groups of equal size, splitting large files and combining small ones.
+
+    Each file, or range of a file, comes with the number of its row groups.
+    """
+    target_bytes = sum(file.size_bytes for file, _ in files) / count
     parts = []
-    for file in files:
-        wanted_parts = round(file.size_bytes / (target_bytes or 1))
-        part_count = min(row_group_count(file.path), wanted_parts)
+    for file, row_groups in files:
+        part_count = min(row_groups, round(file.size_bytes / (target_bytes or 1)))
         if part_count <= 1:
             parts.append(file)
             continue
-        for offsets in split_evenly(file.size_bytes, part_count):
-            parts.append(file.with_offsets(offsets))
+        offsets = file.offsets or range(file.size_bytes)
+        for part in split_evenly(file.size_bytes, part_count):
+            parts.append(file.with_offsets(offsets[part.start : part.stop]))
     runs = split_by_size([part.size_bytes for part in parts], count)
     return [parts[run.start : run.stop] for run in runs]
 

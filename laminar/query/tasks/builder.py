@@ -23,7 +23,7 @@ from laminar.batch.scheduling.stages import Input
 from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly, task_count
 from laminar.errors import QueryError
 from laminar.io.read.plan import estimated_bytes
-from laminar.query.distribution.stages import Stage
+from laminar.query.distribution.steps import Stage
 from laminar.query.inputs.tables import Table, shared_number, table_of
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory, hash_table_bytes

@@ -22,22 +22,13 @@ from typing import Final
 from laminar.batch.exchange.shares import partition_totals
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling.task_sizes import FETCH_BYTES, split_by_size, task_count
-from laminar.query.distribution.cutting import BY_PROBE_ROW
+from laminar.query.distribution.joins.planner import BY_BUILD_ROW, BY_PROBE_ROW
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
 from laminar.query.plan import properties
-from laminar.query.plan.fields import JoinType, Kind
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Operator, Plan, Read
 from laminar.query.worker.feeds import Piece
-
-BY_BUILD_ROW: Final = (
-    JoinType.INNER,
-    JoinType.LEFT,
-    JoinType.LEFT_SEMI,
-    JoinType.LEFT_ANTI,
-    JoinType.LEFT_MARK,
-)
-"""Joins whose output for a build row does not depend on other build rows."""
 
 SKEW_FACTOR: Final = 2
 """The probe side of a partition is split into pieces of at least this many times a task's input."""

@@ -51,7 +51,8 @@ class TableScan:
         """Divide local plain Parquet, by files and byte ranges."""
         if self.fixed_parts is None:
             files = scans.files_of(self.scan)
-            file_groups = scans.divide_files(files, self.task_count, self.table.row_group_count)
+            ranges = [part for file in files for part in self.table.ranges_to_scan(file)]
+            file_groups = scans.divide_files(ranges, self.task_count)
         else:
             by_source = self._files_by_source()
             file_groups = []

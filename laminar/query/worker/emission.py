@@ -23,6 +23,7 @@ from laminar.query.plan.operators import SortKey
 from laminar.query.worker import bloom
 from laminar.query.worker.digest import Digest
 from laminar.query.worker.feeds import Feed, Fetch
+from laminar.query.worker.key_values import KeyObserver
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
 from laminar.shuffle.retained.options import WriteHints
 
@@ -44,8 +45,11 @@ class Emission:
     sample_rows: int = SAMPLE_ROWS
     keeps_rows: bool = True
     """False if the rows are discarded, and the sample is the only output."""
-    filters: tuple[Input, ...] = ()
-    """The Bloom filters that the keys must pass."""
+    observed: tuple[int, ...] = ()
+    """The positions of the columns whose values each task returns, instead of a sample."""
+    values_max: int = 0
+    filters: tuple[tuple[Input, tuple[int, ...]], ...] = ()
+    """The Bloom filters that rows must pass, each with the positions of its columns."""
     bloom_words: int = 0
     """Unless 0, the output is a Bloom filter of the keys, with this many words per partition."""
     destination: Destination | None = None
@@ -57,8 +61,8 @@ def write_shuffle_output(
     attempt: Attempt, emission: Emission, feeds: Sequence[Feed], batches: Iterator[pa.RecordBatch]
 ) -> Output:
     """Retain a task's output on this worker, where the tasks of later stages fetch it."""
-    for source in emission.filters:
-        batches = bloom.filter_rows(batches, emission.keys, _fetch_bloom_filter(attempt, source))
+    for source, positions in emission.filters:
+        batches = bloom.filter_rows(batches, positions, _fetch_bloom_filter(attempt, source))
 
     schema = emission.schema
     partitioning: dict[str, Any] = {}
@@ -76,9 +80,13 @@ def write_shuffle_output(
         return Output(rows, value=sampler.value)
     if emission.sampled:
         batches = sampler.observe(batches)
+    observer = KeyObserver(emission.observed, emission.values_max)
+    if emission.observed:
+        batches = observer.observe(batches)
     digest = Digest(schema)
     handle = attempt.write(digest.observe(batches), emission.hints, schema=schema, **partitioning)
-    return Output(handle.rows, handle.size_bytes, handle, digest.value, value=sampler.value)
+    value = observer.values or sampler.value
+    return Output(handle.rows, handle.size_bytes, handle, digest.value, value=value)
 
 
 def write_result(

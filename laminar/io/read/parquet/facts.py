@@ -85,10 +85,15 @@ def inspect_parquet(
         )
 
 
+def metadata_of(facts: FileFacts) -> Any:
+    """Parse the footer of an inspected file, which is read again unless it was kept."""
+    return parsed(facts.footer or footer_of(InputFile(facts.source.name, needs_tail=True)))
+
+
 def group_ranges(facts: FileFacts, columns: Collection[str]) -> list[Ranges]:
     """The statistics of each row group; where it has none, those in the log of the file's table."""
     source = facts.source
-    metadata = parsed(facts.footer or footer_of(InputFile(source.name, needs_tail=True)))
+    metadata = metadata_of(facts)
     stored = stored_names(facts.scan, metadata.schema.to_arrow_schema())
     names = {stored[name]: name for name in columns if name in stored}
     logged = source.statistics(columns) if source.statistics else {}

@@ -10,12 +10,12 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.scalars.casts import CASTS, is_try_cast
+from laminar.query.plan.fallibility import cast_always_succeeds
 
 _INFALLIBLE: Final = (
     *("AND", "OR", "NOT", "IS NULL", "IS NOT NULL", "ISTRUE", "ISNOTTRUE", "ISFALSE", "ISNOTFALSE"),
@@ -44,27 +44,12 @@ def can_fail(node: Expr, catalog: Catalog) -> bool:
     if node.op in ("date_part", "date_trunc"):
         return not pat.is_temporal(catalog.type_of(node.args[-1]))
     if node.op in CASTS:
-        return not _cast_always_succeeds(catalog.type_of(node.args[0]), catalog.type_of(node))
+        return not cast_always_succeeds(catalog.type_of(node.args[0]), catalog.type_of(node))
     if node.op in _COERCING:
         return _coercion_can_fail(node, catalog)
     if node.op in _ARITHMETIC:
         return _arithmetic_can_fail(node, catalog)
     return True
-
-
-def _cast_always_succeeds(source: pa.DataType, target: pa.DataType) -> bool:
-    if pat.is_integer(source) and pat.is_signed_integer(target):
-        return source == target or source.bit_width < target.bit_width
-    if pat.is_integer(source) and pat.is_decimal(target):
-        source_digits = len(str(2**source.bit_width))
-        return bool(source_digits <= target.precision - target.scale)
-    if pat.is_date(source) or pat.is_timestamp(source):
-        is_wide_timestamp = pat.is_timestamp(target) and target.unit != "ns" and target.tz is None
-        if is_wide_timestamp or pat.is_date(target) or pat.is_time(target):
-            return True
-    if is_text(target):
-        return is_text(source) or pat.is_primitive(source) or pat.is_decimal(source)
-    return source == target or (is_number(source) and pat.is_floating(target))
 
 
 def _coercion_can_fail(node: Expr, catalog: Catalog) -> bool:

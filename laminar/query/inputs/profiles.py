@@ -1,0 +1,97 @@
+"""Estimates the row count of a table, and the size and the values of its columns.
+
+The statistics come from a few row groups of a few files, so the cost does not grow with the table.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from typing import Any, Final, TypeVar
+
+import pyarrow as pa
+
+from laminar.io.read.file_facts import fixed_bytes
+from laminar.io.read.where.bounds import Known, bounds_of, ranges_of
+from laminar.query.distribution.estimation.model import ColumnEstimate, Estimate
+from laminar.query.inputs.tables import Table
+from laminar.query.plan.literals import has_literals, values_of
+
+T = TypeVar("T")
+
+SAMPLE_COUNT: Final = 3
+"""The files of a table, and the row groups of such a file, whose statistics are read."""
+
+SMALL_DICTIONARY_VALUES: Final = 20
+"""The assumed number of distinct values of a text column with a small dictionary."""
+
+
+def estimate_table(table: Table, columns: Collection[str]) -> Estimate:
+    """Estimate a table, which may be pruned. Only ``columns`` need to have statistics."""
+    whole = table.unpruned or table
+    known = whole.column_estimates
+    if missing := [name for name in whole.schema.names if name in columns and name not in known]:
+        known.update(_estimate_columns(whole, missing))
+    estimates = [known.get(name, ColumnEstimate()) for name in whole.schema.names]
+    pruned_share = max(1.0, table.row_count) / max(1.0, whole.row_count)
+    return Estimate(table.row_count, estimates, whole.row_count, pruned_share)
+
+
+def _estimate_columns(table: Table, names: Sequence[str]) -> dict[str, ColumnEstimate]:
+    row_groups: list[Any] = []
+    for file in _sample(table.files):
+        if file.format == "parquet":
+            metadata = table.metadata(file.source)
+            row_groups += map(metadata.row_group, _sample(range(metadata.num_row_groups)))
+    parts: list[Known] = [(ranges_of(group, names), ()) for group in row_groups]
+    value_bytes = _value_bytes(table, row_groups)
+
+    estimates = {}
+    for name in names:
+        field = table.schema.field(name)
+        domain = table.row_count
+        folders = {pair for file in table.files for pair in file.constants if pair[0] == name}
+        bounds = _bounds(field, [({}, (folder,)) for folder in folders] or parts)
+        if folders:
+            domain = len(folders)
+        elif bounds is not None:
+            domain = min(domain, bounds[1] - bounds[0] + 1)
+        elif table.files and name in table.facts[table.files[0].source].low_cardinality:
+            # Every column of a small table has a small dictionary.
+            domain = SMALL_DICTIONARY_VALUES if domain > 10_000 else domain
+        is_counted = 2 * domain <= table.row_count
+        estimates[name] = ColumnEstimate(value_bytes[name], max(1.0, domain), is_counted, bounds)
+    return estimates
+
+
+def _bounds(field: pa.Field[Any], parts: Sequence[Known]) -> tuple[int, int] | None:
+    """The range of a column that Arrow stores as integers."""
+    if not parts or not has_literals(field.type) or fixed_bytes(field.type) is None:
+        return None
+    bounds = bounds_of(field, parts)
+    values = values_of(bounds.low) + values_of(bounds.high)
+    integers = [value for value in values if isinstance(value, int)]
+    return (min(integers), max(integers)) if integers else None
+
+
+def _value_bytes(table: Table, row_groups: Sequence[Any]) -> dict[str, float]:
+    """Divide the size of a row among the columns, by their types or else by their stored sizes."""
+    stored_bytes: Counter[str] = Counter()
+    for group in row_groups[:1]:
+        for chunk in map(group.column, range(group.num_columns)):
+            name = chunk.path_in_schema.partition(".")[0]
+            stored_bytes[name] += chunk.total_uncompressed_size + 8 * chunk.num_values
+    sizes = {field.name: float(fixed_bytes(field.type) or 0) for field in table.schema}
+    weights = {name: max(1, stored_bytes[name]) for name, size in sizes.items() if not size}
+    variable_bytes = max(len(weights), table.plan.layout.row_bytes - sum(sizes.values()))
+    total_weight = sum(weights.values())
+    for name, weight in weights.items():
+        sizes[name] = variable_bytes * weight / total_weight
+    return sizes
+
+
+def _sample(items: Sequence[T]) -> Sequence[T]:
+    """Choose evenly spaced items. The first and the last have the bounds of a sorted column."""
+    if len(items) <= SAMPLE_COUNT:
+        return items
+    return [items[step * (len(items) - 1) // (SAMPLE_COUNT - 1)] for step in range(SAMPLE_COUNT)]

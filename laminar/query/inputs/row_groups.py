@@ -1,0 +1,129 @@
+"""Prunes the row groups of scans, before the query runs and while it does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from functools import cached_property
+from itertools import compress
+from typing import TypeAlias
+
+from laminar.io.read.file_facts import Piece
+from laminar.io.read.plan import Split
+from laminar.io.read.where.bounds import Known
+from laminar.query.distribution.demands import Demand
+from laminar.query.distribution.estimation.model import Estimate
+from laminar.query.engine import Engine
+from laminar.query.inputs.profiles import estimate_table
+from laminar.query.inputs.pruning import KeyBounds, key_bounds, prune
+from laminar.query.inputs.tables import Table, shared_number, table_of
+from laminar.query.plan import scans
+from laminar.query.plan.expressions import columns_in
+from laminar.query.plan.operators import Expression, Operator
+from laminar.query.worker.key_values import KeyValues
+
+_Pieces: TypeAlias = Sequence[tuple[Split, Piece]]
+
+
+class RowGroupPruner:
+    """Gives each scan a copy of its table with only the row groups that it needs.
+
+    This is the planner's :class:`~laminar.query.distribution.context.ScanPruner`.
+    """
+
+    def __init__(self, open_engine: Callable[[], Engine], tables: dict[int, Table]) -> None:
+        self._open_engine = open_engine
+        self.tables = tables
+        """All tables by number, to which the pruned copies are added."""
+        self.shared: list[Estimate] = []
+        self._copy_numbers: dict[object, int] = {}
+        """The number of each copy, by original table and kept pieces. Equal scans share a copy."""
+        self._key_bounds: dict[tuple[int, Expression], list[KeyBounds]] = {}
+
+    @cached_property
+    def engine(self) -> Engine:
+        return self._open_engine()
+
+    def estimate(self, scan: Operator) -> Estimate:
+        if (number := shared_number(scan)) is not None:
+            return self.shared[number]
+        table = table_of(scan, self.tables)
+        if table is None:
+            return Estimate(0, (), 0)
+        return estimate_table(table, scans.scanned_columns(scan))
+
+    def stores_columns(self, scan: Operator, names: Collection[str]) -> bool:
+        table = table_of(scan, self.tables)
+        if table is None or not table.is_plain:
+            return False
+        return set(table.schema.names).difference(dict(table.files[0].constants)).issuperset(names)
+
+    def by_demand(self, scan: Operator, demand: Demand) -> Operator:
+        """Skip the row groups that the filters and the limit of the query itself exclude."""
+        table = table_of(scan, self.tables)
+        if table is None:
+            return scan
+        pieces: _Pieces = table.pieces
+        if table.is_local_parquet and len(pieces) <= 1:
+            return scan  # DataFusion tests that row group at less cost
+        if table.is_plain:  # DataFusion has already applied the conditions on folders
+            sources = {table.source_of(file.path) for file in scans.files_of(scan)}
+            pieces = [(split, piece) for split, piece in pieces if split.source in sources]
+        pruning = prune(self.engine, table, demand, _statistics(table, pieces, demand.columns))
+        pieces = list(compress(pieces, pruning.may_match))
+        all_rows_pass = pruning.is_exact and table.spec.reading.where is None
+        if demand.rows is not None and all_rows_pass:
+            pieces = _first_pieces(pieces, demand.rows)
+        return self._with_pieces(scan, table, pieces)
+
+    def by_condition(self, scan: Operator, condition: Expression) -> Operator:
+        return self.by_demand(scan, Demand((condition,)))
+
+    def by_values(self, scan: Operator, key: Expression, values: KeyValues) -> Operator:
+        table = table_of(scan, self.tables)
+        if table is None:
+            return scan
+        may_match = (bounds.may_have(values) for bounds in self._bounds(table, key))
+        return self._with_pieces(scan, table, list(compress(table.pieces, may_match)))
+
+    def by_rank(self, scan: Operator, key: Expression, rows: float, *, highest: bool) -> Operator:
+        table = table_of(scan, self.tables)
+        if table is None:
+            return scan
+        extremes = [bounds.high if highest else bounds.low for bounds in self._bounds(table, key)]
+        known = [index for index, value in enumerate(extremes) if isinstance(value, int | str)]
+        ranked = sorted(known, key=extremes.__getitem__, reverse=highest)
+        count = len(_first_pieces([table.pieces[index] for index in ranked], rows))
+        pieces = [table.pieces[index] for index in sorted(ranked[:count])]
+        return self._with_pieces(scan, table, pieces) if pieces else scan
+
+    def _bounds(self, table: Table, key: Expression) -> list[KeyBounds]:
+        if (table.number, key) not in self._key_bounds:
+            statistics = _statistics(table, table.pieces, columns_in(key).names)
+            self._key_bounds[table.number, key] = key_bounds(self.engine, table, key, statistics)
+        return self._key_bounds[table.number, key]
+
+    def _with_pieces(self, scan: Operator, table: Table, pieces: _Pieces) -> Operator:
+        if len(pieces) == len(table.pieces):
+            return scan
+        piece_ids = tuple((split.source, piece.index) for split, piece in pieces)
+        key = ((table.unpruned or table).number, piece_ids)
+        if key not in self._copy_numbers:
+            pruned_table = table.with_pieces(pieces)
+            self.tables[pruned_table.number] = pruned_table
+            self._copy_numbers[key] = pruned_table.number
+        return replace(scan, table=self._copy_numbers[key])
+
+
+def _statistics(table: Table, pieces: _Pieces, columns: Collection[str]) -> list[Known]:
+    return [(table.statistics(split, piece, columns), split.constants) for split, piece in pieces]
+
+
+def _first_pieces(pieces: _Pieces, rows: float) -> _Pieces:
+    """Return the shortest prefix of ``pieces`` that is known to have ``rows`` rows, or all."""
+    known_rows = 0
+    for index, (_, piece) in enumerate(pieces):
+        if known_rows >= rows:
+            return pieces[:index]
+        known_rows += piece.rows or 0
+    return pieces
