@@ -1,5 +1,6 @@
 """Makes the planner's choices for large inputs on tiny ones, and tells which it has made."""
 
+import math
 from collections import Counter
 
 import pyarrow.parquet as pq
@@ -7,11 +8,16 @@ import pyarrow.parquet as pq
 from laminar.batch.exchange import merge_plan
 from laminar.io.naming import part_name
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.query import stored_partitions
-from laminar.query.distribution import stages
+from laminar.query import stage_builder, stored_partitions
+from laminar.query.distribution import cutting, stages
+from laminar.query.distribution.filters import pruning, row_filters, top_k
+from laminar.query.distribution.joins import planner
 from laminar.query.distribution.joins.costs import JoinCosts
+from laminar.query.distribution.joins.order import JoinOrder
+from laminar.query.distribution.joins.planner import JoinPlanner
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Operator, Read
 from laminar.query.tasks import builder
 from laminar.query.worker.feeds import Fetch
@@ -24,6 +30,49 @@ def with_filters(monkeypatch, *, bloom, broadcasts=False):
     monkeypatch.setattr(JoinCosts, "fits_a_semi_join", lambda *_: not bloom)
     monkeypatch.setattr(JoinCosts, "is_worth_a_bloom_filter", lambda *_: bloom)
     monkeypatch.setattr(JoinCosts, "is_worth_a_broadcast", lambda *_: broadcasts)
+
+
+def with_scan_filters(monkeypatch):
+    """Every scan tests its conditions first, and every top-k looks for a bound."""
+    monkeypatch.setattr(row_filters, "SCAN_ROWS_MIN", 0)
+    monkeypatch.setattr(row_filters, "SELECTIVITY_MAX", 10)
+    monkeypatch.setattr(row_filters, "is_worthwhile", lambda *_: True)
+    monkeypatch.setattr(top_k, "SCAN_BYTES_MIN", 0)
+    monkeypatch.setattr(top_k, "SAMPLED_SHARE", 0.5)
+    monkeypatch.setattr(top_k, "KEY_SHARE_MAX", 1000)
+
+
+def with_random_choices(monkeypatch, rng):
+    """Each choice that should only affect the cost of a query is made at random."""
+
+    def toss(*_):
+        return rng.random() < 0.5
+
+    def appraise(_, key_filter, *__, **___):
+        return key_filter._replace(selectivity=rng.random()) if rng.random() < 0.7 else None
+
+    monkeypatch.setattr(JoinOrder, "cost", lambda *_: rng.random())
+    monkeypatch.setattr(JoinPlanner, "_runs_first", toss)
+    monkeypatch.setattr(JoinPlanner, "_needs_size", toss)
+    monkeypatch.setattr(JoinCosts, "appraise", appraise)
+    for choice in ("is_worth_a_broadcast", "fits_a_semi_join", "is_worth_a_bloom_filter"):
+        monkeypatch.setattr(JoinCosts, choice, toss)
+    monkeypatch.setattr(cutting, "REPEATS_MIN", rng.choice([0, math.inf]))
+    monkeypatch.setattr(cutting._Cutter, "_is_much_larger", toss)
+    monkeypatch.setattr(stage_builder, "VALUES_MAX", rng.choice([2, 100]))
+    if toss():
+        with_scan_filters(monkeypatch)
+
+
+def without_optimizations(monkeypatch):
+    """Joins are shuffled in DataFusion's order, and nothing is filtered at run time."""
+    monkeypatch.setattr(planner, "join_graph", lambda *_: None)
+    monkeypatch.setattr(JoinPlanner, "_runs_first", lambda *_: False)
+    monkeypatch.setattr(JoinCosts, "appraise", lambda *_, **__: None)
+    monkeypatch.setattr(JoinCosts, "is_worth_a_broadcast", lambda *_: False)
+    monkeypatch.setattr(stages, "is_partitioned_by", lambda *_: False)
+    monkeypatch.setattr(pruning, "restrict", lambda _, plan, *__, **___: plan)
+    monkeypatch.setattr(cutting, "REPEATS_MIN", math.inf)
 
 
 def with_merged_outputs(monkeypatch):
@@ -77,6 +126,8 @@ def mechanisms(stages, added):
     used = {
         "key filter": any(b"filter key" in it.message.encode() for it in operators),
         "row filter": any(map(scans.has_row_filter, operators)),
+        "pruning": any("skipped" in line for stage in added for line in stage.skipped),
+        "join order": any(it.is_placed and it.kind is Kind.HASH_JOIN for it in operators),
         "Bloom filter": any(stage.filters for stage in stages),
         "reuse": any(count > 1 for count in Counter(it.stage for it in keyed).values()),
         "one task": any(it.distribution == "gather" for it in keyed),

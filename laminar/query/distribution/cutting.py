@@ -295,9 +295,7 @@ class _Cutter:
             or properties.join_type(join) not in BY_BUILD_ROW
         ):
             return None
-        if self.estimate(build).size_bytes <= max(
-            SWAPPED_BYTES_MIN, 4 * self.estimate(probe).size_bytes
-        ):
+        if not self._is_much_larger(build, probe):
             return None
         rows = self.cut(build.inputs[0], _Needs())
         broadcast = self._exchange(self.cut(probe, _Needs()), "broadcast")
@@ -305,6 +303,10 @@ class _Cutter:
         swapped = building.swap_join_sides(join.with_inputs(rows, broadcast), *widths)
         # The operators above were planned for the partitions of the former probe side.
         return self._exchange(swapped, "gather") if _has_one_partition(probe) else swapped
+
+    def _is_much_larger(self, first: Plan, second: Plan) -> bool:
+        threshold = max(SWAPPED_BYTES_MIN, 4 * self.estimate(second).size_bytes)
+        return self.estimate(first).size_bytes > threshold
 
     def _cut_shared_build_join(self, join: Operator, needs: _Needs) -> Plan:
         """Cut a join in which every partition of the probe side needs the whole build side."""

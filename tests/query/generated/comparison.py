@@ -1,5 +1,6 @@
 """Compares Laminar's answer to a generated query with DuckDB's."""
 
+import random
 import sys
 from collections import Counter
 from contextlib import ExitStack
@@ -14,11 +15,16 @@ from tests.query.generated import dialect, names
 from tests.query.generated.binder import keeps_a_right_answer
 from tests.query.generated.queries import query
 from tests.query.generated.tables import partitioned
-from tests.query.mechanisms import with_any_stored_partitions, with_filters, with_merged_outputs
+from tests.query.mechanisms import (
+    with_any_stored_partitions,
+    with_filters,
+    with_merged_outputs,
+    with_random_choices,
+)
 from tests.query.workers import assert_same, run, without_memory
 
 
-def oracle(tables):
+def oracle_with(tables):
     """With the tables in memory, since DuckDB also skips NaN by the statistics of a file."""
     connection = duckdb.connect(config={"threads": 1})
     connection.sql("pragma disable_optimizer")  # it drops a limit above CUBE, for example
@@ -26,6 +32,11 @@ def oracle(tables):
         connection.sql(statement)
     for name, path in tables.items():
         connection.from_arrow(pq.read_table(path)).create(name)
+    return connection
+
+
+def oracle(tables):
+    connection = oracle_with(tables)
     for name, table in names.TABLES.items():
         connection.table(table).create(name)
     return connection
@@ -56,6 +67,8 @@ def compare(seed, tables, connection, used):
             patch.setattr(stages, "TINY_BYTES", -1)
         elif way < 6:
             with_filters(patch, bloom=way == 3, broadcasts=way == 4)
+        if seed % 5 < 2:
+            with_random_choices(patch, random.Random(seed))
         if seed % 4 == 1:
             with_merged_outputs(patch)
         if seed % 3 == 0:

@@ -6,8 +6,10 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from laminar.query.distribution import stages
 from laminar.query.memory import Memory
+from laminar.query.plan import operators as ops
+from laminar.query.plan import properties
+from laminar.query.plan.fields import JoinType, Kind
 from laminar.query.worker import bloom
 from tests.query.keyed_tables import JOINS, condition, family, keyed_table, seeds, write
 from tests.query.mechanisms import with_filters
@@ -97,15 +99,33 @@ def test_few_rows_without_a_match_are_shuffled(room, name, fact_tables, monkeypa
     assert max(size.rows for size in outcome.sizes) < 60_000 * 0.07
 
 
-def test_the_keys_of_a_broadcast_filter_the_build_side_of_an_earlier_join(fact_tables, monkeypatch):
-    monkeypatch.setattr(stages, "TINY_BYTES", -1)
+def test_the_keys_of_a_subquery_filter_the_build_side_of_an_earlier_join(fact_tables):
     text = """
-    select count(*), sum(f.v) from (select * from keys where k < 900 and v = 7) few
-    join (select d.v w, f.v from keys d join facts f using (k)) f on few.v = f.w
+    select count(*), sum(f.v) from keys d join facts f using (k)
+    where d.v in (select v from keys where k < 900 and v = 7)
     """
     outcome = run_and_compare(text, fact_tables)
     assert "key filter" in outcome.mechanisms
     assert max(size.rows for size in outcome.sizes) < 9000 * 0.02
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select count(*) from facts where v in (select k % 3 from keys)",
+        (
+            "select sum(n) from (select k % 3 v from keys) left join "
+            "(select v, count(*) n from facts group by v) using (v)"
+        ),
+    ],
+)
+def test_a_semi_join_gets_each_repeated_key_once(text, fact_tables, monkeypatch):
+    """DataFusion visits all build rows with the key of a probe row."""
+    with_filters(monkeypatch, bloom=False, broadcasts=True)
+    stages = run_and_compare(text, fact_tables).stages
+    operators = [operator for stage in stages for operator in ops.walk_operators(stage.plan)]
+    joins = [each for each in operators if properties.join_type(each) is JoinType.RIGHT_SEMI]
+    assert {join.inputs[0].kind for join in joins} == {Kind.AGGREGATE}
 
 
 @pytest.mark.parametrize("keys", [0, 1, 3, 4, 5000])
