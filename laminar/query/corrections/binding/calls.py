@@ -7,6 +7,7 @@ bound as ``<column> + 1``. :mod:`.selects` later builds the operators for the co
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -53,7 +54,7 @@ def bind_call(name: str, body: Node, scope: Scope, bind: ExpressionBinder) -> Ex
     argument_scope = scope
     if not body["over"]:  # within an aggregate, a column wins over an alias
         argument_scope = replace(scope, aliases_can_shadow=False)
-    argument_nodes = _argument_expressions(name, argument_list["args"])
+    argument_nodes = _argument_expressions(name, body, scope)
     call = Call(
         name,
         args=tuple(bind(node, argument_scope) for node in argument_nodes),
@@ -113,13 +114,35 @@ def _read_argument_clauses(name: str, body: Node) -> tuple[list[Node], str | Non
     return order_by, null_treatment
 
 
-def _argument_expressions(name: str, arguments: list[Node]) -> list[Node]:
+def _argument_expressions(name: str, body: Node, scope: Scope) -> list[Node]:
+    arguments = body["args"]["List"]["args"]
     expressions = positional_arguments(arguments)
     if expressions is not None:
         return expressions
     if name == "count" and len(arguments) == 1 and "Unnamed" in arguments[0]:
         return []  # count(*) or count(t.*)
-    raise UncheckedError(f"named arguments or * in {name}")
+    return _order_named_arguments(name, body, scope)
+
+
+def _order_named_arguments(name: str, body: Node, scope: Scope) -> list[Node]:
+    """Put named arguments in their positions, which only DataFusion knows.
+
+    It names the column of the probe ``corr(x => 0, y => 1)`` as ``corr(Int64(1),Int64(0))``.
+    """
+    expressions, probes = [], []
+    for index, argument in enumerate(body["args"]["List"]["args"]):
+        kind, content = variant(argument)
+        value = content["arg"] if kind == "Named" else content
+        if "Expr" not in value:
+            raise UncheckedError(f"* as an argument of {name}")
+        expressions.append(value["Expr"])
+        probes.append(f"{name_of(content['name'])} => {index}" if kind == "Named" else str(index))
+    over = " OVER ()" if body["over"] else ""
+    [column] = scope.catalog.schema_of(f"SELECT {name}({', '.join(probes)}){over}").names
+    order = list(map(int, re.findall(r"Int64\((\d+)\)", column)))
+    if len(order) != len(expressions):
+        raise UncheckedError(f"named arguments of {name}")
+    return [expressions[index] for index in order]
 
 
 def _drop_irrelevant_order(name: str, order_by: list[Node], scope: Scope) -> list[Node]:

@@ -19,6 +19,7 @@ from typing import Any, Final, NoReturn, TypeAlias
 
 from laminar.errors import QueryError
 from laminar.query.corrections.algebra.expressions import Expr, escaped
+from laminar.query.corrections.binding.respelling import Respelled
 from laminar.query.corrections.faults import UncheckedError
 
 Node: TypeAlias = Any
@@ -51,6 +52,20 @@ def parse(text: str) -> list[Node]:
     Raises :class:`UncheckedError` for a syntax error, and :class:`~laminar.errors.QueryError` if
     the text is nested too deeply.
     """
+    try:
+        return _parse_exactly(text)
+    except UncheckedError:
+        respelled = Respelled(text)
+        if respelled.text == text:
+            raise
+    statements = _parse_exactly(respelled.text)
+    for node in nodes(statements):
+        if node.keys() == {"line", "column"}:
+            node["column"] = respelled.original_column(node["line"], node["column"])
+    return statements
+
+
+def _parse_exactly(text: str) -> list[Node]:
     import sqloxide  # part of an extra, whose absence has its own error
 
     try:
