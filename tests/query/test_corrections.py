@@ -154,6 +154,9 @@ CASES = {
         f"select «extract(hour from coalesce({MIDNIGHT}, date '2024-01-01'))¦0»",
         "select ts < case when k > 1 then date '9999-12-31' else d end from small",
         "select extract(hour from ts - timestamp '2024-03-01') from wide",
+        "select extract(epoch from ts - timestamp '1900-01-01 00:00:00.5') from small",
+        "select count(*) from small where extract(year from ts::timestamp) < 9999",
+        "select try_cast(d + 200000 as timestamp) from small",
         (
             "select «cast(tz at time zone 'Asia/Tokyo' as timestamp)¦tz at time zone 'Asia/Tokyo'» "
             "from small"

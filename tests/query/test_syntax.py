@@ -7,9 +7,10 @@ import pytest
 from laminar.errors import QueryError
 from laminar.query.corrections.binding import fields, syntax
 from laminar.query.corrections.faults import UncheckedError
+from tests.query.generated import dialect
 from tests.query.generated.binder import bound_script, engine_with
 from tests.query.generated.queries import query
-from tests.query.workers import rows_of, run
+from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
 RARE_FORMS = [
     "select * except (k, v) replace (1 as m) from wide tablesample bernoulli (5 rows)",
@@ -202,3 +203,29 @@ def test_a_refusal_is_short_and_names_a_remedy(text, message, typed_tables):
         run(text, typed_tables, workers=1)
     assert len(str(raised.value)) < 300
     assert not any(part in str(raised.value) for part in ("{", "Did you mean"))
+
+
+SPELLINGS = [
+    "select a, b, count_if(c > 0) from lookup group by grouping sets («a, b¦(a), (b)»)",
+    "select c from lookup group by c, GROUPING /* ( */ SETS («mod(a, 2)¦(a % 2)», (a, b), ())",
+    "select 'grouping sets (a)' from lookup group by grouping sets («[a, b][1]¦(a)» -- , )\n)",
+    "create view v as select a from lookup group by grouping sets («a¦(a)»); select * from v",
+    "with c «¦as» (select 1), d (x) «¦as» (select 2) select x, abs((select 3)) from c, d",
+    "select «percentile_cont(percentile => 0.25, expr => a)¦quantile_cont(a, 0.25)» from lookup",
+    "select lag(«offset => 2, expr => b¦b, 2») over (order by a) from lookup",
+    "select a from lookup l where exists (select «¦1» from lookup where a > l.a)",
+]
+
+
+@pytest.mark.parametrize("text", SPELLINGS)
+def test_another_spelling_is_checked(text, typed_tables):
+    ours, theirs = dialect.texts(text)
+    outcome = run(ours, typed_tables, workers=1)
+    assert outcome.notes == ()
+    assert_same(outcome.table, duckdb_alone(theirs, typed_tables), ordered=False)
+
+
+def test_an_error_after_bare_grouping_sets_has_the_position_in_the_text(typed_tables):
+    text = "select 1 from wide group by grouping sets (k, v) having year(1, 2) > 0"
+    with pytest.raises(QueryError, match=f"column {text.index('year') + 1}: year takes"):
+        run(text, typed_tables)

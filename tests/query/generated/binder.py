@@ -25,7 +25,7 @@ def engine_with(folder, paths, time_zone=None):
     for name, path in paths.items():
         rows = pq.read_table(path)
         tables[name] = SimpleNamespace(
-            private_name=f"input {name}", schema=rows.schema, dirty_columns=()
+            name=name, private_name=f"input {name}", schema=rows.schema, dirty_columns=()
         )
         for registered in (name, f'"input {name}"'):
             engine.context.from_arrow(rows, registered)

@@ -7,6 +7,7 @@ operator without changing which columns the expression refers to.
 - ``calls``: sort keys, and calls of aggregates and window functions
 - ``relations``: the operators, and the functions that build and traverse plans
 - ``catalog``: the tables and functions that a query can use, and the types of expressions
+- ``instants``: which timestamps are a TIMESTAMPTZ although their type has no zone
 - ``pruning``: removes unused columns from a plan
 - ``text``: writes a plan as SQL, for DataFusion to plan and run
 """

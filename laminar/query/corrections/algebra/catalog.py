@@ -9,6 +9,7 @@ of ``price * 2`` is read from the schema of::
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
@@ -27,7 +28,7 @@ from laminar.query.corrections.algebra.expressions import (
 )
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.engine import Engine
-from laminar.query.engine_errors import reason_of
+from laminar.query.engine_errors import is_time_out_of_range, reason_of
 from laminar.query.inputs.tables import Table
 
 _BOOLEAN_OPS: Final = (*COMPARISONS, "AND", "OR", "NOT", "IN", "IS NULL", "IS NOT NULL", "BOOLEAN")
@@ -70,6 +71,11 @@ class Catalog:
         self.tables = tables
         self.parameters = engine.parameters
         self.expects_extreme_values = engine.session.expects_extreme_values
+        self.time_zone = engine.session.time_zone
+        self.has_wide_times = engine.session.has_wide_times
+        self.stored_types = engine.session.declared_types
+        self.declared_types: dict[Expr, pa.DataType | None] = {}
+        """What :mod:`.instants` has inferred, and what the binder knows of source columns."""
         self.user_functions = user_functions
         self.faults: set[Fault] = set()
         """The faults of DataFusion that the user's text would meet. Binder and rules add them."""
@@ -108,7 +114,7 @@ class Catalog:
             self._expression_types[value] = self._infer_type(value)
         return self._expression_types[value]
 
-    def redefine(self, column: Column, value: Expr) -> None:
+    def redefine(self, column: Column, value: Expr | pa.DataType) -> None:
         """Record that ``column`` is now computed by ``value``, which may have another type."""
         column.origin = value
         self._expression_types.clear()  # any cached type may depend on the column
@@ -186,9 +192,19 @@ class Catalog:
         if value.op == "UNION":
             return self._union_type(list(map(self.type_of, value.args)))
 
+        try:
+            return self._probe_type(value, keeps_constants=True)
+        except UncheckedError as error:
+            if not (self.has_wide_times and is_time_out_of_range(str(error))):
+                raise
+        # A constant does not fit the type that the node has before it is widened.
+        return self._probe_type(value, keeps_constants=False)
+
+    def _probe_type(self, value: Expr, *, keeps_constants: bool) -> pa.DataType:
         args = []
         for arg in value.args:
-            if arg.is_constant:
+            is_name = arg.op == "STRING" and not re.match(r"'\s*\d{4}-", arg.key)
+            if arg.is_constant and (keeps_constants or is_name):
                 # Constants stay, because the types of some functions follow from their values.
                 args.append(arg.key)
             else:

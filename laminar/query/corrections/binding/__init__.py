@@ -11,6 +11,7 @@ Binding can fail in two ways. ``QueryError`` refuses the query, and says what to
 The syntax tree:
 
 - ``syntax``: parses SQL, and reads the tree
+- ``respelling``: rewrites the syntax that only DataFusion's newer parser accepts
 - ``fields``: refuses the clauses that are parsed but would be ignored
 - ``macros``: expands the functions that DataFusion lacks
 
@@ -31,6 +32,7 @@ Queries, from the outside in:
 Expressions:
 
 - ``scalars``: names, literals, operators, casts and subqueries
+- ``times``: the types of timestamps
 - ``functions``: function calls
 - ``calls``: the clauses of aggregates and window functions
 """

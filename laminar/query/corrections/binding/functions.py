@@ -13,7 +13,7 @@ from laminar.io.conversion.exact import is_number
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.binding import macros, syntax
+from laminar.query.corrections.binding import macros, syntax, times
 from laminar.query.corrections.binding.calls import bind_call
 from laminar.query.corrections.binding.scopes import ExpressionBinder, Scope
 from laminar.query.corrections.binding.syntax import Node, refuse, variant
@@ -90,6 +90,8 @@ def _bind_scalar_function(name: str, body: Node, scope: Scope, bind: ExpressionB
     call = syntax.bind_as_template(name, {"Function": body}, partial(bind, scope=scope))
     if name in scope.catalog.user_functions:
         return _adapt_user_function(call, scope.catalog)
+    if name == "coalesce":
+        return times.with_typed_literals(call, scope.catalog)
 
     arguments_kind, argument_list = variant(body["args"])
     has_empty_parentheses = arguments_kind == "List" and not argument_list["args"]

@@ -12,10 +12,13 @@ from functools import cache, partial
 from itertools import chain
 from typing import Any, Final
 
+import pyarrow as pa
+
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
+from laminar.query.corrections.algebra.instants import declare_like
 from laminar.query.corrections.algebra.relations import Relation, Sort, Source
 from laminar.query.corrections.binding import macros
 from laminar.query.corrections.binding.orders import inherit_inner_orders
@@ -203,6 +206,7 @@ def _create_work_table(anchor: Relation, catalog: Catalog) -> Source:
     for index, anchor_column in enumerate(anchor.columns):
         # Only the type carries over, because later iterations can have any value of that type.
         column = Column("value", catalog.type_of(anchor_column))
+        declare_like(column, [anchor_column], catalog)
         fields.append((column, f"c{index}"))
     first_column, _ = fields[0]
     unique_name = quoted(f"recursion {first_column.number}")
@@ -301,8 +305,11 @@ def _bind_values(row_nodes: Sequence[Sequence[Node]], scope: Scope) -> BoundRela
     row_lengths = {len(row) for row in rows}
     if len(row_lengths) > 1:
         raise UncheckedError("VALUES with rows of different lengths")
-    if all(map(_is_literal, chain.from_iterable(rows))):
-        return bind_opaque_source(_values_text(rows), scope)
+    if all(map(_is_literal, chain.from_iterable(rows))) and not _mixes_times(rows, scope.catalog):
+        bound = bind_opaque_source(_values_text(rows), scope)
+        for column, values in zip(bound.relation.columns, zip(*rows, strict=True), strict=True):
+            declare_like(column, values, scope.catalog)
+        return bound
 
     branches = [rel.renamed(rel.ONE_ROW, row) for row in rows]
     result = rel.union(branches) if len(branches) > 1 else branches[0]
@@ -311,7 +318,20 @@ def _bind_values(row_nodes: Sequence[Sequence[Node]], scope: Scope) -> BoundRela
 
 
 def _is_literal(value: Expr) -> bool:
+    if "TRY_CAST" in value.key and "TIMESTAMP" in value.key:  # a rule must check its range
+        return False
     return all(node.op in _LITERAL_OPS for node in value.walk())
+
+
+def _mixes_times(rows: Sequence[Sequence[Expr]], catalog: Catalog) -> bool:
+    """Whether DataFusion would convert a column to nanoseconds, in a query with wide times."""
+    if not catalog.has_wide_times:
+        return False
+    for values in zip(*rows, strict=True):
+        types = set(map(catalog.type_of, values)) - {pa.null()}
+        if len(types) > 1 and any(map(pa.types.is_timestamp, types)):
+            return True
+    return False
 
 
 def _values_text(rows: Sequence[Sequence[Expr]]) -> str:

@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
-from laminar.query.corrections.binding import syntax
+from laminar.query.corrections.binding import syntax, times
 from laminar.query.corrections.binding.functions import bind_function
 from laminar.query.corrections.binding.scopes import Scope
 from laminar.query.corrections.binding.syntax import Node, name_of, refuse, variant
@@ -77,7 +77,7 @@ def bind(node: Node, scope: Scope) -> Expr:
     if kind in _DISTINCT_FROM_OPERATORS:
         left, right = body
         return ex.infix(_DISTINCT_FROM_OPERATORS[kind], bind(left, scope), bind(right, scope))
-    if kind in ("Interval", "TypedString", "Value"):
+    if kind in ("Interval", "Value"):
         return ex.leaf(kind.upper(), f"({syntax.text_of(node)})")
     return syntax.bind_as_template(kind.upper(), node, partial(bind, scope=scope))
 
@@ -219,6 +219,13 @@ def _bind_literal(body: Node, scope: Scope) -> Expr | None:
     return None
 
 
+def _bind_typed_string(body: Node, scope: Scope) -> Expr:
+    text = ex.string(str(variant(body["value"]["value"])[1]))
+    data_type = times.with_default_precision(body["data_type"], text, scope.catalog)
+    literal = {"TypedString": {**body, "data_type": data_type}}
+    return ex.leaf("TYPEDSTRING", f"({syntax.text_of(literal)})")
+
+
 def _bind_array(body: Node, scope: Scope) -> Expr:
     # Written as a call, because a subquery within brackets finds no CTE in DataFusion.
     return ex.call("make_array", *bind_all(body["elem"], scope))
@@ -316,9 +323,12 @@ def _bind_case(body: Node, scope: Scope) -> Expr:
 
 
 def _bind_extract(body: Node, scope: Scope) -> Expr | None:
-    if not isinstance(body["field"], str):
+    field, detail = variant(body["field"])
+    if field == "Custom":  # as in extract('hour' FROM ts)
+        field = detail["value"]
+    elif detail is not None:
         return None
-    return ex.call("date_part", ex.string(body["field"].lower()), bind(body["expr"], scope))
+    return ex.call("date_part", ex.string(field.lower()), bind(body["expr"], scope))
 
 
 def _bind_cast(body: Node, scope: Scope) -> Expr:
@@ -341,7 +351,7 @@ def cast_to(value: Expr, data_type: Node, scope: Scope, kind: str = "Cast") -> E
     cast = {
         "kind": kind,
         "expr": _BOUND_OPERAND,
-        "data_type": data_type,
+        "data_type": times.with_default_precision(data_type, value, scope.catalog),
         "array": False,
         "format": None,
     }
@@ -363,7 +373,12 @@ def _bind_scalar_subquery(query: Node, scope: Scope) -> Expr:
 
 
 def _bind_exists(body: Node, scope: Scope) -> Expr:
-    relation = scope.bind_query(body["subquery"], scope).relation
+    query = body["subquery"]
+    select = query["body"].get("Select")
+    if select and not select["projection"]:  # as in EXISTS (SELECT FROM t)
+        items = [{"UnnamedExpr": syntax.parse_expression("1")}]
+        query = {**query, "body": {"Select": {**select, "projection": items}}}
+    relation = scope.bind_query(query, scope).relation
     return _negate_if(body["negated"], Subquery("exists", relation))
 
 
@@ -409,6 +424,7 @@ _BINDERS: Final[dict[str, Callable[[Node, Scope], Expr | None]]] = {
     "CompoundFieldAccess": _bind_access_chain,
     "Nested": bind,
     "Value": _bind_literal,
+    "TypedString": _bind_typed_string,
     "Array": _bind_array,
     "BinaryOp": _bind_binary_operator,
     "UnaryOp": _bind_unary_operator,

@@ -19,7 +19,9 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Key
 from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
+from laminar.query.corrections.algebra.instants import declare_like
 from laminar.query.corrections.algebra.relations import Join, JoinKind, Relation, Source
+from laminar.query.corrections.binding import times
 from laminar.query.corrections.binding.scalars import bind, bind_all, cast_to
 from laminar.query.corrections.binding.scopes import BoundRelation, Entry, Scope, find_unqualified
 from laminar.query.corrections.binding.syntax import (
@@ -215,7 +217,7 @@ def _bind_table_name(name_parts: tuple[str, ...], scope: Scope) -> BoundRelation
 
 def _bind_scan(table: Table, scope: Scope) -> BoundRelation:
     """Bind an input table, with a hidden column for each file function that the query mentions."""
-    fields = _source_fields(table.schema)
+    fields = [times.stored_field(table.name, field, scope.catalog) for field in table.schema]
     entries = [Entry(None, column.name, column) for column, _ in fields]
     for column, _ in fields:
         if (name := column.name.lower()) in table.dirty_columns:
@@ -253,8 +255,11 @@ def _bind_table_function(body: Node, scope: Scope) -> BoundRelation:
     if not all(argument.is_constant for argument in arguments):
         raise UncheckedError("a table function whose arguments are not constant")
     name = names_of(body["name"])[-1]
-    argument_texts = [scope.catalog.inline_parameters(argument).key for argument in arguments]
-    return bind_opaque_source(f"{name}({', '.join(argument_texts)})", scope)
+    catalog = scope.catalog
+    values = [times.as_series_bound(catalog.inline_parameters(arg), catalog) for arg in arguments]
+    bound = bind_opaque_source(ex.call(name, *values).key, scope)
+    declare_like(bound.relation.columns[0], arguments, catalog)
+    return bound
 
 
 def _bind_unnest(array_nodes: Sequence[Node], lateral_scope: Scope) -> BoundRelation:

@@ -1,6 +1,7 @@
 """Each rule replaces an expression or an operator with one that DataFusion gets right.
 
-- ``scalars``: single functions and operators, such as casts, arithmetic, times and patterns.
+- ``scalars``: single functions and operators, such as casts, arithmetic and patterns.
+- ``times``: dates, timestamps, durations and time zones.
 - ``equality``: comparisons and keys of floats, intervals and nulls.
 - ``aggregates``: aggregate calls, and aggregates that cannot share an aggregation.
 - ``windows``: window frames, and exact aggregates over sliding frames.

@@ -4,7 +4,6 @@
 - ``literals``: exact arithmetic and comparisons with literals such as ``0.07``.
 - ``overflow``: an error instead of a number that wraps around.
 - ``unsigned``: integer division of unsigned 64-bit integers.
-- ``times``: dates, durations and time zones.
 - ``date_patterns``: the patterns of ``to_char`` and ``to_timestamp``.
 - ``strings``: ``LIKE``, ``SIMILAR TO``, ``~`` and ``levenshtein``.
 - ``replacements``: group references in ``regexp_replace``.

@@ -1,0 +1,83 @@
+"""Binds the types of timestamps: in casts, in literals and in the tables of a context."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.io.conversion.exact import is_number
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.binding.syntax import Node, variant
+from laminar.query.corrections.faults import Fault
+
+_DATE_TEXT: Final = re.compile(r"\d{4}-\d\d?-\d")
+_NANOSECOND_DIGITS: Final = re.compile(r"(19|20|21)\d\d-.*\.\d{7}")
+
+
+def with_default_precision(data_type: Node, value: Expr, catalog: Catalog) -> Node:
+    """Read TIMESTAMP as TIMESTAMP(6) in a query with wide times. ``value`` is what is cast."""
+    kind, body = variant(data_type)
+    if not catalog.has_wide_times or kind != "Timestamp" or body[0] is not None:
+        return data_type
+    source = catalog.type_of(value)
+    has_nanoseconds = pat.is_timestamp(source) and source.unit == "ns"
+    # The precision would change the unit of a number.
+    if is_number(source) or has_nanoseconds or _NANOSECOND_DIGITS.search(value.key):
+        return data_type
+    catalog.faults.add(Fault.TIME)
+    return {kind: (6, body[1])}
+
+
+def with_typed_literals(call: Expr, catalog: Catalog) -> Expr:
+    """Give the text literals of ``coalesce`` the type of its times. DataFusion refuses them.
+
+    ::
+
+        before: coalesce(closed, '9999-12-31')
+        after:  coalesce(closed, CAST('9999-12-31' AS <the type of closed>))
+    """
+    literals = [arg for arg in call.args if _DATE_TEXT.match(ex.string_of(arg) or "")]
+    others = [arg for arg in call.args if arg not in literals]
+    if not literals or not others:
+        return call
+    data_type = catalog.type_of(ex.call("coalesce", *others))
+    if pat.is_timestamp(data_type):
+        if catalog.has_wide_times or data_type.unit != "ns":
+            data_type = pa.timestamp("us", data_type.tz)
+    elif not pat.is_date(data_type):
+        return call
+    catalog.faults.add(Fault.TIME)
+    name = catalog.type_name(data_type)
+    return call.with_args(ex.cast(arg, name) if arg in literals else arg for arg in call.args)
+
+
+def as_series_bound(value: Expr, catalog: Catalog) -> Expr:
+    """Convert a timestamp to nanoseconds, the only unit that DataFusion's table functions take."""
+    data_type = catalog.type_of(value)
+    if not pat.is_timestamp(data_type) or data_type.unit == "ns":
+        return value
+    catalog.faults.add(Fault.TIME)
+    return ex.cast(value, catalog.type_name(pa.timestamp("ns", data_type.tz)))
+
+
+def stored_field(table: str, field: pa.Field[Any], catalog: Catalog) -> tuple[Column, str]:
+    """Return the column of a table's field, with its declared type, and the SQL that selects it.
+
+    Like any TIMESTAMPTZ, a stored one takes the time zone of the session.
+    """
+    declared = catalog.stored_types.get(table, {}).get(field.name)
+    value = ex.leaf("FIELD", ex.quoted(field.name))
+    if declared is not None and catalog.time_zone and pat.is_timestamp(field.type):
+        catalog.faults.add(Fault.TIME)
+        for zone in ("UTC", catalog.time_zone):
+            data_type = pa.timestamp(field.type.unit, zone)
+            value = ex.cast(value, catalog.type_name(data_type))
+        return Column(field.name, data_type), value.key
+    column = Column(field.name, field.type)
+    catalog.declared_types[column] = declared
+    return column, value.key

@@ -1,0 +1,11 @@
+"""Corrections of dates, timestamps and durations.
+
+- ``zones``: local times and instants that meet a time zone.
+- ``arithmetic``: sums with intervals, and the fields and sums of durations.
+- ``comparing``: comparisons of different units, and of years.
+- ``limits``: an error instead of a wrong value where a time does not fit its type.
+- ``widening``: the plan in microseconds with which a query starts again after such an error.
+- ``truncation``: ``date_trunc`` and ``date_bin`` for that plan.
+- ``traversal``: applies a rule wherever values meet, also in unions, subqueries and calls.
+- ``units``: the vocabulary of these modules.
+"""

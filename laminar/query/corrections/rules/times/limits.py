@@ -1,0 +1,112 @@
+"""Makes a time that does not fit its type an error, where DataFusion would give a wrong value.
+
+Invariant: a query either has the right result in DataFusion's types, or fails with an error that
+:func:`~laminar.query.engine_errors.is_time_out_of_range` knows. It then starts again with the plan
+of :mod:`.widening`.
+"""
+
+from __future__ import annotations
+
+from itertools import permutations
+from typing import Final
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.io.nested import is_text
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.rules.barriers import fail_if
+from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
+from laminar.query.corrections.rules.scalars.casts import is_try_cast
+from laminar.query.corrections.rules.times.units import (
+    cast_to,
+    is_time_point,
+    unit_of,
+)
+from laminar.query.engine_errors import TIME_OUT_OF_RANGE
+
+_SECONDS_MAX: Final = 2**63 // 10**9
+
+
+def check_limits(node: Expr, catalog: Catalog) -> Expr:
+    """Apply the rule of this module that is about the operator of ``node``."""
+    if node.op in ("range", "generate_series"):
+        return _check_series(node, catalog)
+    if node.op == "date_bin":
+        return _check_bin(node, catalog)
+    if catalog.has_wide_times:
+        return node
+    if node.op == "CAST" and is_try_cast(node):
+        return _check_try_cast(node, catalog)
+    if node.op == "to_timestamp":
+        return _check_seconds(node, catalog)
+    if node.op in ("+", "-"):
+        return _check_fraction(node, catalog)
+    return node
+
+
+def _check_series(node: Expr, catalog: Catalog) -> Expr:
+    """Cast the bounds of a series explicitly. DataFusion's own cast gives null after 2262."""
+
+    def in_nanoseconds(bound: Expr) -> Expr:
+        data_type = catalog.type_of(bound)
+        if not pat.is_timestamp(data_type):
+            return bound
+        return cast_to(bound, pa.timestamp("ns", data_type.tz), catalog)
+
+    return node.with_args(map(in_nanoseconds, node.args))
+
+
+def _check_bin(node: Expr, catalog: Catalog) -> Expr:
+    """Fail where ``date_bin`` gives null because its nanoseconds overflow."""
+    if not pat.is_timestamp(catalog.type_of(node)):
+        return node
+    has_value = ex.postfix("IS NOT NULL", node.args[1])
+    is_lost = ex.all_of([ex.postfix("IS NULL", node), has_value])
+    return fail_if(is_lost, TIME_OUT_OF_RANGE, node)
+
+
+def _check_try_cast(node: Expr, catalog: Catalog) -> Expr:
+    """Fail for a valid time such as 9999-12-31, for which DataFusion gives null.
+
+    ::
+
+        before: TRY_CAST(x AS TIMESTAMP)
+        after:  coalesce(TRY_CAST(x AS TIMESTAMP), CAST(TRY_CAST(x AS TIMESTAMP(6)) AS TIMESTAMP))
+    """
+    source, target = catalog.type_of(node.args[0]), catalog.type_of(node)
+    if not pat.is_timestamp(target) or target.unit != "ns" or "(9)" in node.template:
+        return node
+    if unit_of(source) == "ns" or not (is_text(source) or is_time_point(source)):
+        return node
+    wide_type = catalog.type_name(pa.timestamp("us", target.tz))
+    wide = ex.call("arrow_try_cast", node.args[0], ex.string(wide_type))
+    return ex.call("coalesce", node, ex.cast(wide, catalog.type_name(target)))
+
+
+def _check_seconds(node: Expr, catalog: Catalog) -> Expr:
+    """Fail for ``to_timestamp(2.5e11)``, for which DataFusion gives a day in 2262."""
+    source = catalog.type_of(node.args[0])
+    if not (pat.is_floating(source) or pat.is_decimal(source)):
+        return node
+    magnitude = ex.call("abs", ex.cast(node.args[0], "Float64"))
+    seconds = ex.call("nanvl", magnitude, ex.number("0.0"))
+    return fail_if(ex.infix(">", seconds, ex.number(_SECONDS_MAX)), TIME_OUT_OF_RANGE, node)
+
+
+def _check_fraction(node: Expr, catalog: Catalog) -> Expr:
+    """Fail if a timestamp of seconds or milliseconds loses the fraction that is added to it."""
+    for timestamp, step in permutations(node.args, 2):
+        data_type = catalog.type_of(timestamp)
+        if not pat.is_timestamp(data_type) or data_type.unit not in ("s", "ms"):
+            continue
+        step_type = catalog.type_of(step)
+        if pat.is_interval(step_type) or pat.is_duration(step_type):
+            microseconds = ex.call("date_part", ex.string("microsecond"), step)
+            tick = ex.number(NANOSECONDS_PER_UNIT[data_type.unit] // 1000)
+            is_lost = ex.infix("<>", ex.infix("%", microseconds, tick), ex.number(0))
+            if pat.is_duration(step_type) or not step.is_constant or catalog.value_of(is_lost):
+                return fail_if(is_lost, TIME_OUT_OF_RANGE, node)
+    return node
