@@ -11,6 +11,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
+import pyarrow as pa
+
 from laminar.batch.request.spec import NamedInput
 from laminar.errors import ConfigError
 from laminar.io.location import is_uri
@@ -26,6 +28,8 @@ class CatalogEntry:
     kind: Literal["input", "table", "materialized view"] = "input"
     working_directory: str | None = None
     """The directory that the paths are relative to; ``None`` if all paths are absolute."""
+    declared_types: Mapping[str, pa.DataType] = field(default_factory=dict)
+    """The types of the columns that hold a TIMESTAMPTZ, which has no zone in the files."""
 
     @classmethod
     def of_input(cls, named_input: NamedInput) -> CatalogEntry:

@@ -152,4 +152,4 @@ class FunctionCall:
         query = select_all(name)
         staging = self.read_options.staging
         runner = self.state.prepare_catalog_query(query, self.monitor, staging=staging)
-        return replace(named_input, sources=runner.materialize(name, query).sources)
+        return replace(named_input, sources=runner.materialize(name, query).input.sources)

@@ -20,7 +20,7 @@ from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.options import Name
-from laminar.batch.request.spec import JobSpec, NamedInput
+from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.context.catalog import Catalog, CatalogEntry, is_mentioned
 from laminar.context.runner import JobRunner
@@ -119,19 +119,22 @@ class StatementRunner:
         plan = self._plan(self._job_for(self._job.text))
         return physical_schema(plan.schema, ())
 
-    def materialize(self, name: str, query: str) -> NamedInput:
-        """Run ``query`` into the context's storage, and return its files as the input ``name``."""
+    def materialize(self, name: str, query: str) -> CatalogEntry:
+        """Run ``query`` into the context's storage, and return its files as the table ``name``."""
+        declared_types = {}
 
         def write(folder: str) -> Summary:
             job = self._job_for(query)
             spec = replace(job.spec, out=folder, writing=OutputOptions(), overwrite=False)
             # The file format depends on the result's schema, so the query is planned first.
             plan = self._plan(replace(job, spec=spec, writes_files=False))
+            columns = zip(plan.schema.names, plan.declared_types, strict=False)
+            declared_types.update({column: kind for column, kind in columns if kind is not None})
             job = replace(job, spec=_with_lossless_format(spec, plan.schema), writes_files=True)
             return self._job_runner.run_query(job, plan, self._monitor)
 
         table, _ = self._storage.create_table(name, self._staging, write)
-        return table
+        return CatalogEntry(table, "table", declared_types=declared_types)
 
     # -- CREATE ----------------------------------------------------------------------------
 
@@ -173,11 +176,11 @@ class StatementRunner:
         if schema:  # the query would take the rows that it replaces for a table of another schema
             self._remove([name])
         if statement.kind == "CreateTable":
-            entry = CatalogEntry(self.materialize(name, statement.query), "table")
+            entry = self.materialize(name, statement.query)
         else:
             # The rows are read through the view, because a view can rename its query's columns.
             script = f"{statement.text}\n; {select_all(name)}"
-            entry = CatalogEntry(self.materialize(name, script), "materialized view")
+            entry = replace(self.materialize(name, script), kind="materialized view")
         self.catalog = self.catalog.without([name]).with_entries([entry])
         if schema:
             views = self.catalog.views.with_stored(name, schema)
@@ -266,17 +269,20 @@ class StatementRunner:
         """Build the job of ``query``, which depends only on the views and entries that it names."""
         view_statements = tuple(self.catalog.views.needed_by(query).values())
         inputs = []
+        declared_types = {}
         sources = list(self._job.spec.inputs)
         for name, named_input in self._inputs.items():
             if self._is_from_catalog(name):
                 if not is_mentioned(name, [*view_statements, query]):
                     continue
                 self.catalog.entries[name].check_working_directory()
+                declared_types[name] = self.catalog.entries[name].declared_types
             inputs.append(named_input)
             sources += named_input.sources[:1]
         distinct_sources = tuple(dict.fromkeys(sources))
         spec = replace(self._job.spec, inputs=distinct_sources).with_inputs(tuple(inputs))
-        return replace(self._job, text=query, views=view_statements, spec=spec)
+        session = replace(self._job.session, declared_types=declared_types)
+        return replace(self._job, text=query, views=view_statements, spec=spec, session=session)
 
     def _plan(self, job: SqlJob) -> QueryPlan:
         with self._report_invalid_view(job):

@@ -20,7 +20,7 @@ from laminar.query.corrections.binding.macros import DEFINITIONS
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
 from laminar.query.engine import Engine
-from laminar.query.engine_errors import engine_errors, reason_of
+from laminar.query.engine_errors import engine_errors, is_time_out_of_range, reason_of
 from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.positions import refuse_explain, with_position
 from laminar.query.remedies import with_remedy
@@ -52,6 +52,8 @@ class Compiled:
     faults: frozenset[Fault] | None = None
     """The faults that ``script`` corrects, or None if it is the user's text."""
     notes: tuple[str, ...] = ()
+    declared_types: tuple[pa.DataType | None, ...] = ()
+    """See :attr:`Rewritten.declared_types`. Empty if the query is not checked."""
 
 
 class _PlanningError(Exception):
@@ -87,6 +89,8 @@ def compile_query(
     except UncheckedError as error:
         rewrite_error = str(error)
         faults = error.faults
+        if is_time_out_of_range(rewrite_error):
+            faults |= {Fault.TIME}
 
     original = Script(query, views=tuple(views))
     original_names: list[str] = []
@@ -95,7 +99,7 @@ def compile_query(
         original_names = _bind_script(engine, original).schema().names
         if not faults:
             compiled = _compile_original(engine, original, rewrite_error)
-            return replace(compiled, notes=rewritten.notes) if rewritten else compiled
+            return _with_findings(compiled, rewritten) if rewritten else compiled
     except _PlanningError as error:
         original_error = error
 
@@ -185,7 +189,11 @@ def _compile_rewritten(
     *shared_schemas, result_schema = compiled.schemas
     result_schema = pa.schema(map(pa.Field.with_name, result_schema, names))
     schemas = [*shared_schemas, result_schema]
-    return replace(compiled, schemas=schemas, faults=rewritten.faults, notes=rewritten.notes)
+    return _with_findings(replace(compiled, schemas=schemas, faults=rewritten.faults), rewritten)
+
+
+def _with_findings(compiled: Compiled, rewritten: Rewritten) -> Compiled:
+    return replace(compiled, notes=rewritten.notes, declared_types=rewritten.declared_types)
 
 
 def _merge_names(rewritten_names: Sequence[str | None], original_names: Sequence[str]) -> list[str]:
@@ -221,7 +229,8 @@ def _query_error(
 
     reason = str(original_error)
     is_correctable = Fault.FUNCTION in faults or any(text in reason for text in _CORRECTABLE_ERRORS)
-    if is_correctable and rewrite_error:
+    has_time_error = is_time_out_of_range(reason) or is_time_out_of_range(rewrite_error)
+    if (is_correctable or has_time_error) and rewrite_error:
         # Laminar supports what DataFusion has refused, so the cause is what stopped the rewrite.
         reason = rewrite_error
     context = engine.context

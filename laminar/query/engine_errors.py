@@ -22,6 +22,15 @@ EXTREME_VALUE: Final = (
 )
 """The message of an :class:`~laminar.errors.ExtremeValueError`."""
 
+TIME_OUT_OF_RANGE: Final = "a time or a duration does not fit the unit of its type"
+
+_TIME_RANGE_ERROR: Final = re.compile(
+    r"to Timestamp\(ns.*exceeds the representable|as nanoseconds have to be between"
+    r"|Timestamp (-?\d+ )?out of range|Cannot cast to Interval\(MonthDayNano\)\. Overflowing"
+    r"|Overflow happened on: -?\d{1,19} [-+*] -?\d{1,19}\b|Overflow converting .* to Nanosecond"
+    f"|{TIME_OUT_OF_RANGE}"
+)
+
 _MEMORY_CONSUMERS: Final = {
     "HashJoin": "a hash join, whose build side cannot spill",
     "NestedLoopJoin": "a join without equality keys",
@@ -84,7 +93,14 @@ def reason_of(error: BaseException) -> str:
     return _strip_internals(_add_advice(cause))
 
 
+def is_time_out_of_range(reason: str) -> bool:
+    """Whether a query that has failed for ``reason`` may succeed with times in microseconds."""
+    return _TIME_RANGE_ERROR.search(reason) is not None
+
+
 def _add_advice(text: str) -> str:
+    if "as nanoseconds have to be between" in text:
+        text += "; for other years, use to_date, or cast the text to TIMESTAMP"
     if re.search(r"value of \S+ is out of range|Can't cast value -?\d+ to type U?Int", text):
         text += "; to avoid an overflow, cast an operand to BIGINT, DECIMAL(38, 0) or DOUBLE"
     if "Cannot cast timezone to different" in text or "Timestamp out of range" in text:

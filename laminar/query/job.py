@@ -12,13 +12,14 @@ import pyarrow as pa
 from laminar.batch.request.inputs import check_table_names
 from laminar.batch.request.options import CallOptions
 from laminar.batch.request.spec import JobSpec
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, QueryError
 from laminar.io.commit.tables import open_table
 from laminar.io.output_options import OutputOptions
 from laminar.query.corrections.faults import Fault
 from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine, check_version
+from laminar.query.engine_errors import is_time_out_of_range
 from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.inputs.tables import Table, shared_number, table_of
 from laminar.query.memory import Memory
@@ -60,6 +61,12 @@ class SqlJob:
         spec = spec.for_table(target.writing if target else None)
         return cls(text, spec, writes_files, **options)
 
+    def widened_after(self, error: QueryError) -> SqlJob | None:
+        """Return the job with times in microseconds, if that may avoid ``error``."""
+        if self.session.has_wide_times or not is_time_out_of_range(str(error)):
+            return None
+        return replace(self, session=replace(self.session, has_wide_times=True))
+
     @property
     def partitions(self) -> int | None:
         """The user's number of partitions per hash exchange, or None to let the planner choose."""
@@ -100,6 +107,8 @@ class QueryPlan:
     """The logical plans of the script's queries, if they must carry UDFs to a single task."""
     faults: frozenset[Fault] | None = None
     """The faults that the script corrects, or None if it is the user's text."""
+    declared_types: tuple[pa.DataType | None, ...] = ()
+    """For each column of the result that holds instants without a zone, its type with the zone."""
     stored_partitions: int = 1
     """The partition count of the tables that need no shuffle; ``partitions`` is a multiple."""
     sorts_per_thread: int = 1

@@ -325,7 +325,13 @@ def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine
         for name in table.names:
             tables_by_name[name] = table
     statements = [*job.views, *split(job.text)]
-    return engine, compile_query(engine, statements, tables_by_name, frozenset(job.function_names))
+    try:
+        compiled = compile_query(engine, statements, tables_by_name, frozenset(job.function_names))
+    except QueryError as error:
+        if (wide_job := job.widened_after(error)) is None:
+            raise
+        return _compile(wide_job, tables, folder / "wide")
+    return engine, compiled
 
 
 def _batch_rows(memory: Memory, tables: Iterable[Table]) -> int:
@@ -369,7 +375,8 @@ def _plan_with_tables(
         partitions=1,
         notes=(),
         script=compiled.script,
-        session=job.session,
+        session=engine.session,
+        declared_types=compiled.declared_types,
         faults=compiled.faults,
     )
     try:

@@ -33,6 +33,7 @@ from laminar.batch.request.options import CallOptions
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.batch.worker.user_code import UserCode
+from laminar.errors import QueryError
 from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.distribution.context import QueryContext
@@ -111,6 +112,15 @@ class QueryProgram:
         results = [result for output in outputs for result in output.value]
         check_stored_alike(results, self.job.spec.writing)
         return Outcome(_combine_results(results), plan.partitions, plan.notes)
+
+    async def fallback_after(self, error: QueryError) -> QueryProgram | None:
+        """Return the query with times in microseconds, if one has not fitted its type."""
+        job = replace(self.job, session=self.plan.session).widened_after(error)
+        if job is None:
+            return None
+        plan = await anyio.to_thread.run_sync(plan_query, job, self.cache)
+        note = "read twice: a time did not fit its type, so times are computed in microseconds"
+        return replace(self, job=job, plan=replace(plan, notes=(*plan.notes, note)))
 
     def adapt_summary(self, summary: Summary) -> Summary:
         """Return the runtime's summary, to which a query has nothing to add."""

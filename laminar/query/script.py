@@ -43,6 +43,10 @@ class Session:
     time_zone: str | None = None
     expects_extreme_values: bool = False
     """Whether the plan must rule out an :class:`~laminar.errors.ExtremeValueError`."""
+    has_wide_times: bool = False
+    """Whether to compute times in microseconds, because one does not fit DataFusion's types."""
+    declared_types: Mapping[str, Mapping[str, pa.DataType]] = field(default_factory=dict)
+    """By table and column, the types of the instants that a context has stored without a zone."""
 
     @classmethod
     def of(cls, params: Parameters | None, time_zone: str | None) -> Session:

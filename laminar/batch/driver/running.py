@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import anyio.to_thread
 
@@ -23,7 +23,7 @@ from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.options import CallOptions
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
-from laminar.errors import ResumeError
+from laminar.errors import QueryError, ResumeError
 from laminar.io.commit.outputs import MISLED
 
 
@@ -62,6 +62,14 @@ class Program(Protocol):
 
     def adapt_summary(self, summary: Summary) -> Summary:
         """Adapt the final ``summary`` to what this kind of job reports."""
+
+
+@runtime_checkable
+class Recoverable(Protocol):
+    """A program that has another plan for values that its first plan cannot compute."""
+
+    async def fallback_after(self, error: QueryError) -> Program | None:
+        """Return the program to run instead, or None if ``error`` is final."""
 
 
 async def run_program(
@@ -105,6 +113,18 @@ async def run_program(
             monitor=monitor,
         )
 
+    try:
+        return await _run_with_restarts(program, pool, request_for)
+    except QueryError as error:
+        fallback = await program.fallback_after(error) if isinstance(program, Recoverable) else None
+        if fallback is None:
+            raise
+    return await _run_with_restarts(fallback, pool, request_for)
+
+
+async def _run_with_restarts(
+    program: Program, pool: Pool, request_for: Callable[[Destination], JobRequest]
+) -> Summary:
     warnings: list[str] = []
     run_once = partial(_run_once, program, pool, request_for, warnings)
     try:

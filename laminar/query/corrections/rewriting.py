@@ -16,6 +16,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
+import pyarrow as pa
+
 from laminar.errors import QueryError
 from laminar.query.corrections.algebra import text
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -38,10 +40,17 @@ from laminar.query.corrections.rules.scalars import (
     simplification,
     strings,
     structs,
-    times,
     unsigned,
 )
 from laminar.query.corrections.rules.subqueries import lowering
+from laminar.query.corrections.rules.times import (
+    arithmetic,
+    comparing,
+    limits,
+    traversal,
+    widening,
+    zones,
+)
 from laminar.query.corrections.rules.windows import frames
 from laminar.query.corrections.text_uses import check_text_uses
 from laminar.query.engine import Engine
@@ -62,6 +71,8 @@ class Rewritten(NamedTuple):
     """What DataFusion could get wrong in the user's text."""
     notes: tuple[str, ...]
     """The parts of the user's text that are ignored."""
+    declared_types: tuple[pa.DataType | None, ...]
+    """For each column of the result that holds instants without a zone, its type with the zone."""
 
 
 def _for_each_expression(rule: ExpressionRule) -> Rule:
@@ -115,12 +126,15 @@ _RULES: Final = (
     _with_type_updates(
         _for_each_node(
             literals.fold_exactly,
-            times.keep_hours_added_to_date,
-            times.cast_to_local_time,
-            times.unify_time_zones,
+            arithmetic.keep_hours_added_to_date,
             unsigned.truncate_integer_division,
         )
     ),
+    zones.correct_zones,
+    widening.widen_times,
+    partial(traversal.apply, zones.restore_session_zone),
+    partial(traversal.apply, limits.check_limits),
+    partial(traversal.apply, comparing.hide_year),
     _for_each_expression(overflow.check_arithmetic),
     _for_each_node(
         casts.hide_unsafe_cast,
@@ -133,9 +147,10 @@ _RULES: Final = (
         strings.translate_like_escape,
         overflow.check_shift_distance,
         simplification.prevent_wrong_simplification,
-        times.compare_dates_in_microseconds,
-        times.correct_duration_field,
-        times.keep_timestamp_constants_exact,
+        comparing.compare_dates_in_microseconds,
+        arithmetic.cast_first_result,
+        arithmetic.correct_duration_field,
+        comparing.keep_timestamp_constants_exact,
     ),
     # The next two rules add aggregates, comparisons and keys, which the later rules correct.
     lowering.lower_subqueries,
@@ -200,7 +215,9 @@ def rewrite(
         raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error
     names = [entry.name for entry in entries]
     script = Script(result_text, shared=tuple(shared_texts))
-    return Rewritten(script, names, frozenset(catalog.faults), tuple(dict.fromkeys(catalog.notes)))
+    declared_types = tuple(map(catalog.declared_types.get, root.columns))
+    notes = tuple(dict.fromkeys(catalog.notes))
+    return Rewritten(script, names, frozenset(catalog.faults), notes, declared_types)
 
 
 def _apply_rule(rule: Rule, catalog: Catalog, rows: Relation) -> Relation:

@@ -21,6 +21,7 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.aggregates.min_max import correct_min_max
 from laminar.query.corrections.rules.equality.canonical import canonical
 from laminar.query.corrections.rules.scalars.overflow import check_sum
+from laminar.query.corrections.rules.times.arithmetic import is_duration_sum, sum_durations
 from laminar.query.corrections.rules.windows.functions import correct_window_call
 from laminar.query.corrections.rules.windows.sliding import correct_sliding_aggregate
 
@@ -60,6 +61,8 @@ def _correct_call(call: Call, is_grouped: bool, compute: Compute, catalog: Catal
 
     if call.name in ("min", "max") and len(call.args) == 1:
         return correct_min_max(call, is_grouped, compute, catalog)
+    if is_duration_sum(call, catalog):
+        return sum_durations(call, compute, catalog)
     if call.name == "sum" and len(call.args) == 1:
         checked_sum = check_sum(call, compute, catalog)
         if checked_sum is not None:
