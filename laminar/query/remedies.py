@@ -18,9 +18,13 @@ _DISAGREE: Final = "dialects disagree on it; "
 
 # Each key lists functions of other dialects, separated by spaces.
 _FUNCTION_REMEDIES: Final = {
-    "datediff date_diff timestampdiff timestamp_diff months_between age": (
+    "datediff date_diff timestampdiff timestamp_diff age": (
         f"{_DISAGREE}write later::date - earlier::date for days, or "
         "extract(epoch from later - earlier) for seconds"
+    ),
+    "months_between": (
+        f"{_DISAGREE}write 12 * (year(later) - year(earlier)) + month(later) - month(earlier) "
+        "for calendar months"
     ),
     "dateadd timestampadd timestamp_add": f"{_DISAGREE}write day + 3, or ts + interval '3 hours'",
     "dayofweek day_of_week weekday isodow": (
@@ -28,20 +32,28 @@ _FUNCTION_REMEDIES: Final = {
         "Monday as 1"
     ),
     "week": f"{_DISAGREE}write weekofyear(day) for the ISO week",
-    "monthname dayname": f"{_DISAGREE}write to_char(day, '%B') or to_char(day, '%A')",
+    "monthname": f"{_DISAGREE}write to_char(day, '%B')",
+    "dayname": f"{_DISAGREE}write to_char(day, '%A')",
     "len size": f"{_DISAGREE}write length(text) or array_length(list)",
     "split string_split": f"{_DISAGREE}write string_to_array(text, ',') for a plain separator",
     "regexp_extract regexp_substr": f"{_DISAGREE}write regexp_match(text, pattern)[1]",
     "isnull": f"{_DISAGREE}write value IS NULL, or coalesce(value, other)",
     "variance std": f"{_DISAGREE}write var_samp, var_pop, stddev_samp or stddev_pop",
     "strftime format_date format_timestamp": "write to_char(value, '%Y-%m-%d')",
-    "strptime str_to_date parse_date parse_timestamp": "write to_timestamp(text, '%Y-%m-%d')",
-    "epoch unix_timestamp": "write to_unixtime(value)",
-    "getdate sysdate curdate": "write now() or current_date",
-    "list collect_list collect_set": "write array_agg(value), with DISTINCT or FILTER if needed",
+    "parse_date": "write to_date(text, '%Y-%m-%d')",
+    "strptime str_to_date parse_timestamp": "write to_timestamp(text, '%Y-%m-%d')",
+    "epoch": "write extract(epoch from value)",
+    "unix_timestamp": "write to_unixtime(value)",
+    "getdate sysdate": "write now()",
+    "curdate": "write current_date",
+    "list": "write array_agg(value)",
+    "collect_list": "write array_agg(value) FILTER (WHERE value IS NOT NULL)",
+    "collect_set": "write array_agg(DISTINCT value) FILTER (WHERE value IS NOT NULL)",
     "group_concat listagg": "write string_agg(text, ',' ORDER BY key)",
-    "first last": "write first_value(value ORDER BY key)",
-    "percentile quantile percentile_approx approx_percentile approx_quantile": (
+    "first": "write first_value(value ORDER BY key)",
+    "last": "write last_value(value ORDER BY key)",
+    "quantile": f"{_DISAGREE}write percentile_cont(value, 0.5) to interpolate between values",
+    "percentile percentile_approx approx_percentile approx_quantile": (
         "write percentile_cont(value, 0.5) or approx_percentile_cont(value, 0.5)"
     ),
     "explode": "write unnest(list)",

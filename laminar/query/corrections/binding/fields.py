@@ -111,7 +111,10 @@ _REFUSED_FIELDS: Final = {
     "parameters": ("a second list of arguments", "put all arguments in one list"),
     "partition_by": ("PARTITION BY", _WRITE_FILES),
     "partitions": ("PARTITION", "use WHERE"),
-    "percent": ("FETCH with a percentage", "use QUALIFY percent_rank()"),
+    "percent": (
+        "FETCH with a percentage",
+        "use QUALIFY row_number() OVER (…) <= ceil(count(*) OVER () * n / 100.0)",
+    ),
     "prewhere": ("PREWHERE", "use WHERE"),
     "seed": ("a repeatable sample", "filter by md5() of a key"),
     "show_options": ("a filter of SHOW TABLES", "filter its result"),
@@ -139,7 +142,10 @@ _REFUSED_VARIANTS: Final = {
     "Pivot": ("PIVOT", "write sum(value) FILTER (WHERE key = 'a') AS a for each column"),
     "RLike": ("RLIKE or REGEXP", "use regexp_like(text, pattern)"),
     "Separator": ("SEPARATOR", "use string_agg(text, ',')"),
-    "Unpivot": ("UNPIVOT", "select unnest(['a', 'b']) and unnest([a, b]) side by side"),
+    "Unpivot": (
+        "UNPIVOT",
+        "select unnest(['a', 'b']) and unnest([a, b]) side by side, then filter out nulls",
+    ),
 }
 """For an unsupported variant of an enum, the construct and what to write instead."""
 

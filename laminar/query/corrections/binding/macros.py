@@ -82,7 +82,9 @@ def _check_aggregate_clauses(name: str, call: Node) -> None:
     if is_distinct or argument_list["clauses"] or call["within_group"] or call["null_treatment"]:
         refuse(call, f"{name} takes no DISTINCT, ORDER BY or NULLS: it means {definition}")
     if call["over"] and "ORDER BY" in definition:
-        refuse(call, f"{name} takes no OVER: use first_value(value) OVER (… ORDER BY key)")
+        direction = " DESC NULLS LAST" if "DESC" in definition else ""
+        window = f"first_value(value) OVER (… ORDER BY key{direction})"
+        refuse(call, f"{name} takes no OVER: use {window} for a whole partition")
 
 
 def _combine_filters(first: Node | None, second: Node | None) -> Node | None:
