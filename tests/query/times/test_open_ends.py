@@ -33,6 +33,7 @@ def inputs(tmp_path_factory):
         "select lead(opened, 1, '9999-12-31') over (order by opened) from t",
         "select lead(opened, 1, date '9999-12-31') over (order by opened) from t",
         "select opened from t union all select closed from t union all select last_day from t",
+        "select last_day - (last_day - opened::date)::int, 999999 + date '0001-01-01' from t",
         "select opened from t except select closed from t",
         "select opened in (select closed from t) from t",
         "select a.opened from t a join t b on a.opened between b.opened and b.closed",

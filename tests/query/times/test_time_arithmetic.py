@@ -9,7 +9,7 @@ from tests.query.workers import run
 
 FOUND_FAULTS = (49, 250, 268, 335, 656, 729, 941, 1024)
 SEEDS = [
-    pytest.param(seed, marks=pytest.mark.slow if seed < 40 else pytest.mark.nightly)
+    pytest.param(seed, marks=pytest.mark.slow if seed < 15 else pytest.mark.nightly)
     for seed in range(2000)
     if seed not in FOUND_FAULTS
 ]

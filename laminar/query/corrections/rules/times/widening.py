@@ -61,6 +61,8 @@ def widen_times(rows: Relation, catalog: Catalog) -> Relation:
 
 
 def _widen_node(node: Expr, catalog: Catalog) -> Expr:
+    if node.op in ("+", "-") and _adds_days(node, catalog):
+        return _add_days(node, catalog)
     if node.op in (*COMBINING, "+"):
         return _widen_operands(node, catalog)
     if node.op in EPOCH_UNITS or node.op == "to_unixtime":
@@ -87,6 +89,20 @@ def widened(value: Expr, catalog: Catalog, zone: str | None = None) -> Expr:
     if zone is None:
         return in_microseconds(value, catalog)
     return cast_to(value, pa.timestamp("us", zone), catalog)
+
+
+def _adds_days(node: Expr, catalog: Catalog) -> bool:
+    types = list(map(catalog.type_of, node.args))
+    return any(map(pat.is_date, types)) and any(map(pat.is_integer, types))
+
+
+def _add_days(node: Expr, catalog: Catalog) -> Expr:
+    """Add numbers of days. DataFusion converts the days to an interval of nanoseconds."""
+    counts = []
+    for operand in node.args:
+        is_date = pat.is_date(catalog.type_of(operand))
+        counts.append(ticks(ex.cast(operand, "Date32") if is_date else operand))
+    return ex.cast(ex.cast(node.with_args(counts), "Int32"), "Date32")
 
 
 def _widen_cast(node: Expr, catalog: Catalog) -> Expr:
