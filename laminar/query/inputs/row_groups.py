@@ -63,12 +63,16 @@ class RowGroupPruner:
         table = table_of(scan, self.tables)
         if table is None:
             return scan
-        pieces: _Pieces = table.pieces
+        scan = replace(scan, table=table.number)
+        pieces = table.pieces
         if table.is_local_parquet and len(pieces) <= 1:
             return scan  # DataFusion tests that row group at less cost
         if table.is_plain:  # DataFusion has already applied the conditions on folders
             sources = {table.source_of(file.path) for file in scans.files_of(scan)}
             pieces = [(split, piece) for split, piece in pieces if split.source in sources]
+        return self._prune(scan, table, pieces, demand)
+
+    def _prune(self, scan: Operator, table: Table, pieces: _Pieces, demand: Demand) -> Operator:
         pruning = prune(self.engine, table, demand, _statistics(table, pieces, demand.columns))
         pieces = list(compress(pieces, pruning.may_match))
         all_rows_pass = pruning.is_exact and table.spec.reading.where is None
@@ -77,7 +81,8 @@ class RowGroupPruner:
         return self._with_pieces(scan, table, pieces)
 
     def by_condition(self, scan: Operator, condition: Expression) -> Operator:
-        return self.by_demand(scan, Demand((condition,)))
+        table = table_of(scan, self.tables)
+        return self._prune(scan, table, table.pieces, Demand((condition,))) if table else scan
 
     def by_values(self, scan: Operator, key: Expression, values: KeyValues) -> Operator:
         table = table_of(scan, self.tables)

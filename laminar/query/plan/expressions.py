@@ -41,6 +41,7 @@ UNKNOWN: Final[Expression] = b""
 MIRRORED: Final = {"Eq": "Eq", "Lt": "Gt", "LtEq": "GtEq", "Gt": "Lt", "GtEq": "LtEq"}
 """The comparison that gives the same result with swapped operands."""
 
+_LITERAL_TAG: Final = Message.of((Node.LITERAL, b"")).encode()[:1]
 _NODES: Final = {node.value: node for node in Node}
 _VOLATILE_FUNCTIONS: Final = ("random", "rand", "uuid", "input_file_name", "file_row_index")
 _OPERAND_FIELDS: Final[dict[Node, tuple[int, ...]]] = {
@@ -83,6 +84,7 @@ class Parsed(NamedTuple):
     """The fields of the node; empty for a column, a literal or an unknown kind."""
 
     @classmethod
+    @lru_cache(maxsize=1024)
     def of(cls, expression: Expression) -> Parsed:
         """Parse ``expression``, leaving its operands encoded."""
         wrapper = Message.decode(expression)
@@ -120,13 +122,13 @@ class Parsed(NamedTuple):
 
     @property
     def children(self) -> list[Expression]:
-        """All subexpressions, including the branches of a ``CASE``."""
+        """The subexpressions other than literals, including the branches of a ``CASE``."""
         children = self.operands
         if self.node is Node.CASE:
             for branch in self.message.messages(Case.WHEN_THEN_EXPR):
                 children += branch.repeated(WhenThen.WHEN_EXPR)
                 children += branch.repeated(WhenThen.THEN_EXPR)
-        return children
+        return [child for child in children if not child.startswith(_LITERAL_TAG)]
 
     @property
     def target_type(self) -> pa.DataType:
@@ -144,6 +146,7 @@ def as_column(expression: Expression) -> Column | None:
     return Column(reference.text(fields.Column.NAME), reference.integer(fields.Column.INDEX))
 
 
+@lru_cache(maxsize=1024)
 def columns_in(expression: Expression) -> ColumnUse:
     """Find the columns that ``expression`` refers to, at any depth.
 

@@ -90,7 +90,7 @@ class Operator:
     partitioned_by: tuple[str, ...] = ()
     """For a scan that replaces a hash exchange: the columns that its files are partitioned by."""
     table: int | None = None
-    """For a pruned scan: the number of the table that has only the row groups to read."""
+    """For the scan of an input: the number of the table that has only the row groups to read."""
     key_filters: tuple[KeyFilter, ...] = ()
     """For a marker, which passes on its input: the filters that may drop rows at this place."""
     is_placed: bool = False

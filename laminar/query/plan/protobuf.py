@@ -10,7 +10,7 @@ are kept verbatim::
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import dataclasses
 from functools import lru_cache
 from typing import Final
 
@@ -22,12 +22,17 @@ _VARINT_BYTES_MAX: Final = 10
 _CACHED_BYTES_MAX: Final = 4096
 
 
-@dataclass(frozen=True, slots=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class Message:
     """An immutable message. Floating-point fields are not supported."""
 
     fields: tuple[tuple[int, int | bytes], ...] = ()
     """The number and the value of each field. A repeated field occurs several times."""
+    _nested: dict[int, Message] = dataclasses.field(default_factory=dict, compare=False, repr=False)
+    """The nested messages that have been read. That of a scan lists all files of its table."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Message, (self.fields,)
 
     @classmethod
     def of(cls, *fields: tuple[int, int | bytes | str | Message]) -> Message:
@@ -68,7 +73,7 @@ class Message:
 
     def has(self, number: int) -> bool:
         """Whether the field with this number is present."""
-        return any(field == number for field, _ in self.fields)
+        return number in dict(self.fields)
 
     def integer(self, number: int) -> int:
         """Read an integer, enum or boolean field as unsigned; 0 if the field is absent."""
@@ -104,7 +109,9 @@ class Message:
 
     def message(self, number: int) -> Message:
         """Read a nested message; empty if the field is absent."""
-        return _decode_nested(b"".join(self.repeated(number)))
+        if number not in self._nested:
+            self._nested[number] = _decode_nested(b"".join(self.repeated(number)))
+        return self._nested[number]
 
     def text(self, number: int) -> str:
         """Read a text field; empty if the field is absent."""
@@ -156,6 +163,8 @@ def _encode_varint(value: int) -> bytes:
 
 def _read_varint(data: bytes, start: int) -> tuple[int, int]:
     """Return the varint at ``start``, and the offset after it."""
+    if start < len(data) and data[start] < 0x80:
+        return data[start], start + 1
     value = 0
     for index, byte in enumerate(data[start : start + _VARINT_BYTES_MAX]):
         value |= (byte & 0x7F) << (7 * index)

@@ -117,4 +117,4 @@ def _is_safe_for_statistics(value: Expression, types: Sequence[pa.DataType]) -> 
     if parsed.node is Node.CAST and not pa.types.is_integer(parsed.target_type):
         return False
     is_simple = parsed.node in (Node.BINARY, Node.IN_LIST, Node.LITERAL, Node.CAST)
-    return is_simple and all(_is_safe_for_statistics(child, types) for child in parsed.operands)
+    return is_simple and all(_is_safe_for_statistics(child, types) for child in parsed.children)
