@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import ibis
+import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 import sqlglot
@@ -25,6 +26,7 @@ from laminar.errors import ConfigError, OutputError, QueryError
 from laminar.ibis.compiler import Compiler
 from laminar.ibis.databases import CATALOG, DEFAULT_DATABASE, Databases
 from laminar.ibis.functions import functions_of
+from laminar.ibis.operations.intervals import is_day_count_column
 
 
 class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore[misc]
@@ -91,7 +93,12 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
     ) -> Any:
         """The result for pandas."""
         result = self.to_pyarrow_batches(expr, params=params, limit=limit, **kwargs)
-        return expr.__pandas_result__(result.read_pandas(timestamp_as_object=True))
+        frame, table = result.read_pandas(timestamp_as_object=True), expr.as_table().op()
+        for name, kind in table.schema.items():
+            if kind.is_interval() and is_day_count_column(table, name):  # Arrow gives DateOffsets
+                days = frame[name].map(lambda offset: offset.days, na_action="ignore")
+                frame[name] = pd.to_timedelta(days, unit="D")
+        return expr.__pandas_result__(frame)
 
     def _compiled(self, expr: ibis.Expr, **options: Any) -> tuple[str, list[Any]]:
         self._register_in_memory_tables(expr)
@@ -303,6 +310,10 @@ def _cast(values: Any, kind: pa.DataType) -> Any:
     """Ibis's type decides the digits of a fraction, but a value that is too large is an error."""
     if pa.types.is_decimal(kind) and pa.types.is_decimal(values.type):
         values = pc.round(values, kind.scale, round_mode="half_towards_infinity")
+    if pa.types.is_interval(kind) and pa.types.is_integer(values.type):  # a difference of dates
+        counts = pc.unique(values).drop_null()
+        intervals = pa.array([(0, days, 0) for days in counts.to_pylist()], kind)
+        return intervals.take(pc.index_in(values, counts))
     rounds = {"allow_time_truncate": True, "allow_float_truncate": pa.types.is_floating(kind)}
     return values.cast(options=pc.CastOptions(kind, **rounds))
 

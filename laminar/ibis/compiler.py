@@ -1,93 +1,78 @@
-"""Ibis's DataFusion compiler, with all kinds of Python function and without its wrong results."""
+"""Ibis's DataFusion compiler, with more operations and without its wrong results."""
 
 from __future__ import annotations
 
-import math
-from typing import Any
+from typing import Any, ClassVar
 
-import ibis.expr.datatypes as dt
+import ibis.expr.operations as ops
 import sqlglot.expressions as sge
-from ibis.backends.sql.compilers.base import NULL, SQLGlotCompiler
-from ibis.backends.sql.compilers.datafusion import DataFusionCompiler
-from ibis.expr.operations.udf import InputType
+from ibis.backends.sql.compilers.base import FuncGen
+from ibis.backends.sql.dialects import DataFusion
 
-from laminar.ibis.functions import name_of
+from laminar.ibis.dialect import Laminar
+from laminar.ibis.operations.aggregates import (
+    Aggregates,
+    order_window_by_its_function,
+    shift_with_computed_default,
+)
+from laminar.ibis.operations.arrays import Arrays
+from laminar.ibis.operations.intervals import Intervals, convert_day_counts, multiply_interval_count
+from laminar.ibis.operations.relations import (
+    Relations,
+    limit_by_position,
+    sample_by_hash,
+    sort_after_distinct,
+)
+from laminar.ibis.operations.scalars import Scalars
+from laminar.ibis.operations.temporal import Temporal
 
-# ruff: noqa: N802, N815 - Ibis finds a method by the name of its operation
+_OPERATORS = (sge.Binary, sge.Between, sge.In, sge.Not, sge.Neg, sge.Concat)
 
 
-class Compiler(DataFusionCompiler):  # type: ignore[misc]
-    """Each docstring says what the original method gets wrong."""
+class Compiler(Intervals, Scalars, Temporal, Arrays, Aggregates, Relations):
+    """Ensures that the SQL of an operation means the same wherever it is used."""
 
-    __slots__ = ()
+    dialect = Laminar
 
-    visit_Aggregate = SQLGlotCompiler.visit_Aggregate
-    """A key with the name of a column replaces that column in the aggregates."""
+    # Ibis makes three passes over an expression. In each, a node gets the first rule that matches.
+    LOWERED_OPS: ClassVar[dict[type, Any]] = {
+        ops.Limit: limit_by_position,
+        ops.Sample: sample_by_hash,
+        ops.StringSlice: None,
+        ops.WindowFunction: shift_with_computed_default,
+    }
+    rewrites = (
+        *Scalars.rewrites,
+        multiply_interval_count,
+        order_window_by_its_function,
+        convert_day_counts,
+    )
+    post_rewrites = (sort_after_distinct,)
 
-    def visit_ScalarUDF(self, op: Any, **arguments: Any) -> Any:
-        """Ibis compiles only functions on Arrow arrays, and confuses two with the same name."""
-        name = op.__func_name__ if op.__input_type__ is InputType.BUILTIN else name_of(op)
-        return self.f.anon[name](*arguments.values())
+    def __init__(self) -> None:
+        super().__init__()
+        self.f = FuncGen(dialect=DataFusion)  # the inherited methods rely on its translations
 
-    def visit_NonNullLiteral(self, op: Any, *, value: Any, dtype: Any) -> Any:
-        """Negative infinity loses its sign, and a date becomes a timestamp."""
-        if dtype.is_date() or (dtype.is_floating() and value == -math.inf):
-            return self.cast(str(value), dtype)
-        return super().visit_NonNullLiteral(op, value=value, dtype=dtype)
+    def translate(self, op: Any, *, params: Any) -> Any:
+        """A syntax tree in which each node occurs once.
 
-    def visit_Date(self, op: Any, *, arg: Any) -> Any:
-        """The result is a timestamp."""
-        return self.cast(arg, dt.date)
+        Ibis uses one node for all occurrences of a value. sqlglot edits nodes while it writes
+        them, and finds the place of an edit through the node's only link to a parent.
+        """
+        return super().translate(op, params=params).copy()
 
-    def visit_ExtractMinute(self, op: Any, *, arg: Any) -> Any:
-        """Ibis gives the minute in UTC."""
-        return self.f.date_part("minute", arg)
+    def visit_node(self, op: Any, **operands: Any) -> Any:
+        """Parenthesize every operator, since sqlglot writes a tree without regard to precedence."""
+        for name, operand in operands.items():
+            if isinstance(operand, tuple):  # sqlglot neither links nor copies the nodes in one
+                operands[name] = list(operand)
+        result = super().visit_node(op, **operands)
+        if isinstance(op, ops.Value) and isinstance(result, _OPERATORS):
+            return sge.Paren(this=result)
+        return result
 
-    def visit_ExtractEpochSeconds(self, op: Any, *, arg: Any) -> Any:
-        """Ibis fails for a date, and after 2038."""
-        return self.cast(self.f.floor(self.f.date_part("epoch", arg)), dt.int64)
-
-    def visit_LPad(self, op: Any, *, arg: Any, length: Any, pad: Any) -> Any:
-        """Null becomes empty text."""
-        return self.if_(
-            arg.is_(NULL), NULL, super().visit_LPad(op, arg=arg, length=length, pad=pad)
-        )
-
-    def visit_RPad(self, op: Any, *, arg: Any, length: Any, pad: Any) -> Any:
-        """Null becomes empty text."""
-        return self.if_(
-            arg.is_(NULL), NULL, super().visit_RPad(op, arg=arg, length=length, pad=pad)
-        )
-
-    def visit_BitwiseXor(self, op: Any, *, left: Any, right: Any) -> Any:
-        """Ibis writes ``#``, which only PostgreSQL's dialect has."""
-        either, both = sge.BitwiseOr, sge.BitwiseAnd
-        operands = {"this": sge.paren(left), "expression": sge.paren(right)}
-        return sge.paren(sge.paren(either(**operands)) - sge.paren(both(**operands)))
-
-    def visit_BitwiseNot(self, op: Any, *, arg: Any) -> Any:
-        """Ibis also writes ``#``."""
-        return sge.paren(sge.convert(-1) - sge.paren(arg))
-
-    def visit_RegexExtract(self, op: Any, *, arg: Any, pattern: Any, index: Any) -> Any:
-        """Ibis gives the group before the one that is asked for."""
-        groups = self.f.regexp_match(arg, self.f.concat("(", pattern, ")"))
-        return self.f.array_element(groups, index + 1)
-
-    def visit_Strftime(self, op: Any, *, arg: Any, format_str: Any) -> Any:
-        """``%f`` has nine digits."""
-        unescaped = "((?:^|[^%])(?:%%)*)%f"
-        pattern = self.f.anon.regexp_replace(format_str, unescaped, "${1}%6f", "g")
-        return self.f.date_format(arg, pattern)
-
-    def visit_IsNan(self, op: Any, *, arg: Any) -> Any:
-        """Null gives false, so a filter on the negation keeps that row."""
-        return self.f.isnan(arg)
-
-    def visit_StringSplit(self, op: Any, *, arg: Any, delimiter: Any) -> Any:
-        """Empty text gives no element instead of an empty one."""
-        return self.if_(arg.eq(""), self.f.make_array(""), self.f.split(arg, delimiter))
-
-    def visit_TryCast(self, op: Any, *, arg: Any, to: Any) -> Any:
-        """Ibis refuses the operation, or writes a cast that fails."""
-        return self.f.try_cast_to_type(arg, self.cast(NULL, to))
+    def binop(self, operator: Any, left: Any, right: Any) -> Any:
+        """Keep a chain such as ``a + b + c`` flat, because parsers limit the nesting."""
+        if isinstance(left, sge.Paren) and type(left.this) is operator:
+            left = left.this
+        return super().binop(operator, left, right)

@@ -1,0 +1,1 @@
+"""The SQL for each family of Ibis operations, where Ibis has none or a wrong one."""

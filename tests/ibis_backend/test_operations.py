@@ -1,0 +1,132 @@
+"""Operations that the generator lacks, mostly because the DuckDB backend is no oracle for them."""
+
+import itertools
+from datetime import date, datetime, time
+
+import ibis
+import pyarrow as pa
+import pytest
+from ibis import _
+from ibis.common.exceptions import UnsupportedOperationError
+
+from laminar.errors import QueryError
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:The .future.infer_string"),  # set by Ibis
+]
+
+STAMPS = list(map(datetime.fromisoformat, ["2026-01-01", "2026-01-03 20:00", "2026-01-09 01:00"]))
+ROWS = {"n": [1, 2, 3], "s": ["b", "a", "b"], "ts": STAMPS, "a": [[4, 5], [], None]}
+
+
+@pytest.fixture(scope="module")
+def connection():
+    connection = ibis.laminar.connect({"t": pa.table(ROWS)}, workers=1)
+    yield connection
+    connection.disconnect()
+
+
+@pytest.fixture(scope="module")
+def t(connection):
+    return connection.table("t")
+
+
+ELAPSED = _.ts - STAMPS[0]
+DAYS = _.ts.date() - date(2026, 1, 1)
+TOKYO = _.ts.cast("timestamp('UTC')").cast("timestamp('Asia/Tokyo')")
+COLUMNS = {
+    "shared dividend": (_.n / 4, [0.25, 0.5, 0.75]),
+    "shared dividend in a window key": (_.count().over(group_by=_.n / 4), [1, 1, 1]),
+    "precedence": ((~(_.n > 1)).identical_to((_.n > 1) & (_.n > 2)), [False, True, False]),
+    "logarithm": ((10**_.n).log10().floor(), [1, 2, 3]),
+    "unsigned": (_.n.cast("uint8"), [1, 2, 3]),
+    "characters": ((_.s + "c").split("")[1], ["c", "c", "c"]),
+    "hash": (_.s.hash().nunique(), [2, 2, 2]),
+    "mode": (_.s.mode(), ["b", "b", "b"]),
+    "mode with a tie": (_.s.mode(where=_.n > 1), ["a", "a", "a"]),
+    "ordered first": (_.n.first(order_by=_.ts.desc()).over(group_by="s"), [3, 2, 3]),
+    "filtered last": (_.n.last(order_by="ts", where=_.n < 2).over(group_by="s"), [1, None, 1]),
+    "elapsed seconds": (ELAPSED.cast("int64"), [0, 68 * 3600, 193 * 3600]),
+    "elapsed hours": (ELAPSED.as_unit("h").cast("int64"), [0, 68, 193]),
+    "months": (_.n.as_interval("Y").as_unit("M").cast("int64"), [12, 24, 36]),
+    "days": (DAYS, [(0, 0, 0), (0, 2, 0), (0, 8, 0)]),
+    "compared days": (DAYS.lag().over(order_by="n") > ibis.interval(days=1), [None, False, True]),
+    "subtracted days": ((_.ts - DAYS).day(), [1, 1, 1]),
+    "local days": (TOKYO.delta(TOKYO.min(), unit="day"), [0, 3, 8]),
+    "zoned hours": (TOKYO.delta(TOKYO.min(), unit="hour"), [0, 68, 193]),
+    "zoned bucket": (TOKYO.bucket(days=1, offset=ibis.interval(hours=-9)).hour(), [0, 0, 0]),
+    "time of day": (_.ts.time().between("00:30", "02:00"), [False, False, True]),
+    "parsed time": (_.ts.strftime("%H.%M").as_time("%H.%M"), [time(0), time(20), time(1)]),
+    "time from parts": (ibis.time(_.n, 0, 0), [time(1), time(2), time(3)]),
+}
+
+
+@pytest.mark.parametrize(("value", "expected"), COLUMNS.values(), ids=COLUMNS)
+def test_column(value, expected, t):
+    assert t.mutate(x=value).to_pyarrow().sort_by("n")["x"].to_pylist() == expected
+
+
+TABLES = {
+    "describe": (lambda t: t.select("s").describe()["mode"], ["b"]),
+    "sorted distinct": (lambda t: t.filter(_.n > 0).select("s").distinct().order_by("s").s, "ab"),
+    "two offsets": (lambda t: t.order_by("n")[1:][1:].n, [3]),
+    "last rows": (lambda t: t.order_by("n")[-2:].n, [2, 3]),
+    "empty arrays": (lambda t: t.unnest("a", keep_empty=True).order_by("a").a, [4, 5, None, None]),
+    "grouped days": (
+        lambda t: t.group_by("s").agg(x=DAYS.max()).filter(_.x > ibis.interval(days=3)).s,
+        ["b"],
+    ),
+}
+
+
+@pytest.mark.parametrize(("make", "expected"), TABLES.values(), ids=TABLES)
+def test_table(make, expected, t):
+    assert make(t).to_list() == list(expected)
+
+
+def test_a_difference_of_dates_is_a_timedelta_in_pandas(t):
+    gaps = t.select("n", x=DAYS.lag().over(order_by="n")).order_by("n").to_pandas()["x"]
+    assert gaps.dt.days.fillna(-1).tolist() == [-1, 0, 2]
+
+
+def test_floor_division_of_integers_is_exact(connection):
+    numbers = [sign * size for sign in (1, -1) for size in (1, 7, 2**53 + 1, 2**63 - 1)]
+    pairs = ibis.memtable(list(itertools.product(numbers, numbers)), columns=["a", "b"])
+    rows = connection.to_pyarrow(pairs.mutate(x=_.a // _.b)).to_pylist()
+    assert [row["x"] for row in rows] == [row["a"] // row["b"] for row in rows] != []
+
+
+def test_a_seeded_sample_depends_only_on_the_seed_and_the_rows(connection):
+    def sample(numbers, seed):
+        rows = ibis.memtable({"n": numbers}).mutate(a=ibis.array([_.n]), r=ibis.struct({"n": _.n}))
+        return sorted(connection.to_pyarrow(rows.sample(0.25, seed=seed).n).to_pylist())
+
+    numbers = [0] * 1000 + list(range(1, 1001))
+    kept = sample(numbers, 1)
+    assert sample(numbers[::-1], 1) == kept != sample(numbers, 2)
+    assert 200 < kept.count(0) < 300
+    assert 420 < len(kept) < 580
+
+
+def test_sql_text_means_the_same_as_in_the_context(connection, t):
+    query = """
+        select date_add(ts::date, 1) as a, to_char(ts, '%Y-%m-%d') as b, to_hex(n * 10) as c,
+            try_cast(s as int) as d, lag(nullif(n, 2)) ignore nulls over (order by n) as e,
+            (select max_by(s, n) from t) as f
+        from t order by n"""
+    expected = connection.context.sql(query).read_all().to_pylist()
+    assert connection.sql(query).to_pyarrow().to_pylist() == expected
+    assert t.alias("u").sql(query.replace("from t", "from u")).to_pyarrow().to_pylist() == expected
+
+
+def test_an_array_sum_that_could_be_rounded_fails_with_a_remedy(t):
+    large = t.filter(_.n == 1).select(a=ibis.array([_.n, 2**53]))
+    with pytest.raises(QueryError, match="unnest the array"):
+        large.a.sums().to_list()
+    assert large.unnest("a").a.sum().execute() == 2**53 + 1
+
+
+def test_a_moving_mode_is_refused(t):
+    with pytest.raises(UnsupportedOperationError, match="moving or cumulative window"):
+        t.s.mode().over(order_by="n", rows=(-1, 0)).to_list()
