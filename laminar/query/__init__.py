@@ -7,6 +7,7 @@ Before any worker starts, the driver plans the query:
 - ``compiling`` has DataFusion plan the user's text, or its rewrite by ``corrections``.
 - ``positions`` and ``remedies`` add a location and advice to the error for an invalid query.
 - ``plan`` represents DataFusion's physical plan, and ``distribution`` cuts it into stages.
+- ``single_parts`` gives a shared query that cannot be distributed a stage with one task.
 - ``stored_partitions`` omits the shuffle of an input that is already partitioned by the key.
 
 Then the query runs on :mod:`laminar.batch`:

@@ -23,6 +23,12 @@ class Script:
     """``CREATE VIEW`` statements."""
     shared: tuple[str, ...] = ()
     """Queries that run once, and that later ones read by :func:`shared_name`."""
+    ranked: tuple[int, ...] = ()
+    """The shared queries whose last window may rank each range of its key separately."""
+
+    def reads(self, table: str) -> bool:
+        """Whether the main query, as the corrections have written it, may read a table."""
+        return f'"{table}"' in self.text
 
     @property
     def queries(self) -> tuple[str, ...]:

@@ -155,12 +155,12 @@ def _comparable_keys(batch: pa.RecordBatch, order: Sequence[SortKey]) -> pa.Reco
         if key.nulls_first != order[0].nulls_first:
             columns[f"{number} is null"] = column.is_null()
         if pat.is_floating(column.type):
-            column = _total_order(column)
+            column = total_order(column)
         columns[str(number)] = column
     return pa.RecordBatch.from_arrays(list(columns.values()), list(columns))
 
 
-def _total_order(floats: Any) -> Any:
+def total_order(floats: Any) -> Any:
     """Map floats to integers in IEEE 754's totalOrder, by which DataFusion sorts."""
     width = floats.type.byte_width
     validity, data = floats.buffers()

@@ -1,17 +1,31 @@
-"""Plans and runs a whole query in one task, if its plan cannot be cut into stages."""
+"""Plans and runs a whole query, or a shared one, in one task, if it cannot be distributed."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import pyarrow as pa
 
+from laminar.batch.worker.attempt import Attempt
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.query.engine import Engine, plan_metrics, with_types
 from laminar.query.inputs.tables import Table, register_shared
 from laminar.query.job import QueryPlan
+from laminar.query.memory import split_batch
+from laminar.query.worker.feeds import Fetch
+
+
+def fetch_shared(engine: Engine, attempt: Attempt, fetches: Iterable[Fetch]) -> None:
+    """Register the results of earlier shared queries. The name of a fetch is its query's number."""
+    for fetch in fetches:
+        batches = (
+            with_types(part, fetch.schema)
+            for batch in fetch.batches(attempt)
+            for part in split_batch(batch, engine.memory.batch_bytes)
+        )
+        register_shared(engine, int(fetch.name), fetch.schema, [batches])
 
 
 def run_script(engine: Engine, plan: QueryPlan, spills: list[int]) -> Iterator[pa.RecordBatch]:

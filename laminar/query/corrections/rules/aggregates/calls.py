@@ -22,7 +22,10 @@ from laminar.query.corrections.rules.aggregates.min_max import correct_min_max
 from laminar.query.corrections.rules.equality.canonical import canonical
 from laminar.query.corrections.rules.scalars.overflow import check_sum
 from laminar.query.corrections.rules.times.arithmetic import is_duration_sum, sum_durations
-from laminar.query.corrections.rules.windows.functions import correct_window_call
+from laminar.query.corrections.rules.windows.functions import (
+    collect_filtered_values,
+    correct_window_call,
+)
 from laminar.query.corrections.rules.windows.sliding import correct_sliding_aggregate
 
 
@@ -58,6 +61,9 @@ def _correct_call(call: Call, is_grouped: bool, compute: Compute, catalog: Catal
         call = _drop_repeated_sort_keys(call, catalog)
     else:
         call = correct_window_call(call, catalog)
+        is_plain_list = call.name == "array_agg" and len(call.args) == 1 and not call.distinct
+        if is_plain_list and call.condition != ex.TRUE:
+            return collect_filtered_values(call, compute, catalog)
 
     if call.name in ("min", "max") and len(call.args) == 1:
         return correct_min_max(call, is_grouped, compute, catalog)

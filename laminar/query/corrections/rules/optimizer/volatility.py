@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from itertools import chain
 from typing import Final
 
 import pyarrow.types as pat
 
+from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import SUMS, Call
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -23,6 +25,7 @@ from laminar.query.corrections.algebra.relations import (
 )
 from laminar.query.corrections.faults import Fault
 
+_CLOCKS: Final = ("now", "today", "current_date", "current_time", "current_timestamp")
 _ORDER_INDEPENDENT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
 _EQUAL_FOR_TIES: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
 _REPEATING_OPERANDS: Final = ("IN", "coalesce", "nvl", "ifnull")
@@ -67,6 +70,35 @@ def _count_random_evaluations(expressions: Iterable[Expr]) -> Counter[Expr]:
     return evaluations
 
 
+def stored(rows: Relation) -> Relation:
+    """Return ``rows`` as a relation that a query of its own computes."""
+    if isinstance(rows, rel.Stored):
+        return rows
+    items = rel.passthrough_items(rows.columns)
+    return Project(rel.Stored(rows, items), items)  # the root of a query cannot itself be stored
+
+
+def read_clock_once(root: Relation, catalog: Catalog) -> Relation:
+    """Replace ``now()`` and the like with constants if the query has shared relations.
+
+    DataFusion reads the clock when it plans a query, so each shared one would have its own time.
+    """
+    if not any(name in catalog.text for name in _CLOCKS):
+        return root
+    clocks = []
+    for rows in rel.walk(root):
+        for node in chain.from_iterable(value.walk() for value in rows.expressions):
+            if node.op in _CLOCKS and node.op not in catalog.user_functions:
+                clocks.append(node)
+    if not clocks or not find_shared_relations(root, catalog):
+        return root
+    values = catalog.value_of(ex.call("make_array", *(ex.cast(node, "Int64") for node in clocks)))
+    constants = {}
+    for node, value in zip(clocks, values, strict=True):
+        constants[node] = ex.cast(ex.number(value), catalog.type_name(catalog.type_of(node)))
+    return rel.transformed(root, lambda rows: rows.mapped(lambda value: value.replaced(constants)))
+
+
 def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
     """Return the relations to compute once, as queries of their own, in the order of execution.
 
@@ -82,7 +114,7 @@ def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
     reader_counts: Counter[Relation] = Counter()
     for relation in bottom_up:
         reader_counts.update(relation.below)
-    recursive_steps = _find_recursive_steps(bottom_up)
+    recursive_steps = find_recursive_steps(bottom_up)
 
     shared: list[Relation] = []
     volatile: set[Relation] = set()
@@ -100,7 +132,7 @@ def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
     return shared
 
 
-def _find_recursive_steps(bottom_up: Iterable[Relation]) -> set[Relation]:
+def find_recursive_steps(bottom_up: Iterable[Relation]) -> set[Relation]:
     """Return the relations whose rows differ in each step of a recursive CTE."""
     steps: set[Relation] = set()
     for relation in bottom_up:

@@ -34,6 +34,11 @@ _SAFE_SUMMAND_BITS: Final = _BIGINT_BITS - _ROW_COUNT_BITS
 _SAFE_SUMMAND_DIGITS: Final = 28
 
 
+def unchecked(node: Expr) -> Expr:
+    """Exempt the operator of ``node``, and a sum of ``node``, because another check covers them."""
+    return node if node.op == "UNCHECKED" else Expr("UNCHECKED", "({0})", [node])
+
+
 def check_arithmetic(value: Expr, catalog: Catalog) -> Expr:
     """Make the integer arithmetic anywhere in ``value`` fail if a result does not fit its type.
 
@@ -44,6 +49,9 @@ def check_arithmetic(value: Expr, catalog: Catalog) -> Expr:
     """
     if not value.args:
         return value
+    if value.op == "UNCHECKED" and value.args[0].op in _ARITHMETIC:
+        [node] = value.args
+        return unchecked(node.with_args(check_arithmetic(arg, catalog) for arg in node.args))
     if not _is_integer_arithmetic(value, catalog) or _always_fits(value, catalog):
         return value.with_args([check_arithmetic(operand, catalog) for operand in value.args])
     catalog.faults.add(Fault.OVERFLOW)
@@ -67,6 +75,8 @@ def check_sum(call: Call, compute: Compute, catalog: Catalog) -> Expr | None:
         after:  unsimplified(CAST(sum(CAST(a AS DECIMAL(20, 0))) AS BIGINT))
     """
     [summand] = call.args
+    if definition_of(summand).op == "UNCHECKED":
+        return None
     data_type = catalog.type_of(summand)
     if pat.is_integer(data_type) and _magnitude_bits(summand, catalog) > _SAFE_SUMMAND_BITS:
         wide_type = _WIDE_INTEGER

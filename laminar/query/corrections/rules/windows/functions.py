@@ -10,30 +10,43 @@ import pyarrow.types as pat
 
 from laminar.errors import QueryError
 from laminar.query.corrections.algebra import expressions as ex
-from laminar.query.corrections.algebra.calls import IDEMPOTENT, SUMS, Call, Key
+from laminar.query.corrections.algebra.calls import IDEMPOTENT, SUMS, Call, Compute, Key
 from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.windows.moments import MOMENT_PREFIXES
 
-_IGNORING_NULLS: Final = (
-    *IDEMPOTENT,
-    *SUMS,
-    *MOMENT_PREFIXES,
-    "count",
-    "bit_xor",
-    "median",
-)
+STATISTICS: Final = (*IDEMPOTENT, *SUMS, *MOMENT_PREFIXES, "count", "bit_xor", "median", "approx_")
+"""The prefixes of the aggregates that ignore the order of their values."""
+_IGNORING_NULLS: Final = (*STATISTICS, "string_agg", "percentile_cont", "quantile_cont")
 """The prefixes of the aggregates that skip a row whose first argument is null."""
 
 
 def correct_window_call(call: Call, catalog: Catalog) -> Call:
     """Return an equivalent call that DataFusion gets right, or raise ``QueryError``."""
+    if call.ignore_nulls:
+        # ``plan.windows`` finds the clause in the name of the call, which needs simple operands.
+        catalog.faults.add(Fault.ONE_TASK)
     if call.condition != ex.TRUE and call.name.startswith(_IGNORING_NULLS):
         return _move_filter_into_argument(call, catalog)
     if call.name in ("lead", "lag"):
         _refuse_fractional_default(call, catalog)
         return _reverse_lookahead(call, catalog)
     return call
+
+
+def collect_filtered_values(call: Call, compute: Compute, catalog: Catalog) -> Expr:
+    """Compute an ``array_agg`` without its ``FILTER``, which serialized plans lose.
+
+    Each value is wrapped in a list, to tell a null value from an excluded row::
+
+        before: array_agg(x) FILTER (WHERE ok) OVER w
+        after:  flatten(array_agg(CASE WHEN ok THEN [x] END) IGNORE NULLS OVER w)
+    """
+    if call.ignore_nulls:
+        return compute(_move_filter_into_argument(call, catalog))
+    wrapped = replace(call, args=(ex.call("make_array", *call.args),), ignore_nulls=True)
+    return ex.call("flatten", compute(_move_filter_into_argument(wrapped, catalog)))
 
 
 def _move_filter_into_argument(call: Call, catalog: Catalog) -> Call:

@@ -1,0 +1,102 @@
+"""Plans a shared query that cannot be distributed as a stage with one task.
+
+The task plans that *part* again, from its text, as it would a whole query: see
+``worker.single_task``. ``corrections.rules.isolation`` keeps such parts small.
+"""
+
+from __future__ import annotations
+
+import pickle
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import chain
+from typing import Any, Final
+
+import pyarrow as pa
+
+from laminar.batch.protocol import Output
+from laminar.batch.scheduling.stages import Input
+from laminar.query.compiling import Compiled
+from laminar.query.distribution.cutting import spread
+from laminar.query.distribution.steps import Stage
+from laminar.query.engine import Engine, engine_partitions
+from laminar.query.engine_errors import engine_errors
+from laminar.query.job import QueryPlan
+from laminar.query.memory import Memory
+from laminar.query.plan import building
+from laminar.query.plan import operators as ops
+from laminar.query.plan.fields import Kind
+from laminar.query.plan.operators import Exchange, Operator
+from laminar.query.plan.protobuf import Message
+from laminar.query.script import Script, shared_name
+from laminar.query.worker.feeds import Fetch
+
+_FULL_SORT: Final = re.compile(r"^ *SortExec: expr=", re.MULTILINE)
+"""Matches a sort in DataFusion's display of a plan, but not a top-k: ``SortExec: TopK``."""
+
+
+def single_exchange(subtrees: Iterable[Operator], schema: pa.Schema) -> Exchange:
+    """Build the exchange for a part, with the scans of its ``subtrees`` for estimates of sizes."""
+    operators = chain.from_iterable(map(ops.walk_operators, subtrees))
+    scans = tuple(operator for operator in operators if operator.kind in ops.FILE_SCANS)
+    rows = Operator(Kind.UNION, Message(), scans) if scans else building.empty(Message())
+    return replace(spread(rows, schema), is_single_task=True)
+
+
+def single_part(
+    plan: QueryPlan,
+    engine: Engine,
+    compiled: Compiled,
+    number: int,
+    functions: Sequence[str],
+    reason: str,
+) -> QueryPlan:
+    """Plan the shared query ``number``. ``reason`` names what cannot be distributed."""
+    script = Script(compiled.script.shared[number])
+    tables = {key: table for key, table in plan.tables.items() if script.reads(table.private_name)}
+    part = replace(plan, tables=tables, script=script, schema=compiled.schemas[number])
+    if tables or any(script.reads(shared_name(earlier)) for earlier in range(number)):
+        note = f"a part of the query runs in one task, because it has {reason}"
+        part = replace(part, notes=(note,))
+    if sort_count := count_full_sorts(compiled.plans[number]):
+        part = with_room_for_sorts(part, engine.memory, sort_count)
+    if any(name.lower() in script.text.lower() for name in functions):
+        # Functions can be serialized only as part of a plan.
+        with engine_errors("cannot send the query and its functions to a worker"):
+            logical = compiled.frames[number].logical_plan().to_bytes(engine.context)
+        part = replace(part, logical=(logical,))
+    return part
+
+
+def count_full_sorts(physical: Any) -> int:
+    """Count the sorts of one of DataFusion's plans, without top-k operators."""
+    return len(_FULL_SORT.findall(physical.display_indent()))
+
+
+def with_room_for_sorts(plan: QueryPlan, memory: Memory, sort_count: int) -> QueryPlan:
+    """Change a plan for one task so that its sorts can spill.
+
+    A sorted batch of string views is charged for all buffers of its run, so the tables avoid views.
+    All sorts are open at the same time, in every partition, so the batches shrink accordingly.
+    """
+    tables = {number: replace(table, avoids_views=True) for number, table in plan.tables.items()}
+    sorts_per_thread = sort_count * engine_partitions(memory.threads) // memory.threads
+    row_bytes = max((table.plan.layout.row_bytes for table in tables.values()), default=1)
+    batch_rows = replace(memory, sorts_per_thread=sorts_per_thread).batch_rows(row_bytes)
+    batch_rows = min(batch_rows, plan.batch_rows)
+    return replace(plan, tables=tables, batch_rows=batch_rows, sorts_per_thread=sorts_per_thread)
+
+
+def shared_fetches(
+    plan: QueryPlan,
+    stage: Stage,
+    outputs: Mapping[int, Sequence[Output]],
+    round_numbers: Mapping[int, int],
+) -> tuple[Fetch, ...]:
+    """Build a feed for each earlier shared query that the only task of ``stage`` reads."""
+    fetches = []
+    for number, read in plan.shared_reads(stage).items():
+        source = Input(round_numbers.get(read.stage, read.stage), range(len(outputs[read.stage])))
+        fetches.append(Fetch(str(number), source, None, pickle.dumps(read.schema), batch_bytes=0))
+    return tuple(fetches)
