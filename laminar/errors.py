@@ -51,7 +51,7 @@
         ├── FunctionError          the function of ``map_partitions`` failed
         ├── QueryError             a SQL query is invalid or has failed
         │   ├── StaleFilterError   a rerun has changed the keys that pruned a scan
-        │   └── ExtremeValueError  a value does not fit the exact sums of a sliding window
+        │   └── ExtremeValueError  a value does not fit the fast method for exact sums
         ├── StateTooLargeError     the state of a streaming job does not fit into memory
         ├── WorkerError            a worker process died or reported a failure
         ├── JobCancelledError      ``Context.cancel`` has ended the call
@@ -371,7 +371,7 @@ class QueryError(JobError):
 
 
 class ExtremeValueError(QueryError):
-    """A value does not fit the exact sums of a sliding window. The query starts again."""
+    """A value does not fit the fast method for exact sums. The query starts again."""
 
 
 class StaleFilterError(QueryError):

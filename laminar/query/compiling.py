@@ -112,7 +112,9 @@ def compile_query(
     # Neither text can run. An error in the user's own is more useful, because it has a position.
     if original_error is None:
         try:
-            _compile_script(engine, original)
+            compiled = _compile_script(engine, original)
+            if faults == {Fault.ONE_TASK}:  # the user's text is right, and only slower
+                return compiled
         except _PlanningError as error:
             original_error = error
     if original_error is not None:

@@ -20,7 +20,8 @@ EXTREME_VALUE: Final = (
     "a value in a sliding window is too large or too small for exact sums, so rounding errors of "
     "earlier rows can remain in frames of a range or of more than 100 rows"
 )
-"""The message of an :class:`~laminar.errors.ExtremeValueError`."""
+LARGE_SUMS: Final = "integers are so large that their sums need an overflow check in every row"
+"""The two messages of an :class:`~laminar.errors.ExtremeValueError`."""
 
 TIME_OUT_OF_RANGE: Final = "a time or a duration does not fit the unit of its type"
 
@@ -66,7 +67,7 @@ def engine_errors(where: str) -> Iterator[None]:
         raise
     except BaseException as error:
         reason = reason_of(error)
-        if reason == EXTREME_VALUE:
+        if reason in (EXTREME_VALUE, LARGE_SUMS):
             raise ExtremeValueError(reason) from error
         failure = QueryError(f"{where}: {_explain_exhaustion(reason)}")
         if _PYTHON_ERROR.search(str(error)):

@@ -26,7 +26,7 @@ from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
-from laminar.query.script import Script, Session
+from laminar.query.script import Script, Session, shared_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,12 +113,26 @@ class QueryPlan:
     """The partition count of the tables that need no shuffle; ``partitions`` is a multiple."""
     sorts_per_thread: int = 1
     """The sorts that are open at the same time in each thread, if ``root`` is None."""
+    single_parts: Mapping[int, QueryPlan] = field(default_factory=dict)
+    """The plans of the shared queries that run in one task, by their numbers."""
+
+    def part_for(self, stage: Stage) -> QueryPlan:
+        """The plan that the only task of a stage without operators runs."""
+        return self if stage.output is None else self.single_parts[len(stage.shared)]
+
+    def shared_reads(self, stage: Stage) -> dict[int, Read]:
+        """The results of shared queries that a stage without operators reads, by their numbers."""
+        script = self.part_for(stage).script
+        reads = enumerate(stage.shared)
+        return {number: read for number, read in reads if script.reads(shared_name(number))}
 
     def inputs_of(self, stage: Stage) -> set[int]:
         """The numbers of the stages whose rows, Bloom filters or samples ``stage`` needs."""
         inputs = {test.stage for test in stage.filters}
         if stage.sample is not None:
             inputs.add(stage.sample)
+        if stage.plan is None:
+            inputs.update(read.stage for read in self.shared_reads(stage).values())
         for node in _stage_nodes(stage):
             if isinstance(node, Read):
                 inputs.add(node.stage)
@@ -172,7 +186,7 @@ class QueryPlan:
     def describe(self, stage: Stage) -> str:
         """The inputs and the output of a stage, like ``orders, stage 1 → broadcast``."""
         if stage.plan is None:
-            return "the whole query"
+            return "the whole query" if stage.output is None else "one task → spread"
         sources = []
         for node in _stage_nodes(stage):
             table = self._scanned_table(node)

@@ -39,7 +39,8 @@ from laminar.query.distribution.cutting import cut, spread
 from laminar.query.distribution.demands import Demand, map_scans
 from laminar.query.distribution.estimation.plans import Estimator
 from laminar.query.distribution.stages import StagePlanner
-from laminar.query.engine import SPARK_FUNCTIONS, Engine, engine_partitions
+from laminar.query.distribution.windows import keep_top_rows, rank_in_ranges
+from laminar.query.engine import SPARK_FUNCTIONS, Engine
 from laminar.query.engine_errors import engine_errors, reason_of
 from laminar.query.inputs.choosing import (
     QueryInput,
@@ -55,6 +56,12 @@ from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import NotDistributableError, Operator, Plan
+from laminar.query.single_parts import (
+    count_full_sorts,
+    single_exchange,
+    single_part,
+    with_room_for_sorts,
+)
 from laminar.query.stored_partitions import use_stored_partitions
 
 PARTITIONS_MIN: Final = 16
@@ -62,9 +69,6 @@ PARTITIONS_MIN: Final = 16
 
 _TABLE_SCAN: Final = re.compile(r"file_groups=\{\d+ groups?: \[\[tables/")
 """Matches the scan of an input in DataFusion's display of a physical plan."""
-
-_FULL_SORT: Final = re.compile(r"^ *SortExec: expr=", re.MULTILINE)
-"""Matches a sort in that display, but not a top-k, whose line starts with ``SortExec: TopK``."""
 
 
 def plan_query(job: SqlJob, cache: InputCache, *, cautious: bool = False) -> QueryPlan:
@@ -102,7 +106,10 @@ def _explain_stages(job: SqlJob, plan: QueryPlan, root: Plan, engine: Engine) ->
         if stage is None:
             continue
         planner.sizes[stage.number] = None  # nothing runs, so the planner must not wait for a size
-        physical = engine.load(ops.encode(stage.plan or root, placeholder_scan))
+        if stage.plan is None:
+            physical = engine.query(plan.part_for(stage).script.text).execution_plan()
+        else:
+            physical = engine.load(ops.encode(stage.plan, placeholder_scan))
         yield f"stage {stage.number}: {plan.describe(stage)}"
         for line in physical.display_indent().splitlines():
             yield f"  {plan.with_table_names(line)}"
@@ -300,6 +307,8 @@ def _tables_to_convert(plan: QueryPlan, memory: Memory) -> set[str]:
             if table.is_plain and not table.is_local_parquet:
                 names.add(table.name)
         return names
+    for part in plan.single_parts.values():
+        names |= _tables_to_convert(part, memory)
     for table, columns in plan.table_scans(plan.root):
         if table.is_plain:
             row_group_bytes = table.row_group_bytes * table.share_max(columns)
@@ -381,9 +390,10 @@ def _plan_with_tables(
     )
     try:
         plan = _distribute(plan, engine, compiled, job.function_names)
+        notes += chain.from_iterable(part.notes for part in plan.single_parts.values())
     except NotDistributableError as error:
         notes.append(f"the query runs in one task, because it has {error}")
-        if sort_count := _count_full_sorts(compiled):
+        if sort_count := max(map(count_full_sorts, compiled.plans)):
             plan, engine, compiled = _replan_for_sorts(job, plan, sort_count, next(folders))
         if job.functions:  # functions can be serialized only as part of a plan
             plan = replace(plan, logical=_serialize_logical_plans(engine, compiled))
@@ -394,32 +404,13 @@ def _plan_with_tables(
     return replace(plan, partitions=partitions, notes=tuple(notes)), engine
 
 
-def _count_full_sorts(compiled: Compiled) -> int:
-    """The largest number of sorts in one of the script's plans, without top-k operators."""
-    return max(len(_FULL_SORT.findall(physical.display_indent())) for physical in compiled.plans)
-
-
 def _replan_for_sorts(
     job: SqlJob, plan: QueryPlan, sort_count: int, folder: Path
 ) -> tuple[QueryPlan, Engine, Compiled]:
-    """Change a plan for one task so that its sorts can spill. The result keeps its types.
-
-    A sorted batch of string views is charged for all buffers of its run, so the tables avoid views.
-    All sorts are open at the same time, in every partition, so the batches shrink accordingly.
-    """
-    tables = {number: replace(table, avoids_views=True) for number, table in plan.tables.items()}
-    engine, compiled = _compile(job, list(tables.values()), folder)
-    threads = job.memory.threads
-    open_sorts = sort_count * engine_partitions(threads)
-    memory = replace(job.memory, sorts_per_thread=open_sorts // threads)
-    plan = replace(
-        plan,
-        tables=tables,
-        batch_rows=_batch_rows(memory, tables.values()),
-        sorts_per_thread=memory.sorts_per_thread,
-        script=compiled.script,
-        faults=compiled.faults,
-    )
+    """Change a plan for one task so that its sorts can spill. The result keeps its types."""
+    plan = with_room_for_sorts(plan, job.memory, sort_count)
+    engine, compiled = _compile(job, list(plan.tables.values()), folder)
+    plan = replace(plan, script=compiled.script, faults=compiled.faults)
     return plan, engine, compiled
 
 
@@ -446,8 +437,8 @@ def _distribute(
     pruner = RowGroupPruner(lambda: engine, dict(plan.tables))
     estimate = Estimator(pruner.estimate)
     plan = replace(plan, tables=pruner.tables)
-    trees = []
-    for physical in compiled.plans:
+
+    def cut_query(physical: Any) -> Plan:
         narrowed = map_scans(_decode_plan(engine, physical), pruner.by_demand, functions)
         tree = cut(
             narrowed,
@@ -457,13 +448,23 @@ def _distribute(
             is_ordered=physical.partition_count == 1,
             is_result=physical is compiled.plans[-1],
         )
-        trees.append(tree)
-        if physical is not compiled.plans[-1]:
-            pruner.shared.append(estimate(tree))
-    *shared, root = trees
+        return keep_top_rows(tree)
+
+    exchanges = []
+    parts = {}
+    for number, physical in enumerate(compiled.plans[:-1]):
+        try:
+            exchange = spread(cut_query(physical), compiled.schemas[number])
+            if number in compiled.script.ranked:
+                exchange = rank_in_ranges(exchange, schema_of)
+        except NotDistributableError as error:
+            exchange = single_exchange(_decode_subtrees(engine, physical), compiled.schemas[number])
+            parts[number] = single_part(plan, engine, compiled, number, functions, str(error))
+        exchanges.append(exchange)
+        pruner.shared.append(estimate(exchange))
+    root = cut_query(compiled.plans[-1])
     schema = pa.schema(map(pa.Field.with_name, schema_of(root), plan.schema.names))
-    exchanges = tuple(map(spread, shared, compiled.schemas))
-    return replace(plan, root=root, schema=schema, shared=exchanges)
+    return replace(plan, root=root, schema=schema, shared=tuple(exchanges), single_parts=parts)
 
 
 def _decode_plan(engine: Engine, physical: Any) -> Operator:

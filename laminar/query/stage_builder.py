@@ -27,6 +27,7 @@ from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.plan import building
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan
+from laminar.query.single_parts import shared_fetches
 from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.emission import Emission
@@ -78,8 +79,9 @@ class StageBuilder:
             self.query.memory,
             self.plan.batch_rows,
             self.plan.session.time_zone,
-            whole=_plan_for_worker(self.plan) if stage.plan is None else None,
+            whole=_plan_for_worker(self.plan.part_for(stage)) if stage.plan is None else None,
             calls_functions=calls_functions,
+            step=stage.step,
         )
 
         portions = [_input_portions(task, plans, emission) for task in tasks]
@@ -112,7 +114,8 @@ class StageBuilder:
         self, stage: Stage, round_plan: QueryPlan, calls_functions: bool
     ) -> tuple[list[BoundPlan], list[Task]]:
         if stage.plan is None:
-            return [], [Task(plan=0, partition=None, feeds=(), size_bytes=0)]
+            feeds = shared_fetches(self.plan, stage, self.outputs, self.round_numbers)
+            return [], [Task(plan=0, partition=None, feeds=feeds, size_bytes=0)]
         # A function may be slow on few rows.
         task_bytes_min = 0 if calls_functions else task_sizes.task_bytes_min(self.cores)
         builder = TaskBuilder(
@@ -193,10 +196,9 @@ def _plan_for_worker(plan: QueryPlan) -> QueryPlan:
 def _input_portions(task: Task, plans: Sequence[BoundPlan], emission: Emission) -> list[Portion]:
     """The outputs of earlier stages that a task reads: its rows, broadcasts and Bloom filters."""
     portions = []
-    if plans:
-        for feed in task.feeds + plans[task.plan].shared:
-            if isinstance(feed, Fetch):
-                portions.append(feed.portion)
+    for feed in task.feeds + (plans[task.plan].shared if plans else ()):
+        if isinstance(feed, Fetch):
+            portions.append(feed.portion)
     for source, _ in emission.filters:
         portions.append(Portion(source))
     return portions

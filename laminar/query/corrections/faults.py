@@ -37,6 +37,7 @@ class Fault(Enum):
     TOTAL = "a condition on an aggregation without keys"
     VOLATILE = "the number of evaluations of a random value"
     SHARED = "a volatile relation that is read twice"
+    ONE_TASK = "work that would put a large table into one task"
 
 
 class UncheckedError(Exception):

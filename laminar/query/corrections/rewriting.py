@@ -28,7 +28,8 @@ from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.binding.queries import bind_statements
 from laminar.query.corrections.faults import Fault, UncheckedError
-from laminar.query.corrections.rules.aggregates import calls, splitting
+from laminar.query.corrections.rules import isolation
+from laminar.query.corrections.rules.aggregates import calls, many_sums, splitting
 from laminar.query.corrections.rules.equality import canonical_keys, comparisons, null_safe_joins
 from laminar.query.corrections.rules.optimizer import guards, keys, offsets, totals, volatility
 from laminar.query.corrections.rules.scalars import (
@@ -51,7 +52,7 @@ from laminar.query.corrections.rules.times import (
     widening,
     zones,
 )
-from laminar.query.corrections.rules.windows import frames
+from laminar.query.corrections.rules.windows import frames, large, ranks
 from laminar.query.corrections.text_uses import check_text_uses
 from laminar.query.engine import Engine
 from laminar.query.inputs.tables import Table
@@ -121,6 +122,9 @@ def _with_type_updates(rule: Rule) -> Rule:
     return correct_operator
 
 
+_FIRST_RULES: Final = (large.distribute_large_windows, many_sums.check_sums_together)
+"""The query rules that run first, so that the operator rules correct what they add."""
+
 _RULES: Final = (
     overflow.check_recursion_fractions,
     _with_type_updates(
@@ -173,10 +177,12 @@ _QUERY_RULES: Final = (
     totals.guard_totals,
     keys.hide_doubtful_keys,
     keys.hide_group_uniqueness,
+    isolation.isolate_single_tasks,
+    volatility.read_clock_once,
 )
 """The query rules, which run after all operator rules."""
 
-_PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.UNSIGNED}
+_PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.ONE_TASK, Fault.UNSIGNED}
 """Faults that rarely change a result. If a query has no others and cannot be corrected, it runs
 with a note instead of being refused."""
 
@@ -203,6 +209,8 @@ def rewrite(
         root, entries = bind_statements(views, query, catalog)
         root = prune_columns(root)
         check_text_uses(root, catalog)
+        for first_rule in _FIRST_RULES:
+            root = first_rule(root, catalog)
         for rule in _RULES:
             root = transformed(root, partial(_apply_rule, rule, catalog))
         for rule in _QUERY_RULES:
@@ -214,7 +222,8 @@ def rewrite(
         reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)
         raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error
     names = [entry.name for entry in entries]
-    script = Script(result_text, shared=tuple(shared_texts))
+    ranked = ranks.ranked_positions(shared_relations)
+    script = Script(result_text, shared=tuple(shared_texts), ranked=ranked)
     declared_types = tuple(map(catalog.declared_types.get, root.columns))
     notes = tuple(dict.fromkeys(catalog.notes))
     return Rewritten(script, names, frozenset(catalog.faults), notes, declared_types)

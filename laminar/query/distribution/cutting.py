@@ -34,7 +34,7 @@ from laminar.query.distribution.joins.planner import (
 )
 from laminar.query.distribution.leaves import corrected_leaf
 from laminar.query.distribution.partitioning import find_outputs
-from laminar.query.plan import building, expressions, properties, scans
+from laminar.query.plan import building, expressions, properties, scans, windows
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column
 from laminar.query.plan.fields import Kind
@@ -145,7 +145,7 @@ class _Cutter:
             order=needs.order or properties.needs_order(plan),
         )
         if plan.kind is Kind.WINDOW:
-            properties.check_window(plan)
+            plan = windows.restored(plan)
             if not input_needs.order:
                 return plan.with_inputs(self._cut_and_sort_input(plan, input_needs))
         if properties.is_partitioned_join(plan):
@@ -212,7 +212,7 @@ class _Cutter:
         has_computed_keys = len(sent_columns) > len(result_columns)
         if has_computed_keys:
             exchange = self._exchange(building.project(rows, sent_columns), "range")
-        range_order = _comparable_prefix(order, exchange.schema)
+        range_order = comparable_prefix(order, exchange.schema)
         if not range_order:
             return None
         sorted_rows = building.sort(replace(exchange, order=range_order), sort_keys)
@@ -408,7 +408,7 @@ def _remove_sort(plan: Plan) -> Plan:
     return plan
 
 
-def _comparable_prefix(order: list[ops.SortKey], schema: pa.Schema) -> tuple[ops.SortKey, ...]:
+def comparable_prefix(order: list[ops.SortKey], schema: pa.Schema) -> tuple[ops.SortKey, ...]:
     """Return the leading sort keys whose values pyarrow can compare as DataFusion does."""
     prefix = []
     for key in order:

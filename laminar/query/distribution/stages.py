@@ -77,7 +77,12 @@ class StagePlanner:
         if root is not None and not self._query.functions:
             self._query.outputs.enable_reuse(root)
         for exchange in shared:
-            read = yield from self.run(exchange, scope, {})
+            if exchange.is_single_task:
+                stage = Stage(_UNNUMBERED, None, exchange.schema, "spread")
+                read = yield from self._emit(stage, self._new_scope(()))
+                scope.owned.append(read.stage)
+            else:
+                read = yield from self.run(exchange, scope, {})
             self._shared += (read,)
             yield from self.measure(read)
             self._query.pruner.shared.append(self._query.estimate(read))
@@ -329,6 +334,7 @@ def _stage_for(exchange: Exchange, plan: Plan, observed: TypedValues) -> Stage:
         exchange.distribution,
         keys=tuple(positions[key] for key in exchange.keys),
         order=exchange.order,
+        step=exchange.step,
         observed={value: positions[value] for value in observed},
     )
 

@@ -11,7 +11,7 @@ import pyarrow as pa
 from laminar.io.schema import physical_schema
 from laminar.query.distribution.stage_outputs import Size
 from laminar.query.memory import hash_table_bytes
-from laminar.query.plan.operators import Distribution, Expression, Plan, Read, SortKey
+from laminar.query.plan.operators import Distribution, Expression, OutputStep, Plan, Read, SortKey
 from laminar.query.worker.key_values import KeyValues
 
 T = TypeVar("T")
@@ -34,7 +34,7 @@ class Stage:
 
     number: int
     plan: Plan | None
-    """The operators; None if one task plans and runs the whole query."""
+    """The operators; None if one task plans and runs the whole query, or the next shared one."""
     schema: pa.Schema
     output: Distribution | None
     """How the output is distributed; None for the result of the query."""
@@ -49,6 +49,7 @@ class Stage:
     filters: tuple[BloomTest, ...] = ()
     sample: int | None = None
     """For a range output: the stage whose samples give the boundaries."""
+    step: OutputStep | None = None
     observed: Mapping[Expression, int] = field(default_factory=dict)
     """The position of each expression whose values the tasks report to the driver."""
 

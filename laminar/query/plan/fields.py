@@ -354,6 +354,7 @@ class ScalarValue:
     DECIMAL128_VALUE = 20
     UTF8_VIEW_VALUE = 23
     TIMESTAMP_VALUE = 26
+    NULL_VALUE = 33
 
 
 class ScalarTimestampValue:
@@ -434,7 +435,24 @@ class WindowExpr:
     USER_DEFINED_AGGR_FUNCTION = 3
     PARTITION_BY = 5
     ORDER_BY = 6
+    WINDOW_FRAME = 7
     NAME = 8
+    FUN_DEFINITION = 9
+    USER_DEFINED_WINDOW_FUNCTION = 10
+    IGNORE_NULLS = 11
+
+
+class WindowFrame:
+    START_BOUND = 2
+
+
+class WindowFrameBound:
+    WINDOW_FRAME_BOUND_TYPE = 1
+    BOUND_VALUE = 2
+
+
+class WindowFrameBoundType:
+    PRECEDING = 1
 
 
 # -- types ---------------------------------------------------------------------------------------

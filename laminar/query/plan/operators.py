@@ -111,6 +111,26 @@ class SortKey(NamedTuple):
     nulls_first: bool
 
 
+class TopRows(NamedTuple):
+    """Lets a task drop the rows whose rank in their group exceeds ``limit``."""
+
+    function: str
+    """``row_number``, ``rank`` or ``dense_rank``."""
+    limit: int
+    groups: tuple[int, ...]
+    order: tuple[SortKey, ...]
+
+
+class TaskNumber(NamedTuple):
+    """Makes a task fill a BIGINT column with its own number."""
+
+    position: int
+
+
+OutputStep: TypeAlias = TopRows | TaskNumber
+"""Work that a task does on its output, because DataFusion has no operator for it."""
+
+
 @dataclass(frozen=True, slots=True)
 class Exchange:
     """A stage boundary, at which the rows of ``input`` move to other partitions."""
@@ -127,6 +147,10 @@ class Exchange:
     """Whether the input has this partitioning already, unless the joins below are changed."""
     order: tuple[SortKey, ...] = ()
     """The sort key of a range exchange."""
+    step: OutputStep | None = None
+    """What the sending tasks do with their rows first."""
+    is_single_task: bool = False
+    """Whether one task plans and runs this shared query. ``input`` then only lists its scans."""
     stored_key: tuple[str, ...] = ()
     """If the files below are already partitioned by ``keys``: the names of those columns."""
 

@@ -5,7 +5,6 @@ The other modules of the planner call these functions instead of interpreting Da
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -42,7 +41,6 @@ from laminar.query.plan.fields import (
 from laminar.query.plan.operators import (
     FILE_SCANS,
     Expression,
-    NotDistributableError,
     Operator,
     Plan,
     Read,
@@ -75,8 +73,6 @@ _BOUNDED_WINDOW_MODES: Final = (
     WindowAggExec.PARTIALLY_SORTED,
     WindowAggExec.SORTED,
 )
-_REVERSIBLE_FUNCTIONS: Final = ("avg", "count", "max", "min", "sum")
-"""Window functions whose value does not depend on the order of the rows in the frame."""
 
 
 # -- partitioning --------------------------------------------------------------------------------
@@ -224,8 +220,8 @@ def has_top_k(plan: Plan) -> bool:
 
 
 def _is_limit(fetch: int) -> bool:
-    # A signed ``fetch`` is -1 without a limit, and integers are decoded as unsigned.
-    return fetch < 2**63
+    # A signed ``fetch`` is -1 without a limit, which becomes unsigned once it has been encoded.
+    return 0 <= fetch < 2**63
 
 
 # -- projections and filters ---------------------------------------------------------------------
@@ -392,34 +388,6 @@ def buffered_reads(plan: Plan) -> list[Read]:
         if gets_all_rows and not is_bounded:
             buffered += reads(operator)
     return buffered
-
-
-def check_window(window: Operator) -> None:
-    """Raise :class:`NotDistributableError` if serialization has changed a function's meaning.
-
-    Serialization loses ``FILTER``, ``IGNORE NULLS``, and that a function is evaluated in reverse.
-    Only the name of the output column still records them.
-    """
-    for function in _window_functions(window):
-        name = function.text(WindowExpr.NAME)
-        if " FILTER (WHERE " in name:
-            raise NotDistributableError("a window function with FILTER")
-        if " IGNORE NULLS" in name:
-            raise NotDistributableError("a window function with IGNORE NULLS")
-        aggregate = function.text(WindowExpr.USER_DEFINED_AGGR_FUNCTION)
-        if _is_reversed(function) and aggregate not in _REVERSIBLE_FUNCTIONS:
-            raise NotDistributableError("a window function that is evaluated in reverse order")
-
-
-def _is_reversed(function: Message) -> bool:
-    """Whether the sort directions of a window function differ from those in its column name."""
-    _, separator, order_text = function.text(WindowExpr.NAME).rpartition(" ORDER BY [")
-    if not separator:
-        return False
-    written_directions = re.findall(r" (ASC|DESC) NULLS ", order_text)
-    keys = function.messages(WindowExpr.ORDER_BY)
-    planned_directions = ["ASC" if key.integer(SortExpr.ASC) else "DESC" for key in keys]
-    return written_directions != planned_directions
 
 
 def _window_functions(window: Operator) -> list[Message]:

@@ -134,6 +134,11 @@ def signed(value: int) -> int:
     return value - 2**64 if value >= 2**63 else value
 
 
+def first_field(data: bytes) -> int:
+    """Return the number of a message's first field, even if that is a float; 0 without fields."""
+    return _read_varint(data, 0)[0] >> 3 if data else 0
+
+
 _decode_cached = lru_cache(maxsize=512)(Message.decode)
 
 

@@ -37,7 +37,8 @@ from laminar.query.worker.emission import Emission, write_result, write_shuffle_
 from laminar.query.worker.feeds import Convert, Feed, Fetch, Links, Workspace
 from laminar.query.worker.freed_memory import ScanMemory
 from laminar.query.worker.loaded_plans import LoadedPlan, LoadedPlans, PlanRequest
-from laminar.query.worker.single_task import run_script
+from laminar.query.worker.output_steps import apply_step
+from laminar.query.worker.single_task import fetch_shared, run_script
 from laminar.support.task_clock import in_phase
 
 
@@ -80,8 +81,9 @@ class StageWork:
     batch_rows: int
     time_zone: str | None
     whole: QueryPlan | None = None
-    """The whole query, if it cannot be distributed, so that one task plans and runs it."""
+    """The whole query, or a shared one, if one task must plan and run it."""
     calls_functions: bool = False
+    step: ops.OutputStep | None = None
 
     def prefetch(self, attempt: Attempt, task: Task) -> None:
         """Start the first download of a queued task. There is memory for only one at a time."""
@@ -92,7 +94,8 @@ class StageWork:
         """Run a task. Raises :class:`~laminar.errors.QueryError` or another error of a job."""
         emission = self.emission
         spills: list[int] = []
-        with attempt.calling(), closing(self._compute(attempt, task, spills)) as batches:
+        with attempt.calling(), closing(self._compute(attempt, task, spills)) as computed:
+            batches = apply_step(self.step, computed, attempt.task.task, self.memory)
             if emission.destination is None:
                 output = write_shuffle_output(attempt, emission, task.feeds, batches)
             else:
@@ -108,7 +111,7 @@ class StageWork:
         """Yield the task's non-empty batches. At the end, add its spilled bytes to ``spills``."""
         with _name_task_in_user_errors(attempt), ExitStack() as cleanup, engine_errors(self.name):
             if self.whole is not None:
-                batches = self._execute_whole_query(attempt, self.whole, cleanup, spills)
+                batches = self._execute_whole_query(attempt, task, self.whole, cleanup, spills)
             elif isinstance(attempt.plan.plan, Read):  # the stage only moves rows
                 fetches = _fetches(task.feeds)
                 batches = chain.from_iterable(fetch.batches(attempt) for fetch in fetches)
@@ -121,12 +124,13 @@ class StageWork:
                 yield with_types(batch, self.emission.schema)
 
     def _execute_whole_query(
-        self, attempt: Attempt, query: QueryPlan, cleanup: ExitStack, spills: list[int]
+        self, attempt: Attempt, task: Task, query: QueryPlan, cleanup: ExitStack, spills: list[int]
     ) -> Iterator[pa.RecordBatch]:
         folder = Path(cleanup.enter_context(TemporaryDirectory(dir=attempt.worker.folder())))
         memory = replace(self.memory, sorts_per_thread=query.sorts_per_thread)
-        engine = Engine(folder, memory, memory.threads, self.batch_rows, query.session)
+        engine = Engine(folder, memory, memory.threads, query.batch_rows, query.session)
         engine.prepare_spilling()
+        fetch_shared(engine, attempt, _fetches(task.feeds))
         return run_script(engine, query, spills)
 
     def _execute_partition(

@@ -69,6 +69,7 @@ class Catalog:
         self.text = text
         """The text of the user's statements, in lowercase."""
         self.tables = tables
+        self.memory = engine.memory
         self.parameters = engine.parameters
         self.expects_extreme_values = engine.session.expects_extreme_values
         self.time_zone = engine.session.time_zone
