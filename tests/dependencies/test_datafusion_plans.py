@@ -11,7 +11,7 @@ from laminar.query.engine import Engine, plan_metrics
 from laminar.query.memory import Memory
 from laminar.query.plan import operators
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.properties import check_window
+from laminar.query.plan.windows import restored
 from laminar.query.script import Session
 
 
@@ -78,6 +78,6 @@ def test_a_reversed_window_is_detected_by_its_column_name(engine, table_path):
     encoded = engine.query(text).execution_plan().to_bytes(engine.context)
     nodes = operators.walk(operators.decode(encoded))
     reversed_window, plain_window = (node for node in nodes if node.kind is Kind.WINDOW)
-    check_window(plain_window)
+    restored(plain_window)
     with pytest.raises(operators.NotDistributableError, match="reverse order"):
-        check_window(reversed_window)
+        restored(reversed_window)

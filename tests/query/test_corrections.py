@@ -325,7 +325,7 @@ def datafusion_is_wrong(text, expected, tables, **settings):
 
 
 def test_every_fault_has_a_query():
-    assert {*CASES, Fault.FILE_NAME, Fault.OVERFLOW} == set(Fault)
+    assert {*CASES, Fault.FILE_NAME, Fault.ONE_TASK, Fault.OVERFLOW} == set(Fault)
 
 
 @pytest.mark.parametrize(("fault", "text", "duckdb_text"), QUERIES)

@@ -43,8 +43,7 @@ select sum(n) from t
 """
 IN_ONE_TASK = {
     RECURSIVE: "the operator WorkTableExec",
-    "select k, array_agg(k) filter (where k > 9) over (order by k) from keys": "with FILTER",
-    "select k, lag(nullif(k % 3, 0)) ignore nulls over (order by k) from keys": "with IGNORE NULLS",
+    "select k, array_agg(distinct k) filter (where k = 9) over (order by k) from keys": "FILTER",
 }
 
 

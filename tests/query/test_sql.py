@@ -18,6 +18,10 @@ from laminar.errors import ConfigError, FunctionError, InputError, QueryError
 from laminar.hosting.local import LocalHost
 from tests.query.kills import check_kill, write_input
 
+UNDISTRIBUTED = """(
+    with recursive once(n) as (select 1 union select n from once)
+    select hot.* from once, hot |> select *)"""
+"""The table ``hot``, in a form that puts the whole query into one task."""
 SMALL = {"workers": 2, "memory_limit_bytes": 64 << 20}
 
 
@@ -79,9 +83,11 @@ def test_a_sort_beyond_memory_spills_and_its_files_are_in_order(hot, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(("memory_mib", "spills"), [(256, True), (4096, False)])
 def test_a_query_in_one_task_reports_the_spills_of_its_operators(memory_mib, spills, hot, tmp_path):
+    # Only the corrections give a recursion its own stage, and they do not cover pipe operators.
     text = """with recursive once(n) as (select 1 union select n from once)
         select count(*) as texts, sum(copies) as copies from (
-        select count(*) as copies from hot where id >= (select n - 1 from once) group by text)"""
+        select count(*) as copies from hot where id >= (select n - 1 from once) group by text)
+        |> select *"""
     options = {"workers": 1, "threads": 1, "memory_limit_bytes": memory_mib << 20}
     summary = laminar.sql(text, hot, out=tmp_path / "out", **options)
     assert any("one task" in note for note in summary.notes)
@@ -94,10 +100,10 @@ def test_a_query_in_one_task_reports_the_spills_of_its_operators(memory_mib, spi
     ("memory_mib", "threads", "windows"), [(1024, 1, 1), (128, 1, 3), (256, 1, 3), (512, 2, 2)]
 )
 def test_the_sorts_of_a_query_in_one_task_spill(memory_mib, threads, windows, hot):
-    # Each window needs a sort of its own, and IGNORE NULLS prevents distribution.
+    # Each window needs a sort of its own.
     moduli = [1, 7, 100][:windows]
-    lags = [f"lag(id) ignore nulls over (partition by id % {n} order by text)" for n in moduli]
-    text = f"select text, {', '.join(lags)} from hot order by text desc"
+    lags = [f"lag(id) over (partition by id % {n} order by text)" for n in moduli]
+    text = f"select text, {', '.join(lags)} from {UNDISTRIBUTED} order by text desc"
     options = {"workers": 1, "threads": threads, "memory_limit_bytes": memory_mib << 20}
     with laminar.sql(text, hot, **options) as reader:
         texts, *previous_ids = reader.read_all().columns
@@ -114,7 +120,7 @@ def test_a_function_gets_its_declared_type_in_a_query_that_sorts_in_one_task(hot
         return pc.utf8_trim_whitespace(texts)
 
     function = datafusion.udf(trim, [pa.string()], pa.string(), "immutable", name="trimmed")
-    text = "select trimmed(lag(text) ignore nulls over (order by text)) from hot order by text"
+    text = f"select trimmed(lag(text) over (order by text)) from {UNDISTRIBUTED} order by text"
     options = {"workers": 1, "threads": 1, "memory_limit_bytes": 256 << 20}
     with laminar.sql(text, hot, udfs=[function], **options) as reader:
         [found] = reader.read_all().columns
@@ -129,7 +135,7 @@ def test_a_large_offset_spills(hot):
 
 def test_a_window_beyond_memory_names_the_operator(hot):
     with pytest.raises(QueryError, match="out of memory in a window function"):
-        laminar.sql("select text, count(*) over (partition by k) from hot", hot, **SMALL)
+        laminar.sql("select text, last_value(id) over (partition by k) from hot", hot, **SMALL)
 
 
 def test_a_null_key_beyond_memory_streams_through_a_join(hot, inputs):

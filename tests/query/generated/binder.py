@@ -25,7 +25,11 @@ def engine_with(folder, paths, time_zone=None):
     for name, path in paths.items():
         rows = pq.read_table(path)
         tables[name] = SimpleNamespace(
-            name=name, private_name=f"input {name}", schema=rows.schema, dirty_columns=()
+            name=name,
+            private_name=f"input {name}",
+            schema=rows.schema,
+            dirty_columns=(),
+            is_sample=True,
         )
         for registered in (name, f'"input {name}"'):
             engine.context.from_arrow(rows, registered)
@@ -34,7 +38,9 @@ def engine_with(folder, paths, time_zone=None):
 
 def bound_script(statements, engine, tables, query_rules=()):
     """The algebra has no text for a correlated subquery, so that one rule remains."""
-    with patch.multiple(rewriting, _RULES=[lower_subqueries], _QUERY_RULES=query_rules):
+    with patch.multiple(
+        rewriting, _FIRST_RULES=(), _RULES=[lower_subqueries], _QUERY_RULES=query_rules
+    ):
         return rewriting.rewrite(statements, engine, tables, frozenset()).script
 
 
