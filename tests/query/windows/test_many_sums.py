@@ -82,3 +82,9 @@ def test_large_sums_fail_only_if_they_overflow(tmp_path):
     text = f"select {', '.join(f'sum(x + {n})' for n in range(8))} from t"
     assert run(text, inputs).table[1].to_pylist() == [2**62 + 3]
     assert result_or_none(f"{text} where x > 0", inputs) is None
+
+
+def test_narrow_operands_of_bigint_arithmetic_do_not_overflow(tmp_path):
+    inputs = {"t": write(pa.table({"x": pa.array([2**20], pa.int32())}), tmp_path / "t")}
+    text = "select sum(x * x + 1), sum(x * x + 2), sum(x * x + 3) from t"
+    assert run(text, inputs).table[0].to_pylist() == [2**40 + 1]

@@ -96,8 +96,25 @@ def _bounded_summands(rows: Aggregate, below: Project, catalog: Catalog) -> dict
         summand = definitions.get(call.args[0], ex.NULL)
         is_computed = any(operand.columns for operand in _operands(summand))
         if is_computed and not summand.has("RANDOM", "SUBQUERY") and _has_bound(summand, catalog):
-            summands[output] = summand
+            summands[output] = _widened(summand, catalog)
     return summands
+
+
+def _widened(node: Expr, catalog: Catalog, *, is_operand: bool = False) -> Expr:
+    """Compute narrow arithmetic within BIGINT arithmetic as BIGINT, as a separate check would."""
+    if not node.args:
+        return node
+    is_wide = _wraps_as_bigint(node, catalog)
+    is_narrow_operand = is_operand and node.op in _WRAPPING and not is_wide
+    args = [
+        _widened(arg, catalog, is_operand=is_wide or is_narrow_operand)
+        if arg in _operands(node)
+        else arg
+        for arg in node.args
+    ]
+    if is_narrow_operand:
+        args = [Expr("CAST", "CAST({0} AS BIGINT)", [arg]) for arg in args]
+    return node.with_args(args)
 
 
 def _operands(node: Expr) -> tuple[Expr, ...]:
