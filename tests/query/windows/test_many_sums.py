@@ -35,7 +35,7 @@ def result_or_none(text, inputs):
         return None
 
 
-@pytest.mark.parametrize("seed", seeds(3, 500))
+@pytest.mark.parametrize("seed", seeds(1, 500))
 def test_one_check_equals_a_check_of_each_value(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
 

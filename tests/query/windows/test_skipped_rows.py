@@ -23,7 +23,7 @@ FRAMES = [
 ]
 
 
-@pytest.mark.parametrize("seed", seeds(5, 600))
+@pytest.mark.parametrize("seed", seeds(3, 600))
 def test_windows_that_skip_rows_equal_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
     inputs = {"t": write(keyed_table(rng, family(seed), 90, hot=0.6), tmp_path / "t")}

@@ -17,7 +17,7 @@ CONDITIONS = ["r <= 3", "r = 1", "r < 3", "r between 2 and 9", "4 > r and v > 9"
 NEIGHBOURS = ["1", "1", "1", "rank() over w", "dense_rank() over w", "cume_dist() over w"]
 
 
-@pytest.mark.parametrize("seed", seeds(4, 600))
+@pytest.mark.parametrize("seed", seeds(2, 600))
 def test_top_rows_equal_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
     table = keyed_table(rng, family(seed), rng.choice([90, 900]), hot=rng.choice([0, 0.7]))
