@@ -52,7 +52,12 @@ def contests(settings: Settings) -> Iterator[Contest]:
     yield contest(
         title=f"{title}: all engines",
         groups=[list(map(contestant, (*engines, "Spark")))],
-        targets={(OURS, "Sail"): 1.25, (OURS, "DataFusion"): 1 / 2, (OURS, "Spark"): 3.5},
+        targets={
+            (OURS, "Sail"): 1.25,
+            (OURS, "DataFusion"): 1 / 2,
+            (OURS, "Spark"): 3.5,
+            (OURS, "DuckDB"): 0.68,
+        },
     )
     yield contest(
         title=f"TPC-H SF {scaled(settings, 1):g}: short queries",

@@ -73,7 +73,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
 def _trial(settings: Settings, scale: float, number: int, query: str, engine: str) -> Sample:
     tables = {name: str(data.tpch(settings.cache, name, scale)) for name in ("lineitem", "orders")}
     tables["wide"] = _wide_table(settings, scale)
-    result, seconds = (_laminar if engine == OURS else _datafusion)(query, tables)
+    result, seconds = (run_laminar if engine == OURS else run_datafusion)(query, tables)
     answer = settings.cache / f"corrections-answer-{number}-sf{scale:g}.pickle"
     rows = [tuple(row.values()) for row in result.to_pylist()]
     if not same_rows(rows, expected_rows(query, tables, answer)):
@@ -81,7 +81,7 @@ def _trial(settings: Settings, scale: float, number: int, query: str, engine: st
     return Sample(seconds)
 
 
-def _laminar(query: str, tables: dict[str, str]) -> tuple[pa.Table, float]:
+def run_laminar(query: str, tables: dict[str, str]) -> tuple[pa.Table, float]:
     def spent() -> float:
         return sum(cpu_seconds(process.pid) for process in descendants(os.getpid()))
 
@@ -90,7 +90,7 @@ def _laminar(query: str, tables: dict[str, str]) -> tuple[pa.Table, float]:
         return context.sql(query).read_all(), spent() - before
 
 
-def _datafusion(query: str, tables: dict[str, str]) -> tuple[pa.Table, float]:
+def run_datafusion(query: str, tables: dict[str, str]) -> tuple[pa.Table, float]:
     from datafusion import SessionContext
 
     session = SessionContext()

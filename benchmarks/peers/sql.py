@@ -1,7 +1,8 @@
-"""The 22 queries of TPC-H in each engine. Each imports only its own library."""
+"""A suite of queries in each engine. Each imports only its own library."""
 
 from __future__ import annotations
 
+import os
 import pickle
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.child import Link
+from benchmarks.process import cpu_seconds, descendants
 
 CORES = 2
 WORKER_MEMORY_BYTES = 1 << 30
@@ -29,6 +31,7 @@ def run(link: Link, *, engine: str, tables: Tables, queries: list[str], scratch:
     """Run each query once; report its seconds, or its error. The rows are left in ``scratch``."""
     with contextmanager(_ENGINES[engine])(tables, scratch) as execute:
         for number, text in enumerate(queries, 1):
+            cpu_before = _cpu_seconds()
             started = time.monotonic()
             try:
                 rows = execute(text)
@@ -36,9 +39,14 @@ def run(link: Link, *, engine: str, tables: Tables, queries: list[str], scratch:
                 link.report(error=str(error).strip().splitlines()[0][:200])
                 continue
             seconds = time.monotonic() - started
+            cpu_s = _cpu_seconds() - cpu_before
             Path(scratch, f"{number}.pickle").write_bytes(pickle.dumps(rows))
-            link.report(seconds=seconds, worker_bytes=max(_worker_peaks, default=0))
+            link.report(seconds=seconds, cpu_s=cpu_s, worker_bytes=max(_worker_peaks, default=0))
         link.receive()  # the parent reads the peak memory of the workers
+
+
+def _cpu_seconds() -> float:
+    return sum(cpu_seconds(process.pid) for process in descendants(os.getpid()))
 
 
 def rows_of(table: Any) -> list[tuple[Any, ...]]:
@@ -87,7 +95,7 @@ def spark_views(spark: Any, tables: Tables) -> Callable[[str], list[tuple[Any, .
     """Register the tables; returns the call that runs a query."""
     for name, folder in tables.items():
         spark.read.parquet(folder).createOrReplaceTempView(name)
-    return lambda text: list(map(tuple, spark.sql(text).collect()))
+    return lambda text: list(map(tuple, spark.sql(text.replace('"', "`")).collect()))
 
 
 def _spark(tables: Tables, scratch: str) -> Started:

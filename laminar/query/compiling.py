@@ -17,7 +17,7 @@ from laminar.errors import QueryError
 from laminar.io.schema import physical_schema
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.binding.macros import DEFINITIONS
-from laminar.query.corrections.faults import Fault, UncheckedError
+from laminar.query.corrections.faults import COST_FAULTS, Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors, is_time_out_of_range, reason_of
@@ -113,7 +113,7 @@ def compile_query(
     if original_error is None:
         try:
             compiled = _compile_script(engine, original)
-            if faults == {Fault.ONE_TASK}:  # the user's text is right, and only slower
+            if faults <= COST_FAULTS:
                 return compiled
         except _PlanningError as error:
             original_error = error

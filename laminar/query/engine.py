@@ -47,8 +47,9 @@ SETTINGS: Final = {
     # Broadcasts are chosen from measured sizes, not from estimates.
     "optimizer.hash_join_single_partition_threshold": "0",
     "optimizer.hash_join_single_partition_threshold_rows": "0",
-    # Rows that are not aggregated early must be shuffled.
-    "execution.skip_partial_aggregation_probe_ratio_threshold": "1.0",
+    # Rows that are not aggregated early must be shuffled, so a task gives up later than usual.
+    "execution.skip_partial_aggregation_probe_ratio_threshold": "0.93",
+    "execution.skip_partial_aggregation_probe_rows_threshold": "500000",
     "optimizer.enable_round_robin_repartition": "false",
     # Each thread that reads footers keeps its last hundred reads: see worker.freed_memory.
     "execution.meta_fetch_concurrency": "2",

@@ -8,8 +8,8 @@ import pyarrow.parquet as pq
 from laminar.batch.exchange import merge_plan
 from laminar.io.naming import part_name
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.query import stage_builder, stored_partitions
-from laminar.query.distribution import cutting, stages
+from laminar.query import engine, stage_builder, stored_partitions
+from laminar.query.distribution import aggregations, cutting, stages
 from laminar.query.distribution.filters import pruning, row_filters, top_k
 from laminar.query.distribution.joins import planner
 from laminar.query.distribution.joins.costs import JoinCosts
@@ -58,8 +58,13 @@ def with_random_choices(monkeypatch, rng):
     for choice in ("is_worth_a_broadcast", "fits_a_semi_join", "is_worth_a_bloom_filter"):
         monkeypatch.setattr(JoinCosts, choice, toss)
     monkeypatch.setattr(cutting, "REPEATS_MIN", rng.choice([0, math.inf]))
+    monkeypatch.setattr(aggregations, "ROWS_PER_GROUP_MIN", rng.choice([0, 0, math.inf]))
     monkeypatch.setattr(cutting._Cutter, "_is_much_larger", toss)
     monkeypatch.setattr(stage_builder, "VALUES_MAX", rng.choice([2, 100]))
+    if toss():  # a partial aggregation passes on its rows after the first batch
+        for threshold in ("ratio", "rows"):
+            name = f"execution.skip_partial_aggregation_probe_{threshold}_threshold"
+            monkeypatch.setitem(engine.SETTINGS, name, "0")
     if toss():
         with_scan_filters(monkeypatch)
 

@@ -10,7 +10,7 @@ import pytest
 from datafusion import SessionConfig, SessionContext
 
 from laminar.errors import QueryError
-from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.faults import COST_FAULTS, Fault
 from laminar.query.engine import SETTINGS
 from laminar.query.engine_errors import engine_errors, reason_of
 from laminar.query.plan import properties
@@ -325,7 +325,7 @@ def datafusion_is_wrong(text, expected, tables, **settings):
 
 
 def test_every_fault_has_a_query():
-    assert {*CASES, Fault.FILE_NAME, Fault.ONE_TASK, Fault.OVERFLOW} == set(Fault)
+    assert {*CASES, Fault.FILE_NAME, Fault.OVERFLOW, *COST_FAULTS} == set(Fault)
 
 
 @pytest.mark.parametrize(("fault", "text", "duckdb_text"), QUERIES)

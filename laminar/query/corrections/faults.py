@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum
+from typing import Final
 
 
 class Fault(Enum):
@@ -38,6 +39,11 @@ class Fault(Enum):
     VOLATILE = "the number of evaluations of a random value"
     SHARED = "a volatile relation that is read twice"
     ONE_TASK = "work that would put a large table into one task"
+    REPEATED = "a large join that would be computed several times"
+
+
+COST_FAULTS: Final = frozenset({Fault.ONE_TASK, Fault.REPEATED})
+"""With only these faults, the user's text is right, and only slower."""
 
 
 class UncheckedError(Exception):

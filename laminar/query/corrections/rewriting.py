@@ -27,8 +27,8 @@ from laminar.query.corrections.algebra.relations import Filter, Join, Project, R
 from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.binding.queries import bind_statements
-from laminar.query.corrections.faults import Fault, UncheckedError
-from laminar.query.corrections.rules import isolation
+from laminar.query.corrections.faults import COST_FAULTS, Fault, UncheckedError
+from laminar.query.corrections.rules import isolation, sharing
 from laminar.query.corrections.rules.aggregates import calls, many_sums, splitting
 from laminar.query.corrections.rules.equality import canonical_keys, comparisons, null_safe_joins
 from laminar.query.corrections.rules.optimizer import guards, keys, offsets, totals, volatility
@@ -171,6 +171,8 @@ _RULES: Final = (
 """The operator rules. A rule is applied to every operator before the next rule starts."""
 
 _QUERY_RULES: Final = (
+    sharing.store_repeated_joins,
+    sharing.filter_shared_relations,
     guards.guard_filters,
     guards.guard_projections,
     offsets.replace_offsets,
@@ -182,7 +184,7 @@ _QUERY_RULES: Final = (
 )
 """The query rules, which run after all operator rules."""
 
-_PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.ONE_TASK, Fault.UNSIGNED}
+_PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.UNSIGNED, *COST_FAULTS}
 """Faults that rarely change a result. If a query has no others and cannot be corrected, it runs
 with a note instead of being refused."""
 

@@ -25,7 +25,9 @@ import pyarrow as pa
 from laminar.arrow.codec import has_dictionaries
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
+from laminar.query.distribution import aggregations
 from laminar.query.distribution.estimation.plans import Estimator
+from laminar.query.distribution.joins.outer_joins import simplify_outer_joins
 from laminar.query.distribution.joins.planner import (
     BY_BUILD_ROW,
     BY_PROBE_ROW,
@@ -49,7 +51,7 @@ from laminar.query.plan.operators import (
     Plan,
 )
 
-REPEATS_MIN: Final = 4
+REPEATS_MIN: Final = 8
 """The subquery of ``IN`` or ``EXISTS`` is made distinct if each row is expected this many times."""
 
 SWAPPED_BYTES_MIN: Final = 1 << 20
@@ -148,12 +150,24 @@ class _Cutter:
             plan = windows.restored(plan)
             if not input_needs.order:
                 return plan.with_inputs(self._cut_and_sort_input(plan, input_needs))
-        if properties.is_partitioned_join(plan):
-            return self._cut_partitioned_join(plan, needs, input_needs.order)
         if plan.kind in ops.JOINS:
-            return self._cut_shared_build_join(plan, input_needs)
+            return self._cut_join(plan, needs, input_needs)
+        if plan.kind is Kind.AGGREGATE and not (needs.order and _may_be_sorted(plan)):
+            return self._cut_aggregation(plan, needs, input_needs)
         inputs = [self.cut(child, input_needs) for child in plan.inputs]
         return plan.with_inputs(*inputs)
+
+    def _cut_aggregation(self, aggregation: Operator, needs: _Needs, input_needs: _Needs) -> Plan:
+        [child] = aggregation.inputs
+        if not needs.partitioning and aggregations.should_split(aggregation, self.estimate):
+            states = aggregations.partial_phase(aggregation, self.cut(child, _Needs()))
+            exchange = self._hash_exchange(states, aggregations.key_columns(aggregation))
+            return aggregations.merging_phase(aggregation, replace(exchange, is_implied=True))
+        rows = self.cut(child, input_needs)
+        if aggregations.should_group_before_sets(aggregation, self.estimate):
+            states = aggregations.partial_phase(aggregation, rows)
+            return aggregations.merging_phase(aggregation, states)
+        return aggregation.with_inputs(rows)
 
     def _cut_repartition(self, repartition: Operator, needs: _Needs) -> Plan:
         child = repartition.inputs[0]
@@ -239,6 +253,12 @@ class _Cutter:
 
     # -- joins -----------------------------------------------------------------------------------
 
+    def _cut_join(self, join: Operator, needs: _Needs, input_needs: _Needs) -> Plan:
+        if properties.is_partitioned_join(join):
+            return self._cut_partitioned_join(join, needs, input_needs.order)
+        swapped = self._broadcast_probe_side(join, input_needs)
+        return swapped or self._cut_shared_build_join(join, input_needs)
+
     def _cut_partitioned_join(self, join: Operator, needs: _Needs, needs_order: bool) -> Plan:
         """Put exchanges below and above a join, so that its strategy is free to change.
 
@@ -251,6 +271,7 @@ class _Cutter:
             build = self.cut(join.inputs[BUILD_SIDE], _Needs(partitioning=True))
             return join.with_inputs(build, self.cut(probe, _Needs(partitioning=True, order=True)))
 
+        join = simplify_outer_joins(join)
         sides = [self._cut_join_side(join, side) for side in (BUILD_SIDE, PROBE_SIDE)]
         free_join = join.with_inputs(*(replace(side, is_optional=True) for side in sides))
         if not needs.partitioning:
@@ -274,7 +295,7 @@ class _Cutter:
         is_existence_test = EXISTENCE_SIDE.get(properties.join_type(join)) == side
         if is_existence_test and can_drop_repeats(exchange.schema):
             estimate = self.estimate(exchange)
-            if estimate.rows >= REPEATS_MIN * estimate.group_count(estimate.columns):
+            if estimate.rows_per_group(estimate.columns) >= REPEATS_MIN:
                 columns = expressions.identity_projection(exchange.schema.names)
                 return replace(exchange, input=building.without_repeats(exchange.input, columns))
         return exchange
@@ -310,8 +331,6 @@ class _Cutter:
 
     def _cut_shared_build_join(self, join: Operator, needs: _Needs) -> Plan:
         """Cut a join in which every partition of the probe side needs the whole build side."""
-        if (swapped := self._broadcast_probe_side(join, needs)) is not None:
-            return swapped
         build, probe = join.inputs
         if _has_one_partition(probe):
             return join.with_inputs(self._cut_and_gather(build, _Needs()), self.cut(probe, needs))

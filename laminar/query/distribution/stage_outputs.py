@@ -41,9 +41,9 @@ class StageOutputs:
         self._reusable: list[Reusable] = []
 
     def enable_reuse(self, root: Plan) -> None:
-        """Count the hash exchanges of ``root``."""
+        """Count the exchanges of ``root``."""
         self._is_enabled = True
-        self._occurrences = list(_hash_exchanges(root))
+        self._occurrences = list(_shareable_exchanges(root))
 
     def expect_repeats(self, exchange: Exchange) -> None:
         """Keep the small output of an exchange that the planner has added, and may add again."""
@@ -57,6 +57,11 @@ class StageOutputs:
         if plan.input.kind is not Kind.AGGREGATE or plan.is_implied:
             return 1
         return self.readers(plan)
+
+    def filters_shared_groups(self, plan: Plan) -> bool:
+        """Whether the top stage of ``plan`` finishes a repeated aggregation, and filters it."""
+        has_filter = any(operator.kind is Kind.FILTER for operator in ops.walk_operators(plan))
+        return has_filter and any(self.aggregation_readers(node) > 1 for node in ops.walk(plan))
 
     def readers(self, exchange: Exchange) -> int:
         """Count the places of the query that can share the output of ``exchange``."""
@@ -76,17 +81,17 @@ class StageOutputs:
         readers = self.readers(exchange)
         if readers == 1:
             return None
-        if exchange.keys:  # the other readers will not run the exchanges below this one
-            for inner in list(_hash_exchanges(exchange.input)) * (readers - 1):
+        if exchange.distribution != "spread":  # the other readers will not run what is below
+            for inner in list(_shareable_exchanges(exchange.input)) * (readers - 1):
                 if inner in self._occurrences:
                     self._occurrences.remove(inner)
         self._reusable.append(Reusable(_normalize(exchange), scalars))
         return self._reusable[-1]
 
 
-def _hash_exchanges(plan: Plan) -> Iterator[Exchange]:
+def _shareable_exchanges(plan: Plan) -> Iterator[Exchange]:
     for node in ops.walk(plan, across=True):
-        if isinstance(node, Exchange) and node.keys:
+        if isinstance(node, Exchange) and node.distribution in ("hash", "gather"):
             yield _normalize(node)
 
 

@@ -60,12 +60,16 @@ def _estimate_columns(table: Table, names: Sequence[str]) -> dict[str, ColumnEst
             # Every column of a small table has a small dictionary.
             domain = SMALL_DICTIONARY_VALUES if domain > 10_000 else domain
         is_counted = 2 * domain <= table.row_count
-        estimates[name] = ColumnEstimate(value_bytes[name], max(1.0, domain), is_counted, bounds)
+        estimates[name] = ColumnEstimate(
+            value_bytes[name], max(1.0, domain), is_counted, bounds, table.row_count
+        )
     return estimates
 
 
 def _bounds(field: pa.Field[Any], parts: Sequence[Known]) -> tuple[int, int] | None:
     """The range of a column that Arrow stores as integers."""
+    if pa.types.is_decimal(field.type):
+        return None  # amounts of money are far from evenly distributed
     if not parts or not has_literals(field.type) or fixed_bytes(field.type) is None:
         return None
     bounds = bounds_of(field, parts)

@@ -29,7 +29,7 @@ from laminar.query.plan.fields import (
     UnnestExec,
 )
 from laminar.query.plan.literals import OTHER_TYPE, decode_type
-from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan
+from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan, Read
 from laminar.query.plan.protobuf import Message
 
 T = TypeVar("T")
@@ -136,10 +136,12 @@ def trace(
 def _column_sources(
     plan: Plan, input_index: int, *, to_partners: bool
 ) -> Callable[[Column], Expression]:
-    if not isinstance(plan, Operator):
-        return expressions.same_column
     sources: Sequence[Expression]
-    if properties.stops_early(plan) or properties.row_limit(plan) is not None:
+    if not isinstance(plan, Operator):
+        if isinstance(plan, Read) or not isinstance(plan.step, ops.TaskNumber):
+            return expressions.same_column
+        sources = ()
+    elif properties.stops_early(plan) or properties.row_limit(plan) is not None:
         sources = ()
     elif plan.kind in ops.FILE_SCANS:
         is_limited = scans.limit_of(plan) is not None

@@ -127,6 +127,7 @@ class AggregateExec:
     INPUT_SCHEMA = 7
     NULL_EXPR = 8
     GROUPS = 9
+    FILTER_EXPR = 10
     LIMIT = 11
     HAS_GROUPING_SET = 12
     SCHEMA = 14
@@ -137,6 +138,7 @@ class AggregateMode:
     FINAL = 1
     FINAL_PARTITIONED = 2
     SINGLE_PARTITIONED = 4
+    PARTIAL_REDUCE = 5
 
 
 class WindowAggExec:
@@ -428,6 +430,7 @@ class SortExpr:
 
 class AggregateExpr:
     DISTINCT = 3
+    USER_DEFINED_AGGR_FUNCTION = 4
     ORDERING_REQ = 5
 
 

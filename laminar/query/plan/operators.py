@@ -74,6 +74,11 @@ DEPTH_MAX: Final = 28
 """The most levels of operators in one stage. DataFusion decodes 100 levels of messages, and needs
 two for each operator and for each level of its expressions."""
 
+_BARRIER: Final = re.compile(
+    rb"\x1a\x02Lt\x22.\x82\x01.\n\x06random[^\x69]{0,24}\x22\x0b\x12\x09\x69.{7}\x40", re.DOTALL
+)
+"""The serialized ``random() < 2``, or a larger number, with which corrections hide a value."""
+
 
 class NotDistributableError(Exception):
     """The query must run in one task; the message names the part of it that requires that."""
@@ -270,6 +275,6 @@ def contains(plan: Plan, *kinds: Kind) -> bool:
 def is_random(plan: Plan) -> bool:
     """Whether ``plan`` may call one of DataFusion's volatile functions."""
     for operator in walk_operators(plan, across=True):
-        if re.search(b"random|uuid", operator.message.encode()):
+        if re.search(b"random|uuid", _BARRIER.sub(b"", operator.message.encode())):
             return True
     return False

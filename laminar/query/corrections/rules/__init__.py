@@ -8,6 +8,8 @@
 - ``subqueries``: turns subqueries into joins.
 - ``optimizer``: keeps DataFusion's optimizer from moving, repeating or omitting the wrong work.
 - ``isolation``: separates the constructs that need a single task from the rest of the query.
+- ``sharing``: lowers the cost of a relation that is read several times.
+- ``conditions``: finds the conditions that apply to a relation from above.
 - ``sizes``: estimates which relations are too large for one task.
 - ``barriers``: the expressions and operators with which rules hide facts from the optimizer.
 - ``lineage``: finds the expressions that a value is computed from.

@@ -36,7 +36,8 @@ def estimate_value(value: Expression, rows: Estimate) -> ColumnEstimate:
     if Parsed.of(value).function_name in _SHORT_RESULTS:
         value_bytes = 2 * DEFAULT_VALUE_BYTES
     domain = min(rows.table_rows, math.prod(operand.domain for operand in operands))
-    return ColumnEstimate(value_bytes, max(1.0, domain))
+    source_rows = max((operand.source_rows for operand in operands), default=1)
+    return ColumnEstimate(value_bytes, max(1.0, domain), source_rows=source_rows)
 
 
 def estimate_filter(rows: Estimate, conditions: Iterable[Expression]) -> Estimate:

@@ -19,6 +19,8 @@ class ColumnEstimate(NamedTuple):
     is_counted: bool = False
     """Whether values are known to repeat. If not, ``domain`` is just the size of the table."""
     bounds: tuple[float, float] | None = None
+    source_rows: float = math.inf
+    """The row count of the table that the values come from."""
 
     def share_within(self, low: float, high: float) -> float:
         """The fraction of the values from ``low`` to ``high``; all if the bounds are unknown."""
@@ -51,9 +53,14 @@ class Estimate:
     """The share of the rows that pruning has left. The filter behind it must not count again."""
 
     @property
+    def row_bytes(self) -> float:
+        """The size of a row in memory."""
+        return max(1.0, sum(column.value_bytes for column in self.columns))
+
+    @property
     def size_bytes(self) -> float:
         """The size of the rows in memory."""
-        return self.rows * max(1.0, sum(column.value_bytes for column in self.columns))
+        return self.rows * self.row_bytes
 
     def column(self, position: int) -> ColumnEstimate:
         """The estimate of a column, or a default if the plan does not show that column."""
@@ -68,7 +75,19 @@ class Estimate:
 
     def group_count(self, keys: Iterable[ColumnEstimate]) -> float:
         """The number of distinct combinations of ``keys``."""
-        return min(self.rows, math.prod(key.domain for key in keys))
+        # The keys of one table, which is recognized by its size, have at most that many values.
+        by_source: dict[float, float] = {}
+        for key in keys:
+            by_source[key.source_rows] = by_source.get(key.source_rows, 1.0) * key.domain
+        return min(self.rows, math.prod(map(min, by_source.items())))
+
+    def rows_per_group(self, keys: Iterable[ColumnEstimate]) -> float:
+        """How often each combination of ``keys`` would occur without any filter.
+
+        The effect of filters is uncertain, and a needless grouping of few rows costs little.
+        """
+        unfiltered = replace(self, rows=max(1.0, self.rows, self.table_rows))
+        return unfiltered.rows / max(1.0, unfiltered.group_count(keys))
 
 
 class Matches(NamedTuple):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -145,7 +144,7 @@ def _estimate_unary(operator: Operator, rows: Estimate) -> Estimate:
     if operator.kind is Kind.AGGREGATE:
         keys = _computed(rows, properties.group_keys(operator)).columns
         results = [ColumnEstimate()] * len(properties.aggregate_functions(operator))
-        possible_groups = min(rows.table_rows, math.prod(key.domain for key in keys))
+        possible_groups = replace(rows, rows=rows.table_rows).group_count(keys)
         return Estimate(rows.group_count(keys), [*keys, *results], possible_groups)
     if operator.kind is Kind.UNNEST:
         return replace(rows, rows=rows.rows * UNNESTED_ROWS)
@@ -186,7 +185,7 @@ def _with_size(estimate: Estimate, read: Read, size: Size) -> Estimate:
     estimate = _with_schema(replace(estimate, table_rows=max(estimate.table_rows, size.rows)), read)
     widths = [fixed_bytes(data_type) or 0 for data_type in read.schema.types]
     variable_bytes = size.size_bytes / max(1, size.rows) - sum(widths)
-    scale = max(1.0, variable_bytes) / max(1.0, replace(estimate, rows=1).size_bytes - sum(widths))
+    scale = max(1.0, variable_bytes) / max(1.0, estimate.row_bytes - sum(widths))
     corrected = []
     for position, column in enumerate(estimate.columns):
         values = size.values.get(position, ANY_VALUES)

@@ -61,7 +61,7 @@ class JoinOrder:
         return building.project(result.plan, outputs)
 
     def cost(self, first: _Part, second: _Part) -> float:
-        """The estimated rows of a join, plus those of its hash table."""
+        """The estimated size of a join's result, plus that of its build side."""
         keys = [
             (first.key_estimates[index], second.key_estimates[index])
             for index in _common_classes(first, second)
@@ -69,7 +69,9 @@ class JoinOrder:
         rows = joined(first.estimate, second.estimate, keys).rows
         if self._testable(first.inputs | second.inputs):
             rows *= DEFAULT_SELECTIVITY
-        return rows + min(first.estimate.rows, second.estimate.rows)
+        row_bytes = first.estimate.row_bytes + second.estimate.row_bytes
+        build_bytes = min(first.estimate.size_bytes, second.estimate.size_bytes)
+        return rows * row_bytes + build_bytes
 
     def _testable(self, inputs: frozenset[int]) -> list[Condition]:
         return [condition for condition in self._untested if condition.inputs <= inputs]

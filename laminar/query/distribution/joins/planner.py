@@ -119,6 +119,8 @@ class JoinPlanner:
 
     def _needs_size(self, graph: JoinGraph, index: int, sizes: Sequence[float]) -> bool:
         plan, numbers = graph.inputs[index]
+        if self.query.outputs.filters_shared_groups(plan):
+            return True  # other joins can then reuse the result
         if index == sizes.index(max(sizes)):
             return False
         if self.costs.is_worth_measuring(plan, max(sizes)):

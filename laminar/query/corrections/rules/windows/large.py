@@ -16,17 +16,13 @@ from laminar.query.corrections.algebra.calls import Calls
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import (
-    Aggregate,
-    Filter,
-    Join,
     Project,
     Relation,
-    Sort,
     Window,
 )
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.conditions import common_keys, conditions_above, is_movable
 from laminar.query.corrections.rules.isolation import find_recursions
-from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 from laminar.query.corrections.rules.sizes import is_large
 from laminar.query.corrections.rules.windows import ranks, totals
 from laminar.query.plan.windows import RANKS, TOP_ROWS_MAX
@@ -39,7 +35,7 @@ def distribute_large_windows(root: Relation, catalog: Catalog) -> Relation:
     if not large:
         return root
     large -= find_recursions(root)
-    conditions = _conditions_above(root)
+    conditions = conditions_above(root)
     used = _used_columns(root)
 
     def distribute(original: Relation, rows: Relation) -> Relation:
@@ -90,56 +86,12 @@ def _keeps_only_top_rows(calls: Calls, conditions: Sequence[Expr]) -> bool:
 def _key_conditions(window: Window, conditions: Sequence[Expr], catalog: Catalog) -> list[Expr]:
     """Return the conditions that keep or drop whole partitions, and so can precede the window."""
     keys = set()
-    for key in _common_keys(window):
+    for key in common_keys(window):
         key_type = catalog.type_of(key)
         # A condition could tell equal keys apart, such as 0.0 and -0.0.
         if not (pat.is_floating(key_type) or pat.is_interval(key_type)):
             keys.add(key)
-    return [
-        condition
-        for condition in conditions
-        if condition.columns <= keys
-        and not condition.has("RANDOM", "SUBQUERY")
-        and not any(can_fail(node, catalog) for node in condition.walk())
-    ]
-
-
-def _common_keys(window: Window) -> set[Expr]:
-    return set.intersection(*(set(call.partition) for _, call in window.calls))
-
-
-def _conditions_above(root: Relation) -> dict[Relation, list[Expr]]:
-    """Map each relation to conditions that a row must meet to affect the query's result."""
-    above: dict[Relation, list[Expr]] = {root: []}
-    for rows in reversed(list(rel.walk(root))):
-        for position, child in enumerate(rows.below):
-            passed = _passed_down(rows, position, above[rows])
-            earlier = above.get(child, passed)  # all readers of the child must agree
-            columns = set(child.columns)
-            above[child] = [part for part in passed if part in earlier and part.columns <= columns]
-    return above
-
-
-def _passed_down(rows: Relation, position: int, conditions: list[Expr]) -> list[Expr]:
-    """Translate conditions on an operator's output into conditions on one of its children."""
-    if position >= len(rows.inputs):  # a subquery
-        return []
-    if isinstance(rows, Filter) or (isinstance(rows, Join) and rows.kind == "inner"):
-        return conditions + [part for part in ex.conjuncts(rows.condition) if part.columns]
-    if isinstance(rows, Join) and position == 0 and rows.kind in ("left", "semi", "anti"):
-        return conditions
-    if isinstance(rows, Project):
-        renames: dict[Expr, Expr] = {
-            column: value for column, value in rows.items if value.op in ("COLUMN", "SIGNED")
-        }
-        return [part.replaced(renames) for part in conditions if part.columns <= renames.keys()]
-    if isinstance(rows, Window):
-        return [part for part in conditions if part.columns <= _common_keys(rows)]
-    if isinstance(rows, Aggregate) and not rows.sets:
-        return [part for part in conditions if part.columns and part.columns <= set(rows.keys)]
-    if isinstance(rows, Sort) and not rows.drops_rows:
-        return conditions
-    return []
+    return [each for each in conditions if each.columns <= keys and is_movable(each, catalog)]
 
 
 def _used_columns(root: Relation) -> set[Column]:
