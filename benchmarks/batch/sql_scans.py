@@ -37,18 +37,19 @@ QUERIES = {
     "latest match": "select max(time) from events where url like '%42%'",
     "extreme floats": "select min(score), max(score) from events",
     "latest visitors": "select visitor, max(time) from events group by 1 order by 2 desc limit 10",
-    "first ranks": "select time, row_number() over (order by time) from events order by time limit 10",
+    "first ranks": "select time, rank() over (order by time) from events order by time limit 10",
     "one field": "select max(details['size']) from events where n1 < 500",
     "small join": """
-        select sum(n2) from events join (select day from events where n0 + n1 + n2 < 30 and day < 3)
-        using (day)""",
+        select sum(n2) from events
+        join (select day from events where n0 + n1 + n2 < 30 and day < 3) few using (day)""",
     "distinct groups": "select count(*) from (select distinct visitor, n0 from events)",
     "90 sums": f"select {SUMS} from events",
 }
 
 METHOD = f"""\
 Each query needs a feature of DataFusion that Laminar turns off or corrects, such as dynamic filters
-and unchecked sums. The table has {FILES_PER_SCALE * FILE_ROWS:,} rows per unit of scale, in order of time, with
+and unchecked sums. The table has {FILES_PER_SCALE * FILE_ROWS:,} rows per unit of scale,
+in order of time, with
 {NUMBER_COLUMNS + 6} columns. The values are the CPU time of all processes, for each query in a new
 context with two workers or in a new session. Results are compared with DuckDB's."""
 

@@ -53,6 +53,7 @@ from laminar.query.corrections.rules.times import (
     zones,
 )
 from laminar.query.corrections.rules.windows import frames, large, ranks
+from laminar.query.corrections.rules.windows.limits import limit_windows
 from laminar.query.corrections.text_uses import check_text_uses
 from laminar.query.engine import Engine
 from laminar.query.inputs.tables import Table
@@ -122,7 +123,7 @@ def _with_type_updates(rule: Rule) -> Rule:
     return correct_operator
 
 
-_FIRST_RULES: Final = (large.distribute_large_windows, many_sums.check_sums_together)
+_FIRST_RULES: Final = (limit_windows, large.distribute_large_windows, many_sums.check_sums_together)
 """The query rules that run first, so that the operator rules correct what they add."""
 
 _RULES: Final = (

@@ -11,6 +11,7 @@ bound plan, after preparing the feeds of that partition::
 
 from __future__ import annotations
 
+import math
 import pickle
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -39,6 +40,10 @@ from laminar.query.worker.tasks import BoundPlan, Task
 
 SERIAL_ROWS_MAX: Final = 1 << 20
 """Up to this ``LIMIT``, a single task reads the first rows of an input."""
+
+SCAN_WAVES: Final = 4
+SCAN_GROWTH_MAX: Final = 4
+"""Fewer, larger scan tasks cost less to start, and combine more rows before a shuffle."""
 
 PLAN_TASKS: Final = 64
 """The approximate number of tasks that share one bound plan."""
@@ -298,7 +303,7 @@ class TaskBuilder:
         # DataFusion has planned the operators above either for one partition, or for any number.
         readers = 1
         if scans.leaf_partitions(leaf) > 1:
-            readers = self._task_count(size_bytes, task_sizes.SCAN_TASK_BYTES)
+            readers = self._task_count(size_bytes, self._scan_task_bytes(table, size_bytes))
         scan, feeds_by_task = self._bind_scan(leaf, table, readers, fixed_parts=None)
         return scan, [_Partition(feeds, size_bytes / len(feeds_by_task)) for feeds in feeds_by_task]
 
@@ -332,6 +337,14 @@ class TaskBuilder:
         if table.is_plain:
             return table_scan.bind_downloads(self.memory.limit_bytes // self.memory.threads)
         return table_scan.bind_conversions(SERIAL_ROWS_MAX)
+
+    def _scan_task_bytes(self, table: Table, size_bytes: float) -> int:
+        """Let tasks that need no copy of their input grow, as long as every core gets several."""
+        usual_bytes = task_sizes.SCAN_TASK_BYTES
+        if not table.is_local_parquet or not self.bytes_min:
+            return usual_bytes
+        even_bytes = math.ceil(size_bytes / self.cores / SCAN_WAVES)
+        return min(max(usual_bytes, even_bytes), SCAN_GROWTH_MAX * usual_bytes)
 
     def _task_count(self, size_bytes: float, bytes_max: int) -> int:
         return task_count(size_bytes, bytes_max, self.cores, self.bytes_min)

@@ -96,8 +96,12 @@ def _choose_conditions(query: QueryContext, scan: Operator) -> list[Expression]:
     for used in sorted(by_columns, key=lambda used: selectivity(table, by_columns[used])):
         chosen += by_columns[used]
         tested |= used
-        tested_bytes = sum(table.column(column.position).value_bytes for column in tested)
-        if is_worthwhile(selectivity(table, chosen), tested_bytes, row_bytes - tested_bytes):
+        estimates = [table.column(column.position) for column in tested]
+        tested_bytes = sum(estimate.value_bytes for estimate in estimates)
+        share = selectivity(table, chosen)
+        if not all(estimate.bounds for estimate in estimates):  # the share is only a guess
+            share = max(share, DEFAULT_SELECTIVITY)
+        if is_worthwhile(share, tested_bytes, row_bytes - tested_bytes):
             return chosen
     return []
 
