@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from operator import is_
 from typing import Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
@@ -83,7 +84,11 @@ def _for_each_expression(rule: ExpressionRule) -> Rule:
     def correct_operator(rows: Relation, catalog: Catalog) -> Relation:
         if not isinstance(rows, Project | Filter | Join):
             return rows
-        return rows.mapped(lambda expression: rule(expression, catalog))
+        corrected = [rule(expression, catalog) for expression in rows.expressions]
+        if all(map(is_, corrected, rows.expressions)):
+            return rows  # a copy would make the plan above be rebuilt
+        values = iter(corrected)
+        return rows.mapped(lambda _: next(values))
 
     return correct_operator
 

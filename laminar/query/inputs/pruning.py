@@ -22,11 +22,11 @@ from laminar.io.read.where.bounds import Known, bounds_of
 from laminar.query.distribution.demands import Demand
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors
-from laminar.query.inputs.predicates import PredicateBuilder
+from laminar.query.inputs.predicates import LIST_VALUES_MAX, PredicateBuilder
 from laminar.query.inputs.tables import Table, write_arrow
 from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.expressions import UNKNOWN, as_column, columns_in
+from laminar.query.plan.expressions import UNKNOWN, as_column, binary, columns_in
 from laminar.query.plan.literals import Value, values_of
 from laminar.query.worker.key_values import KeyValues
 
@@ -52,13 +52,17 @@ def prune(engine: Engine, table: Table, demand: Demand, parts: Sequence[Known]) 
     may_match = np.ones(len(parts), np.bool_)
     if known_predicates:
         scan = _write_statistics(engine, statistics)
-        for predicate in known_predicates:
+        starts = range(0, len(known_predicates), LIST_VALUES_MAX)
+        pending = [known_predicates[start:][:LIST_VALUES_MAX] for start in starts]
+        while pending:  # all at once, and after an error one by one
+            group = pending.pop()
             try:
-                may_match &= [
-                    outcome is not False for outcome in _evaluate(engine, scan, predicate)
-                ]
+                outcomes = _evaluate(engine, scan, binary("And", *group))
             except QueryError:  # if a row causes this error too, the query reports it
                 is_exact = False
+                pending += [[predicate] for predicate in group if len(group) > 1]
+            else:
+                may_match &= [outcome is not False for outcome in outcomes]
     return Pruning(may_match.tolist(), is_exact)
 
 

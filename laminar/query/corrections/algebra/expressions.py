@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import count
+from operator import is_
 from typing import Any, Final, Literal, TypeAlias
 
 import pyarrow as pa
@@ -65,7 +66,7 @@ class Expr:
         if not self.args:
             return change(self)
         args = [arg.mapped(change) for arg in self.args]
-        return change(self.with_args(args))
+        return change(self if all(map(is_, args, self.args)) else self.with_args(args))
 
     def replaced(self, replacements: Mapping[Expr, Expr] | Mapping[Column, Column]) -> Expr:
         """Substitute the largest subexpressions that are keys of ``replacements``."""

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from itertools import chain
 from typing import Final, Literal, Self, TypeAlias, TypeVar
 
 from laminar.query.corrections.algebra import expressions as ex
@@ -78,6 +79,11 @@ class Relation:
                 if isinstance(node, Subquery):
                     subqueries.append(node.relation)
         return (*self.inputs, *dict.fromkeys(subqueries))
+
+    @cached_property
+    def descendants(self) -> tuple[Relation, ...]:
+        """All relations below this one, children first. Most rules visit them and change none."""
+        return tuple(_children_first(self))[:-1]
 
 
 @dataclass(frozen=True, eq=False)
@@ -436,6 +442,10 @@ def union(branches: Sequence[Relation]) -> Union:
 
 def walk(root: Relation) -> Iterator[Relation]:
     """Yield each relation of a plan once, children first, including those of subqueries."""
+    return chain(root.descendants, [root])
+
+
+def _children_first(root: Relation) -> Iterator[Relation]:
     seen = {root}
     stack = [(root, iter(root.below))]
     while stack:
@@ -461,6 +471,7 @@ def rebuilt(root: Relation, change: Callable[[Relation, Relation], Relation]) ->
     was, by which ``change`` can look up the results of an earlier analysis.
     """
     rewritten: dict[Relation, Relation] = {}
+    changed: set[Relation] = set()
 
     def update_subquery(node: Expr) -> Expr:
         if isinstance(node, Subquery):
@@ -472,11 +483,13 @@ def rebuilt(root: Relation, change: Callable[[Relation, Relation], Relation]) ->
 
     for original in walk(root):
         rows = original
-        if any(rewritten[child] is not child for child in original.below):
+        if not changed.isdisjoint(original.below):
             new_inputs = [rewritten[child] for child in original.inputs]
             rows = original.with_inputs(*new_inputs)
             has_subqueries = len(original.below) > len(new_inputs)
             if has_subqueries:
                 rows = rows.mapped(update_subqueries)
         rewritten[original] = change(original, rows)
+        if rewritten[original] is not original:
+            changed.add(original)
     return rewritten[root]

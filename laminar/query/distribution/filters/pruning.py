@@ -68,8 +68,10 @@ class AmongValues:
         pruned = query.pruner.by_values(scan, key, self.values)
         conditions = self._bounds(key)
         listed = self.values.listed or ()
-        domain = estimate_value(key, query.pruner.estimate(pruned)).domain
-        if len(listed) <= min(SCAN_LIST_VALUES_MAX, domain * row_filters.SELECTIVITY_MAX):
+        table = query.pruner.estimate(pruned)
+        selective_count = estimate_value(key, table).domain * row_filters.SELECTIVITY_MAX
+        affordable_count = min(SCAN_LIST_VALUES_MAX, table.rows / max(1, row_filters.SCAN_ROWS_MIN))
+        if len(listed) <= min(selective_count, affordable_count):
             conditions += self._list(key)
         return row_filters.offer(query, pruned, conditions)
 

@@ -29,7 +29,8 @@ SELECTIVITY_MAX: Final = 0.03
 WIDE_ROW_BYTES: Final = 200
 """With this much to skip in each row, even a condition of unknown selectivity is worth the risk."""
 
-SCAN_ROWS_MIN: Final = 10_000
+SCAN_ROWS_MIN: Final = 40_000
+"""Planning a test, or one more value of a list, costs as much as it saves on this many rows."""
 
 
 def offer(query: QueryContext, scan: Operator, conditions: Sequence[Expression]) -> Operator:
@@ -83,8 +84,9 @@ def _choose_conditions(query: QueryContext, scan: Operator) -> list[Expression]:
     for predicate in scans.predicates_of(scan):
         if can_test(query, scan, predicate):
             by_columns[expressions.columns_in(predicate).columns].append(predicate)
-    if not by_columns or (table := query.pruner.estimate(scan)).rows < SCAN_ROWS_MIN:
+    if not by_columns or query.estimate(scan).size_bytes < SCAN_ROWS_MIN * WIDE_ROW_BYTES:
         return []
+    table = query.pruner.estimate(scan)
     scanned = scans.scanned_columns(scan)
     row_bytes = sum(
         table.column(position).value_bytes

@@ -75,10 +75,13 @@ class JoinCosts:
         table_bytes = hash_table_bytes(build.rows, build.size_bytes)
         broadcast_cost = (self.workers - 1) * table_bytes + build.size_bytes
         estimate = self.query.estimate(probe)
-        if not self.fits_a_semi_join(build):  # a semi join would need the same broadcast
-            estimate = estimate.filtered(shuffled_share)
         # An estimate that is far too low must not cause a large shuffle.
-        tolerated_cost = max(FREE_TABLE_BYTES, SMALL_SHARE**2 * self.query.scanned_bytes(probe))
+        tolerated_share = SMALL_SHARE**2
+        if not self.fits_a_semi_join(build):
+            estimate = estimate.filtered(shuffled_share)
+        elif shuffled_share <= FILTER_SELECTIVITY_MAX:
+            tolerated_share = SMALL_SHARE / 2  # the filter would need the same broadcast
+        tolerated_cost = max(FREE_TABLE_BYTES, tolerated_share * self.query.scanned_bytes(probe))
         return broadcast_cost <= max(SHUFFLE_COST * estimate.size_bytes, tolerated_cost)
 
     def selectivity(self, key_filter: KeyFilter, rows: Plan) -> tuple[float, bool]:
@@ -112,7 +115,9 @@ class JoinCosts:
 
     def fits_a_semi_join(self, build: Size) -> bool:
         """Whether the build side is small enough to serve as a runtime filter as it is."""
-        return int(hash_table_bytes(build.rows, build.size_bytes)) <= self._filter_bytes_max
+        # It tests a row faster than a Bloom filter does, but every worker builds it.
+        bytes_max = max(self._filter_bytes_max, self.broadcast_bytes // (self.workers + 1))
+        return int(hash_table_bytes(build.rows, build.size_bytes)) <= bytes_max
 
     def is_worth_a_bloom_filter(self, build: Size, rows: Plan) -> bool:
         """Whether a Bloom filter of the build keys fits, and costs little beside ``rows``."""
