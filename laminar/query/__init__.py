@@ -13,6 +13,7 @@ Before any worker starts, the driver plans the query:
 Then the query runs on :mod:`laminar.batch`:
 
 - ``program`` submits each stage once the sizes of its inputs are known.
+- ``observations`` collects the values of join keys, by which later scans are pruned.
 - ``tasks`` divides a stage by those sizes, and ``stage_builder`` describes it to the scheduler.
 - ``worker`` runs a task.
 

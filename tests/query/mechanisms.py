@@ -130,6 +130,7 @@ def mechanisms(stages, added):
     fetches = [feed for feed in feeds if isinstance(feed, Fetch) and feed.partitions]
     used = {
         "key filter": any(b"filter key" in it.message.encode() for it in operators),
+        "grouped sets": any(b"any set" in it.message.encode() for it in operators),
         "row filter": any(map(scans.has_row_filter, operators)),
         "pruning": any("skipped" in line for stage in added for line in stage.skipped),
         "join order": any(it.is_placed and it.kind is Kind.HASH_JOIN for it in operators),

@@ -68,6 +68,26 @@ def test_rows_with_other_random_keys_are_neither_lost_nor_repeated(
     assert mechanism in {"", *outcome.mechanisms}
 
 
+@pytest.mark.parametrize(
+    ("key", "restarts"), [("k", False), ("floor(random() * 90)::bigint", True)]
+)
+def test_a_query_restarts_only_if_a_rerun_changes_the_keys_that_pruned_a_scan(
+    key, restarts, inputs
+):
+    killed = []
+
+    def kill_after_the_filter_is_built(worker, command):
+        if isinstance(command, protocol.RunTask) and command.task.stage == 2 and not killed:
+            killed.append(worker)
+            worker.kill()
+
+    text = f"select a.k from (select k, {key} r from t where k < 20) a join t b on a.r = b.k"
+    outcome = run(text, inputs, workers=1, host=ThreadHost(1, kill_after_the_filter_is_built))
+    assert sorted(outcome.table["k"].to_pylist()) == list(range(20))
+    assert any("gave other keys" in note for note in outcome.notes) == restarts
+    assert (len(killed), bool(outcome.sizes[1].skipped)) == (1, not restarts)
+
+
 @pytest.mark.parametrize(("source", "versions"), [("(select k, k r from t)", 1), (RANDOM_KEYS, 2)])
 def test_workers_learn_whether_a_rerun_has_changed_an_input(source, versions, inputs, monkeypatch):
     """Workers keep their broadcast tables unless the digest of the input changes."""

@@ -4,10 +4,11 @@ The steps, in the order in which a query takes them:
 
 - ``demands``: finds the filters and the limit above each scan, for pruning files.
 - ``cutting``: puts an exchange wherever rows move between partitions. On the way, ``leaves``
-  corrects scans and series, and ``estimates`` picks the side of a join that runs first.
+  corrects scans and series, and ``aggregations`` adds partial aggregations.
 - ``windows``: ranks in ranges, and cuts the top rows of each group before their exchange.
 - ``in_place``: marks the exchanges whose input files are already partitioned by their key.
-- ``stages``: turns exchanges into stages while the query runs. ``join_costs`` decides on
-  broadcasts, ``key_filters`` adds runtime filters, and ``stage_outputs`` tracks which outputs are
-  reused or released.
+- ``stages``: turns exchanges into stages while the query runs. ``joins`` chooses their order and
+  strategy, and ``filters`` narrows later scans, both with the sizes from ``estimation``.
+  ``partitioning`` finds exchanges that move no row, and ``stage_outputs`` those that repeat.
+  ``steps`` and ``context`` have the types that these modules share.
 """

@@ -63,6 +63,8 @@ class _Needs(NamedTuple):
 
     partitioning: bool = False
     order: bool = False
+    is_shuffled: bool = False
+    """Whether the rows go to a hash exchange as they are, so that any partitions will do."""
 
 
 def cut(
@@ -139,12 +141,13 @@ class _Cutter:
             rows = self._cut_and_sort_input(plan, _Needs())
             return plan.with_inputs(self._exchange(rows, "merge"))
         if plan.kind is Kind.SORT:
-            rows = self.cut(plan.inputs[0], needs._replace(order=False))
+            rows = self.cut(plan.inputs[0], _Needs(needs.partitioning))
             return self._sort_within_memory(plan, rows)
 
         input_needs = _Needs(
             partitioning=needs.partitioning or properties.needs_partitioning(plan),
             order=needs.order or properties.needs_order(plan),
+            is_shuffled=needs.is_shuffled and plan.kind is Kind.PROJECTION,
         )
         if plan.kind is Kind.WINDOW:
             plan = windows.restored(plan)
@@ -160,13 +163,13 @@ class _Cutter:
     def _cut_aggregation(self, aggregation: Operator, needs: _Needs, input_needs: _Needs) -> Plan:
         [child] = aggregation.inputs
         if not needs.partitioning and aggregations.should_split(aggregation, self.estimate):
-            states = aggregations.partial_phase(aggregation, self.cut(child, _Needs()))
+            keys = properties.group_keys(aggregation)
+            states = aggregations.partial_phase(aggregation, self.cut(child, _Needs()), keys)
             exchange = self._hash_exchange(states, aggregations.key_columns(aggregation))
-            return aggregations.merging_phase(aggregation, replace(exchange, is_implied=True))
+            return aggregations.final_phase(aggregation, replace(exchange, is_implied=True))
         rows = self.cut(child, input_needs)
         if aggregations.should_group_before_sets(aggregation, self.estimate):
-            states = aggregations.partial_phase(aggregation, rows)
-            return aggregations.merging_phase(aggregation, states)
+            return aggregations.group_before_sets(aggregation, rows, self.schema_of)
         return aggregation.with_inputs(rows)
 
     def _cut_repartition(self, repartition: Operator, needs: _Needs) -> Plan:
@@ -176,7 +179,7 @@ class _Cutter:
             raise NotDistributableError("a repartition that does not hash")
         if needs.order and _may_be_sorted(repartition):
             raise NotDistributableError("a repartition that keeps the order of its input")
-        return self._hash_exchange(self.cut(child, _Needs()), keys)
+        return self._hash_exchange(self.cut(child, _Needs(is_shuffled=True)), keys)
 
     def _cut_and_gather(self, plan: Plan, needs: _Needs) -> Plan:
         rows = self.cut(plan, needs)
@@ -274,6 +277,11 @@ class _Cutter:
         join = simplify_outer_joins(join)
         sides = [self._cut_join_side(join, side) for side in (BUILD_SIDE, PROBE_SIDE)]
         free_join = join.with_inputs(*(replace(side, is_optional=True) for side in sides))
+        if _has_one_partition(join) and (properties.stops_early(join) or not needs.is_shuffled):
+            # The operators above, and the join's own limit, were planned for one partition.
+            gathered = self._exchange(free_join, "gather")
+            limit = properties.row_limit(join)
+            return gathered if limit is None else building.limit(gathered, limit)
         if not needs.partitioning:
             return free_join
         outputs = (find_outputs(free_join, index, side.keys) for index, side in enumerate(sides))
@@ -290,7 +298,8 @@ class _Cutter:
         if isinstance(rows, Operator) and rows.kind is Kind.REPARTITION:
             [rows] = rows.inputs
             is_implied = False
-        exchange = self._hash_exchange(self.cut(rows, _Needs()), properties.join_keys(join, side))
+        rows = self.cut(rows, _Needs(is_shuffled=True))
+        exchange = self._hash_exchange(rows, properties.join_keys(join, side))
         exchange = replace(exchange, is_implied=is_implied)
         is_existence_test = EXISTENCE_SIDE.get(properties.join_type(join)) == side
         if is_existence_test and can_drop_repeats(exchange.schema):

@@ -2,6 +2,8 @@
 
 - ``choosing``: lists the inputs, and chooses the files to open.
 - ``pruning``: skips files and row groups by their statistics and partition values.
+- ``row_groups``: applies ``pruning`` to the scans of a plan, also while the query runs.
+- ``profiles``: estimates the rows and the columns of a table.
 - ``predicates``: rewrites a condition on rows into a condition on statistics, for ``pruning``.
 - ``tables``: describes an input, and registers it with DataFusion.
 - ``plain_parquet``: decides whether DataFusion's own Parquet scan can read a table.

@@ -6,6 +6,7 @@ The modules, from the bottom up:
 - ``operators``: the tree of operators, exchanges and reads.
 - ``properties``, ``building``: inspect and construct operators.
 - ``scans``, ``expressions``: inspect and construct scans and expressions.
+- ``literals``, ``fallibility``: convert values and types, and tell which expressions can fail.
 - ``windows``: inspects window functions, and restores what their serialization drops.
 - ``columns``: traces an output column to the input that supplies it.
 """

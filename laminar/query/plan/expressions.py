@@ -234,8 +234,20 @@ def is_null(value: Expression) -> Expression:
 
 def without_statistics(condition: Expression) -> Expression:
     """Build ``CASE WHEN condition THEN TRUE END``, by which DataFusion does not prune."""
-    branch = Message.of((WhenThen.WHEN_EXPR, condition), (WhenThen.THEN_EXPR, boolean(True)))
-    return Message.of((Node.CASE, Message.of((Case.WHEN_THEN_EXPR, branch)))).encode()
+    return when(condition, boolean(True))
+
+
+def when(condition: Expression, value: Expression, *otherwise: Expression) -> Expression:
+    """Build ``CASE WHEN condition THEN value [ELSE otherwise] END``."""
+    branch = Message.of((WhenThen.WHEN_EXPR, condition), (WhenThen.THEN_EXPR, value))
+    case = Message.of((Case.WHEN_THEN_EXPR, branch)).replace(Case.ELSE_EXPR, *otherwise)
+    return Message.of((Node.CASE, case)).encode()
+
+
+def cast(value: Expression, arrow_type: Message) -> Expression:
+    """Build a cast to a serialized type."""
+    message = Message.of((UnaryExpr.EXPR, value), (Cast.ARROW_TYPE, arrow_type))
+    return Message.of((Node.CAST, message)).encode()
 
 
 def boolean(value: bool) -> Expression:

@@ -124,6 +124,7 @@ class AggregateExec:
     MODE = 3
     INPUT = 4
     GROUP_EXPR_NAME = 5
+    AGGR_EXPR_NAME = 6
     INPUT_SCHEMA = 7
     NULL_EXPR = 8
     GROUPS = 9
@@ -138,7 +139,6 @@ class AggregateMode:
     FINAL = 1
     FINAL_PARTITIONED = 2
     SINGLE_PARTITIONED = 4
-    PARTIAL_REDUCE = 5
 
 
 class WindowAggExec:
@@ -429,9 +429,11 @@ class SortExpr:
 
 
 class AggregateExpr:
+    EXPR = 2
     DISTINCT = 3
     USER_DEFINED_AGGR_FUNCTION = 4
     ORDERING_REQ = 5
+    FUN_DEFINITION = 7
 
 
 class WindowExpr:

@@ -65,6 +65,7 @@ _KEEPS_ROWS: Final = {
 }
 _OPTIONAL_FETCH_FIELD: Final = {
     Kind.FILTER: FilterExec.FETCH,
+    Kind.HASH_JOIN: HashJoinExec.FETCH,
     Kind.COALESCE_PARTITIONS: CoalescePartitionsExec.FETCH,
     Kind.LOCAL_LIMIT: LocalLimitExec.FETCH,
 }
@@ -195,7 +196,7 @@ def stops_early(operator: Operator) -> bool:
 
 
 def row_limit(operator: Operator) -> int | None:
-    """Return after how many rows a filter, limit or coalesce stops, counting any offset."""
+    """Return after how many rows a filter, join, limit or coalesce stops, with any offset."""
     message = operator.message
     if operator.kind is Kind.GLOBAL_LIMIT:
         fetch = message.integer(GlobalLimitExec.FETCH)

@@ -5,6 +5,7 @@
 - ``emission`` then shuffles or writes the rows, with the help of ``bloom`` (join filters),
   ``ranges`` (range partitioning) and ``digest`` (a checksum of the output).
 - ``output_steps`` changes the rows in between, for example with ``top_rows``.
+- ``key_values`` summarizes the keys of the output for the driver.
 - ``loaded_plans`` lets tasks share a plan and its broadcast hash tables.
 - ``single_task`` runs a query, or a shared query, that cannot be distributed.
 - ``freed_memory`` makes DataFusion's allocator release memory.

@@ -89,13 +89,13 @@ def inner_joins(rng, depth):
     return "select {}.k, {}.j, {}.v from ".format(*rng.choices(names, k=3)) + text
 
 
-def write_clustered(rng, table, folder):
+def write_clustered(rng, table, folder, file_counts=(1, 3, 3)):
     """Sorted by one column in tiny row groups, so that statistics exclude some of them."""
     values = table[rng.choice("kkjv")].to_pylist()
     order = sorted(range(len(table)), key=lambda row: (values[row] is None, values[row]))
     table = table.take(order) if order else table
     folder.mkdir()
-    files = rng.choice([1, 3, 3])
+    files = rng.choice(file_counts)
     for part in range(files):
         rows = table[len(table) * part // files : len(table) * (part + 1) // files]
         options = {"row_group_size": rng.choice([1, 3]), "write_page_index": rng.random() < 0.5}
@@ -112,9 +112,10 @@ def expected_rows(text, inputs):
 def test_joins_equal_duckdb_whatever_the_planner_chooses(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
     inputs = {}
+    file_counts = rng.choice([(1,), (1, 3), (1, 3, 3)])  # one file gives one partition
     for name, sizes in SIZES.items():
         table = keyed_table(rng, family(seed), rng.choice(sizes))
-        inputs[name] = write_clustered(rng, table, tmp_path / name)
+        inputs[name] = write_clustered(rng, table, tmp_path / name, file_counts)
     text = rng.choice([binary, inner_joins])(rng, rng.randint(1, 2))
     if rng.random() < 0.3:
         text = rng.choice(UNARY).format(f"({text})")

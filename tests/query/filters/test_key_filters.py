@@ -114,7 +114,7 @@ def test_the_keys_of_a_subquery_filter_the_build_side_of_an_earlier_join(fact_ta
     [
         "select count(*) from facts where v in (select k % 3 from keys)",
         (
-            "select sum(n) from (select k % 3 v from keys) left join "
+            "select sum(n) from (select k % 3 v from keys where k < 9) left join "
             "(select v, count(*) n from facts group by v) using (v)"
         ),
     ],

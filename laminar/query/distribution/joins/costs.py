@@ -137,4 +137,5 @@ def _is_stored(side: Exchange) -> bool:
     """Whether the files below an exchange already have its partitioning."""
     if not side.is_implied:
         return bool(side.stored_key)
-    return all(map(_is_stored, ops.hash_exchanges(side.input)))
+    below = ops.hash_exchanges(side.input)
+    return bool(below) and all(map(_is_stored, below))
