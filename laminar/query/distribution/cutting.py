@@ -162,7 +162,9 @@ class _Cutter:
 
     def _cut_aggregation(self, aggregation: Operator, needs: _Needs, input_needs: _Needs) -> Plan:
         [child] = aggregation.inputs
-        if not needs.partitioning and aggregations.should_split(aggregation, self.estimate):
+        # The operators above an aggregation of one partition were planned for one partition.
+        can_repartition = not needs.partitioning and not _has_one_partition(child)
+        if can_repartition and aggregations.should_split(aggregation, self.estimate):
             keys = properties.group_keys(aggregation)
             states = aggregations.partial_phase(aggregation, self.cut(child, _Needs()), keys)
             exchange = self._hash_exchange(states, aggregations.key_columns(aggregation))
