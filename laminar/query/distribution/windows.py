@@ -18,7 +18,7 @@ from laminar.query.distribution.cutting import comparable_prefix
 from laminar.query.plan import building, expressions, literals, properties, windows
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column, Parsed
-from laminar.query.plan.fields import ArrowType, Cast, Kind, Node
+from laminar.query.plan.fields import Kind, Node
 from laminar.query.plan.operators import (
     Exchange,
     Expression,
@@ -181,9 +181,9 @@ def _condition_limits(condition: Expression) -> dict[Column, int]:
 
 def _same_value(expression: Expression) -> Column | None:
     """Return the column that ``expression`` passes on, through barriers and casts to BIGINT."""
-    bare = expressions.substitute_columns(expression, lambda column: expressions.column(*column))
+    bare = expressions.substitute_columns(expression, expressions.same_column)
     parsed = Parsed.of(bare)
-    if parsed.node is Node.CAST and parsed.message.message(Cast.ARROW_TYPE).has(ArrowType.INT64):
+    if parsed.node is Node.CAST and parsed.target_type == pa.int64():
         [bare] = parsed.operands
     return expressions.as_column(bare)
 

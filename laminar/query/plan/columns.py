@@ -166,7 +166,7 @@ def _passed_columns(operator: Operator, input_index: int) -> Sequence[Expression
         return [reference if reference in keys else UNKNOWN for reference in references]
     if operator.kind is Kind.UNNEST:
         lists = operator.message.messages(UnnestExec.LIST_TYPE_COLUMNS)
-        positions = [each.integer(ListUnnest.INDEX_IN_INPUT_SCHEMA) for each in lists]
+        positions = [unnested.integer(ListUnnest.INDEX_IN_INPUT_SCHEMA) for unnested in lists]
         # The columns after an unnested one may have moved.
         return references[
             : min(positions + operator.message.packed(UnnestExec.STRUCT_TYPE_COLUMNS))

@@ -103,6 +103,6 @@ def _wrapping_type(arithmetic: Parsed, column_types: Sequence[pa.DataType]) -> p
         for operand in arithmetic.operands
         if Parsed.of(operand).node is not Node.LITERAL
     ]
-    if types and all(pat.is_integer(each) or pat.is_floating(each) for each in types):
+    if types and all(pat.is_integer(kind) or pat.is_floating(kind) for kind in types):
         return types[0]
     return OTHER_TYPE

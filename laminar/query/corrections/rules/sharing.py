@@ -66,7 +66,9 @@ def store_repeated_joins(root: Relation, catalog: Catalog) -> Relation:
     def is_unfiltered(rows: Relation) -> bool:
         """Whether all rows are needed, so that DataFusion could push nothing into ``rows``."""
         parents = readers[rows]
-        return all(not isinstance(each, Filter | Join) and is_unfiltered(each) for each in parents)
+        return all(
+            not isinstance(parent, Filter | Join) and is_unfiltered(parent) for parent in parents
+        )
 
     def is_aggregated(reader: Relation) -> bool:
         if isinstance(reader, Project) and readers[reader]:

@@ -35,7 +35,7 @@ SCAN_ROWS_MIN: Final = 40_000
 
 def offer(query: QueryContext, scan: Operator, conditions: Sequence[Expression]) -> Operator:
     """Let a scan skip the rows that fail ``conditions``, if they are few enough to be worth it."""
-    if not conditions or not all(can_test(query, scan, each) for each in conditions):
+    if not conditions or not all(can_test(query, scan, test) for test in conditions):
         return scan
     types = [column.type for column in columns.file_columns(scan)]
     if not all(_is_safe_for_statistics(condition, types) for condition in conditions):
@@ -62,7 +62,7 @@ def test_first(query: QueryContext, scan: Operator, conditions: Sequence[Express
     """Make a scan decode only the rows that meet ``conditions``, and its own predicates."""
     # As one test, because each test makes its own pass. The predicates still skip pages.
     first = expressions.without_statistics(expressions.binary("And", *conditions))
-    predicates = [each for each in scans.predicates_of(scan) if can_test(query, scan, each)]
+    predicates = [test for test in scans.predicates_of(scan) if can_test(query, scan, test)]
     return scans.with_row_filter(scan, [first, *predicates])
 
 

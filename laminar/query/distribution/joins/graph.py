@@ -65,13 +65,15 @@ class JoinGraph:
     @property
     def has_cycle(self) -> bool:
         """Whether the inputs have more equalities between them than it takes to join them."""
-        return sum(len(each.members) - 1 for each in self.key_classes) >= len(self.inputs)
+        return sum(len(key_class.members) - 1 for key_class in self.key_classes) >= len(self.inputs)
 
     def inputs_of(self, expression: Expression) -> frozenset[int]:
         """The indexes of the inputs whose columns ``expression`` uses."""
         numbers = numbers_in([expression])
         indexed = enumerate(self.inputs)
-        return frozenset(index for index, each in indexed if not numbers.isdisjoint(each.numbers))
+        return frozenset(
+            index for index, source in indexed if not numbers.isdisjoint(source.numbers)
+        )
 
     def schema_of(self, numbers: Iterable[int]) -> pa.Schema:
         """The schema of a plan that emits these columns."""

@@ -43,8 +43,8 @@ class JoinOrder:
         self._graph = graph
         self._untested = list(graph.conditions)
         self._parts = [
-            self._make_part(each.plan, frozenset([index]), each.numbers, graph.keys_of(index))
-            for index, each in enumerate(graph.inputs)
+            self._make_part(source.plan, frozenset([index]), source.numbers, graph.keys_of(index))
+            for index, source in enumerate(graph.inputs)
         ]
 
     def plan(self) -> Plan:
@@ -79,10 +79,10 @@ class JoinOrder:
     def _join(self, first: _Part, second: _Part) -> _Part:
         inputs = first.inputs | second.inputs
         conditions = self._testable(inputs)
-        self._untested = [each for each in self._untested if each not in conditions]
+        self._untested = [condition for condition in self._untested if condition not in conditions]
         # Each test sees only the rows that have passed the tests before it.
-        tests = [each.expression for each in conditions if each.can_fail]
-        if safe := [each.expression for each in conditions if not each.can_fail]:
+        tests = [condition.expression for condition in conditions if condition.can_fail]
+        if safe := [condition.expression for condition in conditions if not condition.can_fail]:
             tests.insert(0, expressions.binary("And", *safe))
 
         keys = self._remaining_keys(first, second)

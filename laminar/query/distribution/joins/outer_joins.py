@@ -24,7 +24,9 @@ def simplify_outer_joins(join: Operator) -> Operator:
         return join
     inputs = list(join.inputs)
     for side, child in enumerate(inputs):
-        if any(properties.join_type(each) in _OPTIONAL_SIDE for each in ops.walk_operators(child)):
+        if any(
+            properties.join_type(below) in _OPTIONAL_SIDE for below in ops.walk_operators(child)
+        ):
             for key in properties.join_keys(join, side):
                 inputs[side] = _without_null_rows(inputs[side], key)
     return join.with_inputs(*inputs)

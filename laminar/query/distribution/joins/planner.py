@@ -105,7 +105,7 @@ class JoinPlanner:
     # -- the order of several joins --------------------------------------------------------------
 
     def _order(self, graph: JoinGraph, scope: StageScope) -> Steps[Plan]:
-        sizes = [self.query.scanned_bytes(each.plan) for each in graph.inputs]
+        sizes = [self.query.scanned_bytes(source.plan) for source in graph.inputs]
         chosen = [index for index in range(len(sizes)) if self._needs_size(graph, index, sizes)]
         for is_first_wave in (True, False):
             wave = [

@@ -91,7 +91,7 @@ def _key_conditions(window: Window, conditions: Sequence[Expr], catalog: Catalog
         # A condition could tell equal keys apart, such as 0.0 and -0.0.
         if not (pat.is_floating(key_type) or pat.is_interval(key_type)):
             keys.add(key)
-    return [each for each in conditions if each.columns <= keys and is_movable(each, catalog)]
+    return [part for part in conditions if part.columns <= keys and is_movable(part, catalog)]
 
 
 def _used_columns(root: Relation) -> set[Column]:
