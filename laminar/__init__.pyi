@@ -72,6 +72,7 @@ from laminar.errors import QueryError as QueryError
 from laminar.errors import RemoteError as RemoteError
 from laminar.errors import ResumeError as ResumeError
 from laminar.errors import SchemaError as SchemaError
+from laminar.errors import StaleFilterError as StaleFilterError
 from laminar.errors import StateTooLargeError as StateTooLargeError
 from laminar.errors import StoreError as StoreError
 from laminar.errors import StreamBrokenError as StreamBrokenError
