@@ -171,16 +171,21 @@ class QueryPlan:
         )
 
     def table_scans(self, plan: Plan | None) -> list[tuple[Table, list[str]]]:
-        """The table and the columns of each scan at or below ``plan``."""
-        if plan is None:
-            return []
+        """The table and the columns of each scan at or below ``plan``.
+
+        A shared query counts once, however often it is read.
+        """
         table_scans = []
-        for node in ops.walk(plan, across=True):
-            table = self._scanned_table(node)
-            if isinstance(node, Operator) and table is not None:
-                table_scans.append((table, scans.scanned_columns(node)))
-            elif (number := shared_number(node)) is not None:
-                table_scans += self.table_scans(self.shared[number])
+        unvisited = [] if plan is None else [plan]
+        seen_numbers = set()
+        while unvisited:
+            for node in ops.walk(unvisited.pop(), across=True):
+                table = self._scanned_table(node)
+                if isinstance(node, Operator) and table is not None:
+                    table_scans.append((table, scans.scanned_columns(node)))
+                elif (number := shared_number(node)) is not None and number not in seen_numbers:
+                    seen_numbers.add(number)
+                    unvisited.append(self.shared[number])
         return table_scans
 
     def describe(self, stage: Stage) -> str:

@@ -166,12 +166,10 @@ def _input_limits(operator: Operator, limits: Mapping[Column, int]) -> dict[Colu
 
 
 def _condition_limits(condition: Expression) -> dict[Column, int]:
-    parsed = Parsed.of(condition)
     limits: dict[Column, int] = {}
-    if parsed.operator == "And":
-        for operand in parsed.operands:
-            limits |= _condition_limits(operand)
-    elif parsed.operator in ("Lt", "LtEq", "Eq") and len(parsed.operands) == 2:
+    for parsed in map(Parsed.of, expressions.conjuncts(condition)):
+        if parsed.operator not in ("Lt", "LtEq", "Eq") or len(parsed.operands) != 2:
+            continue
         column = _same_value(parsed.operands[0])
         limit = literals.number_of(parsed.operands[1])
         if column is not None and limit is not None and 0 < limit <= windows.TOP_ROWS_MAX:

@@ -38,7 +38,7 @@ def limit_windows(root: Relation, catalog: Catalog) -> Relation:
         if not isinstance(rows, Window) or rows.outer_references:
             return rows
         keys = _order_of(rows, order, catalog)
-        if not keys or not is_large(rows, catalog):
+        if keys is None or not is_large(rows, catalog):
             return rows
         catalog.faults.add(Fault.ONE_TASK)
         return rows.with_inputs(Sort(rows.input, keys, count))
@@ -53,19 +53,21 @@ def limit_windows(root: Relation, catalog: Catalog) -> Relation:
     return rel.rebuilt(root, limit_input) if has_window else root
 
 
-def _order_of(window: Window, wanted: list[Key], catalog: Catalog) -> tuple[Key, ...]:
+def _order_of(window: Window, wanted: list[Key], catalog: Catalog) -> tuple[Key, ...] | None:
     """Return an order whose first rows give the window's first rows in the ``wanted`` order."""
     calls = [call for _, call in window.calls]
     if len({(call.partition, call.order) for call in calls}) != 1:
-        return ()
+        return None
     if not all(_looks_only_back(call, catalog) for call in calls):
-        return ()
+        return None
     keys = [*map(Key, calls[0].partition), *calls[0].order]
     if not all(isinstance(key.value, Column) for key in keys):
-        return ()
+        return None
     ranks = [[Key(ex.signed(column))] for column, call in window.calls if call.name in RANKS]
     is_by_rank = wanted in ranks and not calls[0].partition
-    return tuple(keys) if is_by_rank or wanted == keys[: len(wanted)] else ()
+    if not keys:  # pages in the order of ``row_number() OVER ()`` need the same numbers each time
+        return None if wanted else ()
+    return tuple(keys) if is_by_rank or wanted == keys[: len(wanted)] else None
 
 
 def _looks_only_back(call: Call, catalog: Catalog) -> bool:
