@@ -51,7 +51,7 @@ def with_random_choices(monkeypatch, rng):
     def appraise(_, key_filter, *__, **___):
         return key_filter._replace(selectivity=rng.random()) if rng.random() < 0.7 else None
 
-    monkeypatch.setattr(JoinOrder, "cost", lambda *_: rng.random())
+    monkeypatch.setattr(JoinOrder, "rank", lambda *_: rng.random())
     monkeypatch.setattr(JoinPlanner, "_runs_first", toss)
     monkeypatch.setattr(JoinPlanner, "_needs_size", toss)
     monkeypatch.setattr(JoinCosts, "appraise", appraise)

@@ -28,18 +28,18 @@ from laminar.partition.hashing import check_key_type
 from laminar.query.distribution import aggregations
 from laminar.query.distribution.estimation.plans import Estimator
 from laminar.query.distribution.joins.outer_joins import simplify_outer_joins
-from laminar.query.distribution.joins.planner import (
-    BY_BUILD_ROW,
-    BY_PROBE_ROW,
-    EXISTENCE_SIDE,
-    can_drop_repeats,
-)
 from laminar.query.distribution.leaves import corrected_leaf
 from laminar.query.distribution.partitioning import find_outputs
 from laminar.query.plan import building, expressions, properties, scans, windows
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column
 from laminar.query.plan.fields import Kind
+from laminar.query.plan.join_types import (
+    BY_BUILD_ROW,
+    BY_PROBE_ROW,
+    EXISTENCE_SIDE,
+    can_drop_repeats,
+)
 from laminar.query.plan.operators import (
     BUILD_SIDE,
     PROBE_SIDE,
@@ -56,6 +56,9 @@ REPEATS_MIN: Final = 8
 
 SWAPPED_BYTES_MIN: Final = 1 << 20
 """A join without keys keeps a build side of up to this size, even if the other side is smaller."""
+
+SWAPPED_BYTES_MAX: Final = 8 << 20
+"""The probe side of such a join is broadcast only up to this size, before any filter."""
 
 
 class _Needs(NamedTuple):
@@ -337,8 +340,11 @@ class _Cutter:
         return self._exchange(swapped, "gather") if _has_one_partition(probe) else swapped
 
     def _is_much_larger(self, first: Plan, second: Plan) -> bool:
-        threshold = max(SWAPPED_BYTES_MIN, 4 * self.estimate(second).size_bytes)
-        return self.estimate(first).size_bytes > threshold
+        estimate = self.estimate(second)
+        # The effect of a filter is a guess, and a wrong guess would broadcast a large table.
+        if max(estimate.rows, estimate.table_rows) * estimate.row_bytes > SWAPPED_BYTES_MAX:
+            return False
+        return self.estimate(first).size_bytes > max(SWAPPED_BYTES_MIN, 4 * estimate.size_bytes)
 
     def _cut_shared_build_join(self, join: Operator, needs: _Needs) -> Plan:
         """Cut a join in which every partition of the probe side needs the whole build side."""

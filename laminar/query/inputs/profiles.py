@@ -5,6 +5,7 @@ The statistics come from a few row groups of a few files, so the cost does not g
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Any, Final, TypeVar
@@ -60,8 +61,10 @@ def _estimate_columns(table: Table, names: Sequence[str]) -> dict[str, ColumnEst
             # Every column of a small table has a small dictionary.
             domain = SMALL_DICTIONARY_VALUES if domain > 10_000 else domain
         is_counted = 2 * domain <= table.row_count
+        span = 0 if bounds is None else bounds[1] - bounds[0] + 1
+        is_dense = math.isclose(span, table.row_count, rel_tol=0.01)
         estimates[name] = ColumnEstimate(
-            value_bytes[name], max(1.0, domain), is_counted, bounds, table.row_count
+            value_bytes[name], max(1.0, domain), is_counted, bounds, table.row_count, is_dense
         )
     return estimates
 

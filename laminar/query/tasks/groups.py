@@ -22,11 +22,11 @@ from typing import Final
 from laminar.batch.exchange.shares import partition_totals
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling.task_sizes import FETCH_BYTES, split_by_size, task_count
-from laminar.query.distribution.joins.planner import BY_BUILD_ROW, BY_PROBE_ROW
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import operators as ops
 from laminar.query.plan import properties
 from laminar.query.plan.fields import Kind
+from laminar.query.plan.join_types import BY_BUILD_ROW, BY_PROBE_ROW
 from laminar.query.plan.operators import Operator, Plan, Read
 from laminar.query.worker.feeds import Piece
 

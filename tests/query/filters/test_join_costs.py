@@ -7,7 +7,7 @@ import pyarrow as pa
 import pytest
 
 from laminar.query.corrections.faults import Fault
-from laminar.query.distribution import aggregations
+from laminar.query.distribution import aggregations, cutting
 from laminar.query.distribution.joins import comparisons
 from laminar.query.distribution.joins.costs import JoinCosts
 from laminar.query.memory import Memory
@@ -125,3 +125,34 @@ def test_a_limit_precedes_a_window_that_only_looks_back(call, is_limited, inputs
     monkeypatch.setattr(Memory, "task_bytes", 10_000)
     text = f"select u, {call} from hits order by x desc limit 3 offset 2"
     assert (max(stage.rows for stage in run_and_compare(text, inputs).sizes) < 100) == is_limited
+
+
+def test_a_limit_precedes_the_numbering_of_unordered_rows(inputs, monkeypatch):
+    monkeypatch.setattr(Memory, "task_bytes", 10_000)
+    outcome = run("select row_number() over (), * from hits limit 3 offset 2", inputs)
+    assert outcome.table[0].to_pylist() == [3, 4, 5]
+    assert max(stage.rows for stage in outcome.sizes) < 100
+
+
+@pytest.mark.parametrize(("key_type", "partner"), [(int, "users"), (int, "a"), (str, "users")])
+def test_foreign_keys_with_a_placeholder_are_not_joined_first(
+    key_type, partner, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(JoinCosts, "is_worth_a_broadcast", lambda *_: False)
+    monkeypatch.setattr(JoinCosts, "appraise", lambda *_, **__: None)
+    references = np.where(np.arange(1000) % 5 == 0, 0, np.arange(1000) * 7)
+    keys = {"users": np.arange(1, 8000), "a": references, "b": references}
+    tables = {
+        name: write(pa.table({"u": values.astype(key_type)}), tmp_path / name)
+        for name, values in keys.items()
+    }
+    text = f"select count(*) from users join a on a.u = users.u join b on b.u = {partner}.u"
+    assert max(stage.rows for stage in run_and_compare(text, tables).sizes) < 8000
+
+
+def test_a_large_table_is_not_broadcast_because_its_filter_looks_selective(inputs, monkeypatch):
+    monkeypatch.setattr(cutting, "SWAPPED_BYTES_MIN", 0)
+    monkeypatch.setattr(cutting, "SWAPPED_BYTES_MAX", 1_000_000)
+    source = "(select text from docs where u % 1000 < 1) a, docs b where b.text like '% %'"
+    outcome = run_and_compare(f"select max(length(a.text || b.text)) from {source}", inputs)
+    assert max(stage.rows for stage in outcome.sizes) < 100

@@ -21,6 +21,8 @@ class ColumnEstimate(NamedTuple):
     bounds: tuple[float, float] | None = None
     source_rows: float = math.inf
     """The row count of the table that the values come from."""
+    is_dense: bool = False
+    """Whether the table has as many rows as the column's range has values, like a primary key."""
 
     def share_within(self, low: float, high: float) -> float:
         """The fraction of the values from ``low`` to ``high``; all if the bounds are unknown."""

@@ -26,16 +26,6 @@ from laminar.query.plan.fields import JoinType, Kind
 from laminar.query.plan.operators import Exchange, Expression, KeyFilter, Operator, Plan
 from laminar.query.plan.protobuf import Message
 
-MATCHED_PROBE_ROWS_ONLY: Final = (
-    JoinType.INNER,
-    JoinType.LEFT,
-    JoinType.LEFT_SEMI,
-    JoinType.LEFT_ANTI,
-    JoinType.LEFT_MARK,
-    JoinType.RIGHT_SEMI,
-)
-"""Joins whose output does not depend on probe rows without a match."""
-
 _CHEAP_PER_ROW: Final = (Kind.PROJECTION, Kind.FILTER, Kind.COOPERATIVE, Kind.UNION, Kind.HASH_JOIN)
 
 

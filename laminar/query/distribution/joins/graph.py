@@ -58,6 +58,8 @@ class JoinGraph:
     fields: list[pa.Field[Any]] = field(default_factory=list)
     """The columns of all inputs, by number."""
     key_classes: list[KeyClass] = field(default_factory=list)
+    equated_inputs: list[frozenset[int]] = field(default_factory=list)
+    """The pairs of inputs whose keys the query itself compares."""
     conditions: list[Condition] = field(default_factory=list)
     """In the order in which the query tests them."""
     outputs: list[tuple[str, Expression]] = field(default_factory=list)
@@ -149,6 +151,8 @@ class _GraphReader:
         ):
             members = [_substitute(build_key, sides[0]), _substitute(probe_key, sides[1])]
             self._add_key_class(KeyClass(members, key_type))
+            build_input, probe_input = map(self.graph.inputs_of, members)
+            self.graph.equated_inputs.append(build_input | probe_input)
         if (condition := properties.join_condition(join)) is not None:
             operands = [sides[side][position] for side, position in condition.sources]
             joined_inputs = frozenset(range(first_input, len(self.graph.inputs)))

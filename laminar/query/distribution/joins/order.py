@@ -1,6 +1,7 @@
 """Orders the joins of a graph greedily: the two parts with the smallest result are joined next.
 
-Only parts with a common key are joined, so the order never adds a cross join.
+Only parts with a common key are joined, so the order never adds a cross join. The estimates
+know nothing of hot keys, so two tables that refer to a third are not joined with each other first.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class JoinOrder:
         while len(self._parts) > 1:
             pairs = combinations(self._parts, 2)
             connected = [pair for pair in pairs if _common_classes(*pair)]
-            first, second = min(connected, key=lambda pair: self.cost(*pair))
+            first, second = min(connected, key=lambda pair: self.rank(*pair))
             self._parts.remove(first)
             self._parts.remove(second)
             self._parts.append(self._join(first, second))
@@ -60,7 +61,28 @@ class JoinOrder:
         outputs = [(name, on_columns(value, result.numbers)) for name, value in self._graph.outputs]
         return building.project(result.plan, outputs)
 
-    def cost(self, first: _Part, second: _Part) -> float:
+    def rank(self, first: _Part, second: _Part) -> tuple[bool, float]:
+        """The pair with the lowest rank is joined next."""
+        return self._joins_foreign_keys(first, second), self._cost(first, second)
+
+    def _joins_foreign_keys(self, first: _Part, second: _Part) -> bool:
+        """Whether the common keys seem to identify the rows of a third part.
+
+        A placeholder such as user 0, which that part lacks, would give a quadratic result.
+        """
+        classes = _common_classes(first, second)
+
+        def has_primary_key(part: _Part) -> bool:
+            return any(part.key_estimates[index].is_dense for index in classes)
+
+        if has_primary_key(first) or has_primary_key(second):
+            return False
+        if any(has_primary_key(part) for part in self._parts if part.keys.keys() >= set(classes)):
+            return True
+        equated = self._graph.equated_inputs
+        return not any(pair & first.inputs and pair & second.inputs for pair in equated)
+
+    def _cost(self, first: _Part, second: _Part) -> float:
         """The estimated size of a join's result, plus that of its build side."""
         keys = [
             (first.key_estimates[index], second.key_estimates[index])

@@ -19,12 +19,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-import pyarrow as pa
-
 from laminar.query.distribution.context import QueryContext, StageRunner
 from laminar.query.distribution.estimation.conditions import estimate_value
 from laminar.query.distribution.filters import hazards
-from laminar.query.distribution.filters.key_filters import MATCHED_PROBE_ROWS_ONLY, MarkerPlacement
+from laminar.query.distribution.filters.key_filters import MarkerPlacement
 from laminar.query.distribution.filters.pruning import AmongValues, prune_by_values
 from laminar.query.distribution.joins.comparisons import (
     Comparison,
@@ -37,36 +35,13 @@ from laminar.query.distribution.joins.order import JoinOrder
 from laminar.query.distribution.steps import Measured, StageScope, Steps, TypedValues, interleave
 from laminar.query.plan import building, columns, expressions, properties
 from laminar.query.plan import operators as ops
-from laminar.query.plan.fields import JoinType
-from laminar.query.plan.literals import has_literals
+from laminar.query.plan.join_types import (
+    BY_PROBE_ROW,
+    EXISTENCE_SIDE,
+    MATCHED_PROBE_ROWS_ONLY,
+    can_drop_repeats,
+)
 from laminar.query.plan.operators import Exchange, KeyFilter, Operator, Plan, Read
-
-BY_PROBE_ROW: Final = (
-    JoinType.INNER,
-    JoinType.RIGHT,
-    JoinType.RIGHT_SEMI,
-    JoinType.RIGHT_ANTI,
-    JoinType.RIGHT_MARK,
-)
-"""Joins whose output for a probe row does not depend on other probe rows. Only these can use a
-broadcast: in another join, every worker would emit the build rows that it alone has not matched."""
-
-BY_BUILD_ROW: Final = (
-    JoinType.INNER,
-    JoinType.LEFT,
-    JoinType.LEFT_SEMI,
-    JoinType.LEFT_ANTI,
-    JoinType.LEFT_MARK,
-)
-"""Joins whose output for a build row does not depend on other build rows."""
-
-EXISTENCE_SIDE: Final = {
-    **dict.fromkeys(
-        (JoinType.RIGHT_SEMI, JoinType.RIGHT_ANTI, JoinType.RIGHT_MARK), ops.BUILD_SIDE
-    ),
-    **dict.fromkeys((JoinType.LEFT_SEMI, JoinType.LEFT_ANTI, JoinType.LEFT_MARK), ops.PROBE_SIDE),
-}
-"""The side of a join whose repeated rows change nothing."""
 
 FILTER_DEPTH: Final = 4
 """The levels of a stage that are left free for runtime filters."""
@@ -281,12 +256,6 @@ class JoinPlanner:
         probe_rows = max(self.query.estimate(scan).rows for scan in scans)
         placement = MarkerPlacement(self.query, partial(self.costs.appraise, probe_rows=probe_rows))
         return placement.place(probe, key_filter._replace(keys=tuple(keys)))
-
-
-def can_drop_repeats(schema: pa.Schema) -> bool:
-    """Whether rows that a grouping takes for equal are alike for every condition."""
-    are_simple = (has_literals(kind) and not pa.types.is_floating(kind) for kind in schema.types)
-    return len(schema) > 0 and all(are_simple)
 
 
 def _build_values(comparisons: Iterable[Comparison]) -> TypedValues:
