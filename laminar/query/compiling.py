@@ -21,7 +21,8 @@ from laminar.query.corrections.faults import COST_FAULTS, Fault, UncheckedError
 from laminar.query.corrections.rewriting import Rewritten, rewrite
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors, is_time_out_of_range, reason_of
-from laminar.query.inputs.tables import Table, register_shared
+from laminar.query.inputs.store import register_shared
+from laminar.query.inputs.tables import Table
 from laminar.query.positions import refuse_explain, with_position
 from laminar.query.remedies import with_remedy
 from laminar.query.script import Script
@@ -184,6 +185,8 @@ def _compile_rewritten(
     engine: Engine, rewritten: Rewritten, original_names: Sequence[str]
 ) -> Compiled:
     """Plan the rewrite, and name its columns as DataFusion names those of the user's text."""
+    for table, schema in rewritten.narrowed_tables:
+        table.register_parquet(engine, schema)
     compiled = _compile_script(engine, rewritten.script)
     names = original_names
     if len(original_names) != len(rewritten.names) or Fault.USING in rewritten.faults:

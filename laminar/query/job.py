@@ -21,7 +21,8 @@ from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine, check_version
 from laminar.query.engine_errors import is_time_out_of_range
 from laminar.query.inputs.row_groups import RowGroupPruner
-from laminar.query.inputs.tables import Table, shared_number, table_of
+from laminar.query.inputs.store import shared_number
+from laminar.query.inputs.tables import Table, table_of
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans

@@ -55,6 +55,7 @@ from laminar.query.corrections.rules.times import (
 )
 from laminar.query.corrections.rules.windows import frames, large, ranks
 from laminar.query.corrections.rules.windows.limits import limit_windows
+from laminar.query.corrections.struct_fields import narrowed_tables
 from laminar.query.corrections.text_uses import check_text_uses
 from laminar.query.engine import Engine
 from laminar.query.inputs.tables import Table
@@ -76,6 +77,8 @@ class Rewritten(NamedTuple):
     """The parts of the user's text that are ignored."""
     declared_types: tuple[pa.DataType | None, ...]
     """For each column of the result that holds instants without a zone, its type with the zone."""
+    narrowed_tables: Sequence[tuple[Table, pa.Schema]]
+    """The tables for which ``script`` needs only some fields of structs."""
 
 
 def _for_each_expression(rule: ExpressionRule) -> Rule:
@@ -226,6 +229,7 @@ def rewrite(
         root = prune_columns(root)
         shared_relations = volatility.find_shared_relations(root, catalog)
         *shared_texts, result_text = text.write_queries(root, shared_relations)
+        narrowed = narrowed_tables(root, shared_relations, catalog, engine)
     except (UncheckedError, RecursionError) as error:
         reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)
         raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error
@@ -234,7 +238,7 @@ def rewrite(
     script = Script(result_text, shared=tuple(shared_texts), ranked=ranked)
     declared_types = tuple(map(catalog.declared_types.get, root.columns))
     notes = tuple(dict.fromkeys(catalog.notes))
-    return Rewritten(script, names, frozenset(catalog.faults), notes, declared_types)
+    return Rewritten(script, names, frozenset(catalog.faults), notes, declared_types, narrowed)
 
 
 def _apply_rule(rule: Rule, catalog: Catalog, rows: Relation) -> Relation:

@@ -6,5 +6,6 @@
 - ``profiles``: estimates the rows and the columns of a table.
 - ``predicates``: rewrites a condition on rows into a condition on statistics, for ``pruning``.
 - ``tables``: describes an input, and registers it with DataFusion.
+- ``store``: names and writes the files that DataFusion scans.
 - ``plain_parquet``: decides whether DataFusion's own Parquet scan can read a table.
 """

@@ -23,7 +23,8 @@ from laminar.query.distribution.demands import Demand
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors
 from laminar.query.inputs.predicates import LIST_VALUES_MAX, PredicateBuilder
-from laminar.query.inputs.tables import Table, write_arrow
+from laminar.query.inputs.store import write_arrow
+from laminar.query.inputs.tables import Table
 from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import UNKNOWN, as_column, binary, columns_in
@@ -80,7 +81,11 @@ def _statistics_of(
     for name, field in fields.items():
         bounds = bounds_of(field, parts)
         types[name] = scanned_schema.field(name).type
-        statistics += [bounds.low.cast(types[name]), bounds.high.cast(types[name]), bounds.nulls]
+        if pa.types.is_nested(field.type):  # Arrow refuses a null struct with required fields
+            statistics += [pa.nulls(len(parts))] * 2
+        else:
+            statistics += [bounds.low.cast(types[name]), bounds.high.cast(types[name])]
+        statistics.append(bounds.nulls)
         if bounds.is_constant:
             constant_columns.append(name)
     return PredicateBuilder(types, constant_columns), statistics

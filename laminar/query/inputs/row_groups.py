@@ -16,7 +16,8 @@ from laminar.query.distribution.estimation.model import Estimate
 from laminar.query.engine import Engine
 from laminar.query.inputs.profiles import estimate_table
 from laminar.query.inputs.pruning import KeyBounds, key_bounds, prune
-from laminar.query.inputs.tables import Table, shared_number, table_of
+from laminar.query.inputs.store import shared_number
+from laminar.query.inputs.tables import Table, table_of
 from laminar.query.plan import scans
 from laminar.query.plan.expressions import columns_in
 from laminar.query.plan.operators import Expression, Operator

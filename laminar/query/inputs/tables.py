@@ -1,11 +1,7 @@
 """Presents the inputs of a query to DataFusion as tables.
 
 A table is a folder in the engine's store. DataFusion scans *plain* Parquet itself, through links to
-the files or partial copies of them. Laminar reads all other inputs, and converts them to Arrow::
-
-    tables/3/day=1/000000007.parquet     file 7 of the plain table 3
-    tables/4/0.arrow                     converted rows of table 4
-    shared/0/0.arrow                     rows of shared query 0
+the files or partial copies of them. Laminar reads all other inputs, and converts them to Arrow.
 
 A file is read in *splits*, and a split consists of *pieces*: row groups or ranges of text.
 """
@@ -29,7 +25,7 @@ import pyarrow.types as pat
 
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.spec import JobSpec
-from laminar.errors import InputError, SpillError
+from laminar.errors import InputError
 from laminar.io.location import display_name
 from laminar.io.naming import partition_of
 from laminar.io.nested import map_fields
@@ -45,19 +41,14 @@ from laminar.io.schema import conform, selected, unpack_schema
 from laminar.query.distribution.estimation.model import ColumnEstimate
 from laminar.query.engine import Engine
 from laminar.query.inputs.plain_parquet import are_plain, without_encodings
+from laminar.query.inputs.store import TABLES_FOLDER, number_in_path, write_arrow
 from laminar.query.memory import split_batch
 from laminar.query.plan import operators as ops
-from laminar.query.plan import scans
-from laminar.query.plan.fields import Kind
 from laminar.query.plan.scans import ScannedFile
-from laminar.query.script import shared_name
 from laminar.support.units import plural
 
 FILE_COLUMN: Final = "file of the row"
 """The hidden column that implements ``input_file_name()``."""
-
-_TABLES_FOLDER: Final = "tables"
-_SHARED_FOLDER: Final = "shared"
 
 _NO_ORDER: Final[list[list[str]]] = [[]]
 """Declares files unsorted. By default DataFusion takes the order of each row group for that of the
@@ -339,7 +330,7 @@ class Table:
     @property
     def folder(self) -> str:
         """The path of the table in the engine's store."""
-        return f"{_TABLES_FOLDER}/{self.number}"
+        return f"{TABLES_FOLDER}/{self.number}"
 
     def link(self, engine: Engine) -> None:
         """Make the files of a plain table appear in the engine's store.
@@ -367,13 +358,7 @@ class Table:
         url = f"{ops.STORE}/{self.folder}/"
         quoted_name = f'"{self.private_name}"'
         if self.is_plain:
-            folder_columns = self._folder_columns()
-            scanned = self.scanned_schema(engine)
-            stored = pa.schema(column for column in scanned if column.name not in folder_columns)
-            folder_types = [(name, self.schema.field(name).type) for name in folder_columns]
-            context.register_parquet(
-                quoted_name, url, folder_types, schema=stored, file_sort_order=_NO_ORDER
-            )
+            self.register_parquet(engine, self.scanned_schema(engine))
         else:
             folder = engine.folder / self.folder
             folder.mkdir(parents=True)
@@ -385,6 +370,18 @@ class Table:
             provider = context.table(quoted_name).drop(f'"{FILE_COLUMN}"').into_view()
         for name in self.names:
             context.catalog().schema().register_table(name, provider)
+
+    def register_parquet(self, engine: Engine, scanned: pa.Schema) -> None:
+        """Make :attr:`private_name` scan the files of a plain table, with the given schema."""
+        folder_columns = self._folder_columns()
+        stored = pa.schema(column for column in scanned if column.name not in folder_columns)
+        folder_types = [(name, self.schema.field(name).type) for name in folder_columns]
+        url = f"{ops.STORE}/{self.folder}/"
+        quoted_name = f'"{self.private_name}"'
+        engine.context.deregister_table(quoted_name)
+        engine.context.register_parquet(
+            quoted_name, url, folder_types, schema=stored, file_sort_order=_NO_ORDER
+        )
 
     # -- conversion to Arrow IPC -----------------------------------------------------------------
 
@@ -472,57 +469,7 @@ def table_of(scan: ops.Operator, tables: Mapping[int, Table]) -> Table | None:
     """Return the table of a file scan; None for a shared query, or if all files are pruned."""
     number = scan.table
     if number is None:
-        number = _number_in_path(scan, _TABLES_FOLDER)
+        number = number_in_path(scan, TABLES_FOLDER)
     if number is None:
         return None
     return tables[number]
-
-
-def shared_number(plan: ops.Plan) -> int | None:
-    """Return the number of the shared query whose result ``plan`` scans; None for other nodes."""
-    if isinstance(plan, ops.Operator) and plan.kind is Kind.ARROW_SCAN:
-        return _number_in_path(plan, _SHARED_FOLDER)
-    return None
-
-
-def _number_in_path(scan: ops.Operator, top_folder: str) -> int | None:
-    """Return N if ``scan`` reads files in ``top_folder/N/``."""
-    segments = scans.first_path(scan).split("/")
-    if segments[0] != top_folder:
-        return None
-    return int(segments[1])
-
-
-def register_shared(
-    engine: Engine, number: int, schema: pa.Schema, parts: Sequence[Iterable[pa.RecordBatch]]
-) -> None:
-    """Add the result of a shared query to DataFusion's catalog, with one file for each part."""
-    folder = engine.folder / _SHARED_FOLDER / str(number)
-    folder.mkdir(parents=True)
-    for index, batches in enumerate(parts):
-        write_arrow(folder / f"{index}.arrow", schema, batches)
-    url = f"{ops.STORE}/{_SHARED_FOLDER}/{number}/"
-    engine.context.register_arrow(f'"{shared_name(number)}"', url, schema=schema)
-
-
-def write_arrow(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> None:
-    """Write a task's input as an Arrow IPC file. Raises :class:`~laminar.errors.SpillError`."""
-    with (
-        writing_to(path),
-        pa.OSFile(str(path), "wb") as file,
-        pa.ipc.new_file(file, schema) as writer,
-    ):
-        for batch in batches:
-            writer.write_batch(batch)
-
-
-@contextmanager
-def writing_to(path: Path) -> Iterator[None]:
-    """Raise the errors of writing a task's input as :class:`~laminar.errors.SpillError`."""
-    try:
-        yield
-    except OSError as error:
-        raise SpillError(
-            f"cannot write to {path.parent}: {error}; set --spill-dir to a larger disk, or add "
-            "workers"
-        ) from error

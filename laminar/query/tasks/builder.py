@@ -25,7 +25,8 @@ from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly, tas
 from laminar.errors import QueryError
 from laminar.io.read.plan import estimated_bytes
 from laminar.query.distribution.steps import Stage
-from laminar.query.inputs.tables import Table, shared_number, table_of
+from laminar.query.inputs.store import shared_number
+from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory, hash_table_bytes
 from laminar.query.plan import building, properties, scans

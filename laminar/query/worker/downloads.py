@@ -32,7 +32,7 @@ from laminar.io.read.parquet.footer import (
 )
 from laminar.io.read.plan import SMALL_BYTES, Split
 from laminar.io.read.readers import reading
-from laminar.query.inputs.tables import writing_to
+from laminar.query.inputs.store import writing_to
 from laminar.query.worker.feeds import Workspace
 from laminar.storage.cloud.request_threads import (
     SMALL_REQUESTS_AT_ONCE,

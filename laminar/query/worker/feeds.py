@@ -36,7 +36,8 @@ from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query.engine import Engine, with_types
-from laminar.query.inputs.tables import Table, write_arrow
+from laminar.query.inputs.store import write_arrow
+from laminar.query.inputs.tables import Table
 from laminar.query.memory import split_batch
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote

@@ -11,7 +11,8 @@ from laminar.batch.worker.attempt import Attempt
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.query.engine import Engine, plan_metrics, with_types
-from laminar.query.inputs.tables import Table, register_shared
+from laminar.query.inputs.store import register_shared
+from laminar.query.inputs.tables import Table
 from laminar.query.job import QueryPlan
 from laminar.query.memory import split_batch
 from laminar.query.worker.feeds import Fetch

@@ -12,7 +12,7 @@ from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.rules.subqueries.lowering import lower_subqueries
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors
-from laminar.query.inputs.tables import register_shared
+from laminar.query.inputs.store import register_shared
 from laminar.query.memory import Memory
 from laminar.query.script import Session
 from tests.query.workers import assert_same

@@ -27,4 +27,19 @@ def propagate_null_struct(node: Expr, catalog: Catalog) -> Expr:
     if not pat.is_struct(catalog.type_of(container)):
         return node
     catalog.faults.add(Fault.NULL_STRUCT)
-    return ex.case(ex.postfix("IS NOT NULL", container), node)
+    return _guarded(node)
+
+
+def guarded_access(node: Expr) -> Expr | None:
+    """Return the access to a field that :func:`propagate_null_struct` has turned into ``node``."""
+    if (
+        node.args
+        and node.args[-1].op in ("ACCESS", "get_field")
+        and node == _guarded(node.args[-1])
+    ):
+        return node.args[-1]
+    return None
+
+
+def _guarded(access: Expr) -> Expr:
+    return ex.case(ex.postfix("IS NOT NULL", access.args[0]), access)
