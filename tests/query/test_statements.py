@@ -186,7 +186,7 @@ def test_a_volatile_cte_runs_once(one_task, keys, counting, spilling):
         from (select k from a where r < 0.5 union all select k from a where r >= 0.5)
         {", once" if one_task else ""}"""
     outcome = run(text, keys, udfs=functions)
-    assert (rows_of(outcome.table), seen(), len(outcome.notes)) == ([(100, 30)], 100, one_task)
+    assert (rows_of(outcome.table), seen(), outcome.notes) == ([(100, 30)], 100, ())
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "csv"])

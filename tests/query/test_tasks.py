@@ -11,6 +11,7 @@ from laminar.batch import protocol
 from laminar.batch.scheduling import task_sizes
 from laminar.query.distribution import stages
 from laminar.query.memory import Memory
+from laminar.query.tasks import builder
 from tests.batch.thread_host import ThreadHost
 from tests.query.keyed_tables import JOINS, condition, family, keyed_table, seeds, write
 from tests.query.mechanisms import with_filters, write_partitioned
@@ -37,6 +38,7 @@ def test_tasks_are_sized_by_bytes_and_not_by_workers(workers, inputs, monkeypatc
     outcome = run_and_compare(GROUPS, inputs, workers, partitions=64)
     assert [size.tasks for size in outcome.sizes] == [1, 1]
     monkeypatch.setattr(task_sizes, "SCAN_TASK_BYTES", 2400 * 16 // 5.5)
+    monkeypatch.setattr(builder, "SCAN_GROWTH_MAX", 1)
     monkeypatch.setattr(Memory, "task_bytes", outcome.sizes[0].size_bytes // 3.5)
     outcome = run_and_compare(GROUPS, inputs, workers, partitions=64)
     assert [size.tasks for size in outcome.sizes] == [6, 4]

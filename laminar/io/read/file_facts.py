@@ -91,6 +91,9 @@ class FileFacts:
     """The columns that have the value of their folder in every file of the data set."""
     stored_schema: pa.Schema | None = None
     """The schema of a Parquet file whose values any reader decodes alike; otherwise None."""
+    wrong_bounds: frozenset[str] = frozenset()
+    """The stored columns whose minimum and maximum must be ignored."""
+    has_long_delta_blocks: bool = False
     row_groups: int = 0
     footer: bytes = b""
     """The footer of a remote Parquet file, if requested; see ``footer.for_sparse_copy``."""

@@ -40,8 +40,8 @@ class ScanPruner(Protocol):
     def by_rank(self, scan: Operator, key: Expression, rows: float, *, highest: bool) -> Operator:
         """Keep just the row groups with the lowest or ``highest`` keys that have ``rows`` rows."""
 
-    def stores_columns(self, scan: Operator, names: Collection[str]) -> bool:
-        """Whether DataFusion decodes these columns from Parquet, as opposed to folder names."""
+    def can_filter_rows(self, scan: Operator, names: Collection[str]) -> bool:
+        """Whether a Parquet scan can test these columns, and skip the rows that fail."""
 
 
 @dataclass(slots=True)

@@ -350,7 +350,11 @@ class _Cutter:
         """Cut a join in which every partition of the probe side needs the whole build side."""
         build, probe = join.inputs
         if _has_one_partition(probe):
-            return join.with_inputs(self._cut_and_gather(build, _Needs()), self.cut(probe, needs))
+            rows = self.cut(build, _Needs())
+            # The values of a finished stage can prune the probe side by the join's condition.
+            if properties.join_condition(join) is not None or not _has_one_partition(rows):
+                rows = self._exchange(rows, "gather")
+            return join.with_inputs(rows, self.cut(probe, needs))
         is_by_probe_row = properties.join_type(join) in BY_PROBE_ROW
         if is_by_probe_row and not properties.is_null_aware(join):
             broadcast = self._exchange(self.cut(build, _Needs()), "broadcast")

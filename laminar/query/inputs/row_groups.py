@@ -8,6 +8,8 @@ from functools import cached_property
 from itertools import compress
 from typing import TypeAlias
 
+import pyarrow as pa
+
 from laminar.io.read.file_facts import Piece
 from laminar.io.read.plan import Split
 from laminar.io.read.where.bounds import Known
@@ -53,11 +55,21 @@ class RowGroupPruner:
             return Estimate(0, (), 0)
         return estimate_table(table, scans.scanned_columns(scan))
 
-    def stores_columns(self, scan: Operator, names: Collection[str]) -> bool:
+    def can_filter_rows(self, scan: Operator, names: Collection[str]) -> bool:
         table = table_of(scan, self.tables)
-        if table is None or not table.is_plain:
+        if table is None or not table.can_skip_rows or self._retains_many_pages(scan, table):
             return False
         return set(table.schema.names).difference(dict(table.files[0].constants)).issuperset(names)
+
+    def _retains_many_pages(self, scan: Operator, table: Table) -> bool:
+        """Whether a batch of scattered string views could hold more pages than memory allows."""
+        memory = self.engine.memory
+        texts = {field.name for field in table.schema if pa.types.is_string(field.type)}
+        texts.intersection_update(scans.scanned_columns(scan))
+        if not texts or not memory.has_room_for_views:
+            return False
+        row_bytes = table.plan.layout.row_bytes * table.share_max(list(texts))
+        return row_bytes * table.row_group_rows > 2 * memory.row_group_bytes
 
     def by_demand(self, scan: Operator, demand: Demand) -> Operator:
         """Skip the row groups that the filters and the limit of the query itself exclude."""

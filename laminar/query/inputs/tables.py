@@ -186,12 +186,24 @@ class Table:
         sizes = (split.size_bytes // max(1, len(split.pieces)) for split in self.plan.splits)
         return max(sizes, default=0)
 
+    @cached_property
+    def row_group_rows(self) -> int:
+        """The row count of the largest row group."""
+        return max((piece.rows or 0 for _, piece in self.pieces), default=0)
+
     # -- files, splits and pieces ----------------------------------------------------------------
 
     @property
     def is_local_parquet(self) -> bool:
         """Whether DataFusion scans the original files, because they are plain and local."""
         return self.is_plain and local_path(self.files[0].source) is not None
+
+    @cached_property
+    def can_skip_rows(self) -> bool:
+        """Whether DataFusion can be trusted to skip pages and single rows of the files."""
+        facts = (self.facts[source] for source in self._row_groups)
+        has_obstacles = (file.has_long_delta_blocks or file.wrong_bounds for file in facts)
+        return self.is_plain and not any(has_obstacles)
 
     def source_of(self, path: str) -> str:
         """Return the original file behind a path in the scan of a plain table."""

@@ -17,6 +17,7 @@ from laminar.io.read.parquet.decoding import short_decimals
 from laminar.io.read.parquet.footer import footer_of, parsed, selectable
 from laminar.io.read.parquet.pages import HEADER_BYTES, page_header, pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
+from laminar.io.read.parquet.writers import columns_with_wrong_bounds, has_long_delta_blocks
 from laminar.io.read.sources import Ranges, SourceFile
 from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
 from laminar.io.read.where.bounds import holds_only, ranges_of
@@ -56,6 +57,8 @@ def inspect_parquet(
         scan = scan_of(source, schema)
         stored = stored_names(scan, schema)
         ranged = {stored[name]: name for name in compared if name in stored}
+        wrong_bounds = frozenset(columns_with_wrong_bounds(metadata))
+        ranged = {column: name for column, name in ranged.items() if column not in wrong_bounds}
         pieces = _parquet_pieces(metadata, source.size_bytes, ranged)
         if scan is not None:
             live_rows = Scanner(scan, metadata).live_rows
@@ -82,6 +85,8 @@ def inspect_parquet(
             short_decimals=frozenset() if scan else short_decimals(schema, metadata),
             row_groups=metadata.num_row_groups,
             stored_schema=schema if file.is_standard else None,
+            wrong_bounds=wrong_bounds,
+            has_long_delta_blocks=has_long_delta_blocks(metadata),
         )
 
 
@@ -96,6 +101,7 @@ def group_ranges(facts: FileFacts, columns: Collection[str]) -> list[Ranges]:
     metadata = metadata_of(facts)
     stored = stored_names(facts.scan, metadata.schema.to_arrow_schema())
     names = {stored[name]: name for name in columns if name in stored}
+    names = {column: name for column, name in names.items() if column not in facts.wrong_bounds}
     logged = source.statistics(columns) if source.statistics else {}
     return [
         {**logged, **{names[name]: known for name, known in ranges_of(group, names).items()}}

@@ -52,7 +52,7 @@ def can_test(query: QueryContext, scan: Operator, condition: Expression) -> bool
         return False
     types = [column.type for column in columns.file_columns(scan)]
     use = expressions.columns_in(condition)
-    if not use.columns or not query.pruner.stores_columns(scan, use.names):
+    if not use.columns or not query.pruner.can_filter_rows(scan, use.names):
         return False
     are_flat = all(types[column.position] != OTHER_TYPE for column in use.columns)
     return are_flat and not can_fail(condition, types)

@@ -1,0 +1,44 @@
+"""Recognises the habits of Parquet writers that mislead a reader which skips rows."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+_ORDERS_TEXT_BY_SIGNED_BYTES: Final = re.compile(
+    r"parquet-mr version 1\.\d\b|parquet-cpp version 1\.[012]\b"
+)
+_WRITES_SHORT_DELTA_BLOCKS: Final = ("parquet-cpp", "parquet-mr", "parquet-rs")
+
+
+def columns_with_wrong_bounds(metadata: Any) -> set[str]:
+    """Return the columns whose minimum and maximum follow another order than their values."""
+    writer = metadata.created_by or ""
+    if writer.startswith("fastparquet"):  # it uses the order of a pandas column's categories
+        return {
+            chunk.path_in_schema
+            for chunk in _chunks(metadata)
+            if chunk.is_stats_set and chunk.statistics.has_min_max
+            if any(encoding.endswith("DICTIONARY") for encoding in chunk.encodings)
+        }
+    if _ORDERS_TEXT_BY_SIGNED_BYTES.match(writer):
+        columns = map(metadata.schema.column, range(metadata.num_columns))
+        return {column.path for column in columns if column.physical_type.endswith("BYTE_ARRAY")}
+    return set()
+
+
+def has_long_delta_blocks(metadata: Any) -> bool:
+    """Whether a file may have delta blocks like DuckDB's, within which DataFusion cannot skip."""
+    writer = metadata.created_by or ""
+    if writer.startswith(_WRITES_SHORT_DELTA_BLOCKS):
+        return False
+    if writer.startswith("DuckDB") and metadata.format_version != "1.0":
+        return True  # the answer is also used for similar files, which may have other encodings
+    encodings = (encoding for chunk in _chunks(metadata) for encoding in chunk.encodings)
+    return any(encoding.startswith("DELTA") for encoding in encodings)
+
+
+def _chunks(metadata: Any) -> Iterator[Any]:
+    for group in map(metadata.row_group, range(metadata.num_row_groups)):
+        yield from map(group.column, range(group.num_columns))
