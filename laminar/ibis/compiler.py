@@ -16,7 +16,12 @@ from laminar.ibis.operations.aggregates import (
     shift_with_computed_default,
 )
 from laminar.ibis.operations.arrays import Arrays
-from laminar.ibis.operations.intervals import Intervals, convert_day_counts, multiply_interval_count
+from laminar.ibis.operations.intervals import (
+    Intervals,
+    convert_counts,
+    convert_timestamp_difference,
+    multiply_interval_count,
+)
 from laminar.ibis.operations.relations import (
     Relations,
     limit_by_position,
@@ -45,7 +50,8 @@ class Compiler(Intervals, Scalars, Temporal, Arrays, Aggregates, Relations):
         *Scalars.rewrites,
         multiply_interval_count,
         order_window_by_its_function,
-        convert_day_counts,
+        convert_timestamp_difference,
+        convert_counts,
     )
     post_rewrites = (sort_after_distinct,)
 

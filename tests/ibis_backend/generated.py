@@ -72,7 +72,7 @@ SCALARS = {
         {d}.iso_year(); {d}.week_of_year(); {d}.day_of_week.index(); {ts}.day_of_year()
         {ts}.hour(); {ts}.second(); {ts}.millisecond(); {ts}.microsecond(); {ts}.time().minute()
         {d}.delta({d}, unit='{days}'); {ts}.delta({ts}, unit='{days}')
-        (_.d - {ts}.date()).cast('int')
+        (_.d.cast('timestamp').date() - {ts}.date()).cast('int')
         {ts}.delta({ts}, unit='{clock}') % 1000; {ts}.time().delta({ts}.time(), unit='minute')
         {a}.length(); {a}[{signed}]; {a}.index(2); {a}.mins(); {a}.maxs(); {a}.sums()
         ibis.struct(dict(p={i}, q={s})).p; {f}.bucket([-1, 1, 5]).cast('int64')"""),
@@ -95,12 +95,13 @@ SCALARS = {
         {d}.strftime('%Y/%m'); {ts}.day_of_week.full_name(); {s}.hexdigest('sha256')"""),
     "d": templates("""
         {ts}.date(); {d}.truncate('{days}'); {d} + ibis.interval({days}s={signed})
-        {d} - ({i} % 9).as_interval('D'); ibis.date({d}.year(), {d}.month(), {n})
+        {d} - ({i} % 9).cast('int32').as_interval('D'); ibis.date({d}.year(), {d}.month(), {n})
         {d}.strftime('%d.%m.%Y').as_date('%d.%m.%Y')"""),
     "ts": templates("""
         {d}.cast('timestamp'); {ts}.truncate('{days}'); {ts}.truncate('{clock}')
         {ts} + ibis.interval({clock}s={signed}); {ts} - ibis.interval({days}s={n})
-        {ts} + ({i} % 9).as_interval('h') * 2; {ts}.bucket({clock}s=7); {ts}.bucket({days}s={n})
+        {ts} + ({i} % 9).cast('int32').as_interval('h') * 2
+        {ts}.bucket({clock}s=7); {ts}.bucket({days}s={n})
         {ts}.bucket(hours={n}, offset=ibis.interval(minutes={signed})); {i}.as_timestamp('ms')
         {ts}.strftime('%Y%m%d %H%M%S.%f').as_timestamp('%Y%m%d %H%M%S.%f').cast('timestamp')"""),
     "a": templates("""

@@ -2,6 +2,7 @@
 
 import itertools
 from datetime import date, datetime, time
+from decimal import Decimal
 
 import ibis
 import pyarrow as pa
@@ -47,7 +48,25 @@ COLUMNS = {
     "mode with a tie": (_.s.mode(where=_.n > 1), ["a", "a", "a"]),
     "ordered first": (_.n.first(order_by=_.ts.desc()).over(group_by="s"), [3, 2, 3]),
     "filtered last": (_.n.last(order_by="ts", where=_.n < 2).over(group_by="s"), [1, None, 1]),
-    "elapsed seconds": (ELAPSED.cast("int64"), [0, 68 * 3600, 193 * 3600]),
+    "filtered argmax": (_.n.argmax(_.ts, where=_.n < 2).over(group_by="s"), [1, None, 1]),
+    "decimal divisor": ((_.n / 10).cast("decimal(5, 2)") / Decimal("0.1"), [1, 2, 3]),
+    "decimal that ends in zeros": (_.n / Decimal(100), [0.01, 0.02, 0.03]),
+    "integer by decimal": (_.n * 7 / Decimal("0.07"), [100, 200, 300]),
+    "elapsed microseconds": (ELAPSED.cast("int64") / 3600e6, [0, 68, 193]),
+    "elapsed fraction": (
+        (_.ts + ibis.interval(milliseconds=1500) - _.ts).as_unit("ms").cast("int64"),
+        [1500] * 3,
+    ),
+    "unit converted by hand": (
+        (_.ts - (ELAPSED.cast("int64") // 1000).as_interval("ms")),
+        [STAMPS[0]] * 3,
+    ),
+    "days above an integer": (ELAPSED.days > 2, [False, False, True]),
+    "hours among integers": (ELAPSED.hours.isin([1, 68]), [False, True, False]),
+    "hours filled with an integer": (
+        ELAPSED.hours.nullif(68).fill_null(5).cast("int"),
+        [0, 5, 193],
+    ),
     "elapsed hours": (ELAPSED.as_unit("h").cast("int64"), [0, 68, 193]),
     "months": (_.n.as_interval("Y").as_unit("M").cast("int64"), [12, 24, 36]),
     "days": (DAYS, [(0, 0, 0), (0, 2, 0), (0, 8, 0)]),
@@ -70,6 +89,22 @@ def test_column(value, expected, t):
 TABLES = {
     "describe": (lambda t: t.select("s").describe()["mode"], ["b"]),
     "sorted distinct": (lambda t: t.filter(_.n > 0).select("s").distinct().order_by("s").s, "ab"),
+    "distinct after a sort": (
+        lambda t: t.order_by(_.ts.desc()).select(x=_.n // 2).distinct().x,
+        [1, 0],
+    ),
+    "distinct after a reversed sort": (
+        lambda t: t.order_by(_.ts).select(x=_.n // 2).distinct().x,
+        [0, 1],
+    ),
+    "days in a subquery": (
+        lambda t: t.filter(_.n.as_interval("D").isin(t.select(x=DAYS).x)).n,
+        [2],
+    ),
+    "intervals in a subquery": (
+        lambda t: t.filter(DAYS.isin(t.select(x=_.n.as_interval("D")).x)).n,
+        [2],
+    ),
     "two offsets": (lambda t: t.order_by("n")[1:][1:].n, [3]),
     "last rows": (lambda t: t.order_by("n")[-2:].n, [2, 3]),
     "empty arrays": (lambda t: t.unnest("a", keep_empty=True).order_by("a").a, [4, 5, None, None]),
@@ -88,6 +123,46 @@ def test_table(make, expected, t):
 def test_a_difference_of_dates_is_a_timedelta_in_pandas(t):
     gaps = t.select("n", x=DAYS.lag().over(order_by="n")).order_by("n").to_pandas()["x"]
     assert gaps.dt.days.fillna(-1).tolist() == [-1, 0, 2]
+
+
+def test_hours_added_to_a_difference_of_dates_reach_pandas(t):
+    [gap] = t.filter(_.n == 2).select(x=DAYS + ibis.interval(hours=20)).to_pandas()["x"]
+    assert STAMPS[0] + gap == STAMPS[1]
+
+
+ROUND_TRIPS = {
+    "array": lambda t: t.select(x=ibis.array([_.x])[0]),
+    "unnest": lambda t: t.agg(a=_.x.collect()).unnest(_.a.name("x")),
+    "struct": lambda t: (
+        t.select(r=ibis.struct({"x": _.x, "y": _.ts - _.ts, "z": DAYS})).limit(9).select(_.r.x)
+    ),
+    "cache": lambda t: t.cache(),
+}
+
+
+@pytest.mark.parametrize("round_trip", ROUND_TRIPS.values(), ids=ROUND_TRIPS)
+@pytest.mark.parametrize(
+    ("gap", "bound", "expected"),
+    [(DAYS, ibis.interval(days=3), 8), (ELAPSED, ibis.interval(seconds=300_000), 193 * 3600e6)],
+    ids=["dates", "timestamps"],
+)
+def test_a_difference_keeps_its_unit(round_trip, gap, bound, expected, t):
+    gaps = round_trip(t.mutate(x=gap))
+    if gaps.x.type().is_interval():
+        bound = bound.as_unit(gaps.x.type().unit.short)
+    assert gaps.filter(_.x > bound).x.cast("int64").to_list() == [expected]
+
+
+def test_an_integer_column_needs_a_unit_to_be_compared_with_hours(t):
+    with pytest.raises(UnsupportedOperationError, match="as_interval"):
+        t.filter(_.n > ibis.interval(hours=2)).n.to_list()
+    assert t.filter(_.n.as_interval("h") > ibis.interval(hours=2)).n.to_list() == [3]
+
+
+def test_an_array_of_date_differences_is_searched_by_number(t):
+    with pytest.raises(UnsupportedOperationError, match="cast each difference"):
+        t.filter(ibis.array([DAYS]).contains(ibis.interval(days=2))).n.to_list()
+    assert t.filter(ibis.array([DAYS.cast("int64")]).contains(2)).n.to_list() == [2]
 
 
 def test_floor_division_of_integers_is_exact(connection):

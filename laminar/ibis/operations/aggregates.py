@@ -37,6 +37,9 @@ class _MarkedCalls(AggGen):  # type: ignore[misc]
 def order_window_by_its_function(_: Any) -> Any:
     """Ibis drops the ``order_by`` of ``first`` and ``last`` in a window, and refuses ``where``."""
     function = _.func
+    if isinstance(function, ops.ArgMin | ops.ArgMax):
+        key = ops.SortKey(function.key, ascending=isinstance(function, ops.ArgMin))
+        function = ops.First(function.arg, where=function.where, order_by=(key,), include_null=True)
     if not isinstance(function, ops.First | ops.Last) or _.start is not None or _.end is not None:
         return _
     if not function.order_by and function.where is None:

@@ -27,8 +27,28 @@ def sort_after_distinct(_: Any) -> Any:
         value: ops.Field(rows, name) for name, value in rows.values.items() if value.relations
     }
     keys = [key.replace(fields, filter=ops.Value) for key in _.sort_keys]
-    # A key on a dropped column comes from before the DISTINCT, which keeps no order.
-    return Select(rows, rows.fields, sort_keys=[key for key in keys if key.relations == {rows}])
+    if all(key.relations <= {rows} for key in keys):
+        return Select(rows, rows.fields, sort_keys=[key for key in keys if key.relations])
+    return _sort_by_first_occurrence(_)
+
+
+def _sort_by_first_occurrence(query: Any) -> Any:
+    """The distinct rows of a query that is sorted by a column that it does not select."""
+    keys = {f"__sort_key_{index}": key for index, key in enumerate(query.sort_keys)}
+    selections = {**query.selections, **{name: key.arg for name, key in keys.items()}}
+    rows = query.copy(selections=selections, sort_keys=(), distinct=False)
+
+    def columns(table: Any) -> dict[str, Any]:
+        return {name: table.fields[name] for name in query.selections}
+
+    def order(table: Any) -> list[Any]:
+        return [key.copy(arg=table.fields[name]) for name, key in keys.items()]
+
+    firsts = {
+        name: ops.First(rows.fields[name], order_by=order(rows), include_null=True) for name in keys
+    }
+    groups = ops.Aggregate(rows, columns(rows), firsts)
+    return Select(groups, columns(groups), sort_keys=order(groups))
 
 
 @replace(ops.Limit)  # type: ignore[untyped-decorator]

@@ -6,6 +6,7 @@ import math
 from typing import Any
 
 import ibis.expr.datatypes as dt
+import ibis.expr.operations as ops
 import sqlglot.expressions as sge
 from ibis.backends.sql.compilers.base import NULL
 from ibis.expr.operations.udf import InputType
@@ -23,6 +24,8 @@ class Scalars(Operations):
 
     def visit_NonNullLiteral(self, op: Any, *, value: Any, dtype: Any) -> Any:
         """Negative infinity loses its sign, a scale of 0 becomes 9, and fields are not compiled."""
+        if dtype.is_decimal() and value.is_finite() and value == int(value):
+            value = int(value)  # Ibis writes 100 as 1E+2, which SQL cannot cast
         if (dtype.is_floating() and value == -math.inf) or (
             dtype.is_decimal() and dtype.scale == 0
         ):
@@ -50,6 +53,11 @@ class Scalars(Operations):
 
     def visit_Divide(self, op: Any, *, left: Any, right: Any) -> Any:
         """An operand that is a cast to a decimal or a small float limits the digits."""
+        if digits := _digits_to_shift(op.left, op.right):  # as floats, 0.3 / 0.1 is less than 3
+            left, right = (
+                (value if operand.dtype.is_decimal() else self.cast(value, dt.float64)) * 10**digits
+                for value, operand in ((left, op.left), (right, op.right))
+            )
         return self.cast(left, dt.float64) / self.cast(right, dt.float64)
 
     def visit_FloorDivide(self, op: Any, *, left: Any, right: Any) -> Any:
@@ -133,3 +141,14 @@ class Scalars(Operations):
     def visit_TryCast(self, op: Any, *, arg: Any, to: Any) -> Any:
         """Ibis refuses the operation, or writes a cast that fails."""
         return self.f.try_cast_to_type(arg, self.cast(NULL, to))
+
+
+def _digits_to_shift(*operands: Any) -> int:
+    """The fraction digits in a division with a decimal constant, or 0 for any other division."""
+    decimals = [operand for operand in operands if operand.dtype.is_decimal()]
+    constants = [part.value for part in decimals if isinstance(part, ops.Literal) and part.value]
+    if not constants or any(operand.dtype.is_floating() for operand in operands):
+        return 0
+    scales = [operand.dtype.scale or 0 for operand in decimals]
+    digits: int = max(*scales, *(-constant.as_tuple().exponent for constant in constants))
+    return digits if digits <= 6 else 0  # more could overflow a wide decimal
