@@ -145,20 +145,14 @@ def window_calls():
     yield from ("count(distinct x)", "sum(distinct x)", "array_agg(x)", "string_agg(s, ',')")
 
 
-def needs_one_task(window_call):
-    """Whether the call has a FILTER that would be lost in a serialized plan."""
-    return "filter" in window_call and window_call.startswith(("approx", "perc", "quant"))
-
-
 @pytest.mark.parametrize("partition", ["", "partition by g"])
 @pytest.mark.parametrize("frame", ["", "rows between unbounded preceding and 2 following"])
 @pytest.mark.slow
 def test_all_window_functions(partition, frame, inputs):
     window, rows = f"over ({partition} order by id {frame})", "(select * from t where id % 40 = 0)"
-    for in_one_task in (False, True):
-        calls = [text for text in window_calls() if needs_one_task(text) == in_one_task]
-        listed = ", ".join(f"{text} {window} as c{number}" for number, text in enumerate(calls))
-        text = f"select id, {listed} from {rows} order by id"
-        outcome = run(text, inputs, workers=4)
-        assert_same(outcome.table, datafusion_alone(text, inputs), ordered=True, tolerance=1e-7)
-        assert len(outcome.notes) == in_one_task
+    calls = enumerate(window_calls())
+    listed = ", ".join(f"{text} {window} as c{number}" for number, text in calls)
+    text = f"select id, {listed} from {rows} order by id"
+    outcome = run(text, inputs, workers=4)
+    assert_same(outcome.table, datafusion_alone(text, inputs), ordered=True, tolerance=1e-7)
+    assert not outcome.notes
