@@ -19,7 +19,7 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine, check_version
-from laminar.query.engine_errors import is_time_out_of_range
+from laminar.query.engine_errors import FAR_TRY_CAST, is_time_out_of_range
 from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.inputs.store import shared_number
 from laminar.query.inputs.tables import Table, table_of
@@ -27,7 +27,7 @@ from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
-from laminar.query.script import Script, Session, shared_name
+from laminar.query.script import Script, Session, TimeFallback, shared_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,11 +62,17 @@ class SqlJob:
         spec = spec.for_table(target.writing if target else None)
         return cls(text, spec, writes_files, **options)
 
-    def widened_after(self, error: QueryError) -> SqlJob | None:
-        """Return the job with times in microseconds, if that may avoid ``error``."""
-        if self.session.has_wide_times or not is_time_out_of_range(str(error)):
+    def widened_after(self, error: QueryError, *, is_planning: bool = False) -> SqlJob | None:
+        """Return the job with the next fallback for times, if one may avoid ``error``."""
+        if not is_time_out_of_range(str(error)):
             return None
-        return replace(self, session=replace(self.session, has_wide_times=True))
+        current = self.session.time_fallback
+        fallback = current | TimeFallback.FAR_OPERANDS
+        if fallback == current or not (is_planning or FAR_TRY_CAST in str(error)):
+            fallback |= TimeFallback.ALL_OPERANDS
+        if fallback == current:
+            return None
+        return replace(self, session=replace(self.session, time_fallback=fallback))
 
     @property
     def partitions(self) -> int | None:

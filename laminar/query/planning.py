@@ -337,7 +337,7 @@ def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine
     try:
         compiled = compile_query(engine, statements, tables_by_name, frozenset(job.function_names))
     except QueryError as error:
-        if (wide_job := job.widened_after(error)) is None:
+        if (wide_job := job.widened_after(error, is_planning=True)) is None:
             raise
         return _compile(wide_job, tables, folder / "wide")
     return engine, compiled

@@ -5,6 +5,7 @@ from __future__ import annotations
 import zoneinfo
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Flag, auto
 from typing import Any, TypeAlias
 
 import pyarrow as pa
@@ -41,6 +42,16 @@ def shared_name(number: int) -> str:
     return f"shared rows {number}"
 
 
+class TimeFallback(Flag):
+    """What a plan does differently, because an earlier plan could not compute a time."""
+
+    NONE = 0
+    FAR_OPERANDS = auto()
+    """It uses microseconds for what depends on a far constant, or on ``TRY_CAST`` to a time."""
+    ALL_OPERANDS = auto()
+    """It uses microseconds wherever nanoseconds could overflow."""
+
+
 @dataclass(frozen=True, slots=True)
 class Session:
     """The parameters of a query, by name or by position from 1, and its time zone."""
@@ -49,8 +60,7 @@ class Session:
     time_zone: str | None = None
     expects_extreme_values: bool = False
     """Whether the plan must rule out an :class:`~laminar.errors.ExtremeValueError`."""
-    has_wide_times: bool = False
-    """Whether to compute times in microseconds, because one does not fit DataFusion's types."""
+    time_fallback: TimeFallback = TimeFallback.NONE
     declared_types: Mapping[str, Mapping[str, pa.DataType]] = field(default_factory=dict)
     """By table and column, the types of the instants that a context has stored without a zone."""
 

@@ -113,13 +113,16 @@ async def run_program(
             monitor=monitor,
         )
 
-    try:
-        return await _run_with_restarts(program, pool, request_for)
-    except QueryError as error:
-        fallback = await program.fallback_after(error) if isinstance(program, Recoverable) else None
-        if fallback is None:
-            raise
-    return await _run_with_restarts(fallback, pool, request_for)
+    while True:
+        try:
+            return await _run_with_restarts(program, pool, request_for)
+        except QueryError as error:
+            if not isinstance(program, Recoverable):
+                raise
+            fallback = await program.fallback_after(error)
+            if fallback is None:
+                raise
+        program = fallback
 
 
 async def _run_with_restarts(
