@@ -48,9 +48,9 @@ from laminar.query.corrections.rules.subqueries import lowering
 from laminar.query.corrections.rules.times import (
     arithmetic,
     comparing,
+    fallback,
     limits,
     traversal,
-    widening,
     zones,
 )
 from laminar.query.corrections.rules.windows import frames, large, ranks
@@ -134,7 +134,7 @@ def _with_type_updates(rule: Rule) -> Rule:
 _FIRST_RULES: Final = (limit_windows, large.distribute_large_windows, many_sums.check_sums_together)
 """The query rules that run first, so that the operator rules correct what they add."""
 
-_RULES: Final = (
+_TYPE_RULES: Final = (
     overflow.check_recursion_fractions,
     _with_type_updates(
         _for_each_node(
@@ -144,7 +144,10 @@ _RULES: Final = (
         )
     ),
     zones.correct_zones,
-    widening.widen_times,
+)
+"""The operator rules that settle the types of values, before any time is widened."""
+
+_RULES: Final = (
     partial(traversal.apply, zones.restore_session_zone),
     partial(traversal.apply, limits.check_limits),
     partial(traversal.apply, comparing.hide_year),
@@ -222,6 +225,9 @@ def rewrite(
         check_text_uses(root, catalog)
         for first_rule in _FIRST_RULES:
             root = first_rule(root, catalog)
+        for type_rule in _TYPE_RULES:
+            root = transformed(root, partial(_apply_rule, type_rule, catalog))
+        root = fallback.widen_times(root, catalog)
         for rule in _RULES:
             root = transformed(root, partial(_apply_rule, rule, catalog))
         for rule in _QUERY_RULES:

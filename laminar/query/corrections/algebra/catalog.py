@@ -30,6 +30,7 @@ from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import is_time_out_of_range, reason_of
 from laminar.query.inputs.tables import Table
+from laminar.query.script import TimeFallback
 
 _BOOLEAN_OPS: Final = (*COMPARISONS, "AND", "OR", "NOT", "IN", "IS NULL", "IS NOT NULL", "BOOLEAN")
 _FIXED_TYPES: Final[dict[str, pa.DataType]] = {
@@ -73,7 +74,8 @@ class Catalog:
         self.parameters = engine.parameters
         self.expects_extreme_values = engine.session.expects_extreme_values
         self.time_zone = engine.session.time_zone
-        self.has_wide_times = engine.session.has_wide_times
+        self.time_fallback = engine.session.time_fallback
+        self.has_wide_times = TimeFallback.FAR_OPERANDS in self.time_fallback
         self.stored_types = engine.session.declared_types
         self.declared_types: dict[Expr, pa.DataType | None] = {}
         """What :mod:`.instants` has inferred, and what the binder knows of source columns."""

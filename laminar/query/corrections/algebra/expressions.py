@@ -248,6 +248,11 @@ def cast(arg: Expr, arrow_type: str) -> Expr:
     return call("arrow_cast", arg, string(arrow_type))
 
 
+def implicit_cast(arg: Expr, arrow_type: str) -> Expr:
+    """Build a cast to a time whose unit, as that of a plain TIMESTAMP, a later rule may widen."""
+    return Expr("CAST", f"(arrow_cast({{0}}, {escaped(string(arrow_type).key)}))", [arg])
+
+
 def signed(value: Expr) -> Expr:
     """Cast a rank, count or length to BIGINT.
 

@@ -12,8 +12,6 @@ from functools import cache, partial
 from itertools import chain
 from typing import Any, Final
 
-import pyarrow as pa
-
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -305,11 +303,10 @@ def _bind_values(row_nodes: Sequence[Sequence[Node]], scope: Scope) -> BoundRela
     row_lengths = {len(row) for row in rows}
     if len(row_lengths) > 1:
         raise UncheckedError("VALUES with rows of different lengths")
-    if all(map(_is_literal, chain.from_iterable(rows))) and not _mixes_times(rows, scope.catalog):
-        bound = bind_opaque_source(_values_text(rows), scope)
-        for column, values in zip(bound.relation.columns, zip(*rows, strict=True), strict=True):
-            declare_like(column, values, scope.catalog)
-        return bound
+    if all(map(_is_literal, chain.from_iterable(rows))):
+        bound = _bind_literal_rows(rows, scope)
+        if bound is not None:
+            return bound
 
     branches = [rel.renamed(rel.ONE_ROW, row) for row in rows]
     result = rel.union(branches) if len(branches) > 1 else branches[0]
@@ -323,15 +320,30 @@ def _is_literal(value: Expr) -> bool:
     return all(node.op in _LITERAL_OPS for node in value.walk())
 
 
-def _mixes_times(rows: Sequence[Sequence[Expr]], catalog: Catalog) -> bool:
-    """Whether DataFusion would convert a column to nanoseconds, in a query with wide times."""
-    if not catalog.has_wide_times:
-        return False
-    for values in zip(*rows, strict=True):
-        types = set(map(catalog.type_of, values)) - {pa.null()}
-        if len(types) > 1 and any(map(pa.types.is_timestamp, types)):
-            return True
-    return False
+def _bind_literal_rows(rows: Sequence[Sequence[Expr]], scope: Scope) -> BoundRelation | None:
+    """Bind rows as one source, unless that would hide casts that the rules must widen.
+
+    A cast to a timestamp that all values of a column share is applied after the source.
+    """
+    catalog = scope.catalog
+    columns = list(zip(*rows, strict=True))
+    casts: dict[int, Expr] = {}
+    for index, values in enumerate(columns):
+        if not catalog.has_wide_times or not any("TIMESTAMP" in value.key for value in values):
+            continue
+        present = [value for value in values if value != ex.NULL]
+        forms = {(value.template, *(arg.op for arg in value.args)) for value in present}
+        if forms != {(present[0].template, "STRING")}:
+            return None
+        casts[index] = present[0]
+        columns[index] = tuple(value.args[0] if value.args else value for value in values)
+
+    bound = bind_opaque_source(_values_text(list(zip(*columns, strict=True))), scope)
+    items: list[Expr] = []
+    for index, column in enumerate(bound.relation.columns):
+        declare_like(column, columns[index], catalog)
+        items.append(casts[index].with_args([column]) if index in casts else column)
+    return bound.with_relation(rel.renamed(bound.relation, items)) if casts else bound
 
 
 def _values_text(rows: Sequence[Sequence[Expr]]) -> str:

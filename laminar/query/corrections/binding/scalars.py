@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
-from laminar.query.corrections.binding import syntax, times
+from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.functions import bind_function
 from laminar.query.corrections.binding.scopes import Scope
 from laminar.query.corrections.binding.syntax import Node, name_of, refuse, variant
@@ -220,10 +220,10 @@ def _bind_literal(body: Node, scope: Scope) -> Expr | None:
 
 
 def _bind_typed_string(body: Node, scope: Scope) -> Expr:
-    text = ex.string(str(variant(body["value"]["value"])[1]))
-    data_type = times.with_default_precision(body["data_type"], text, scope.catalog)
-    literal = {"TypedString": {**body, "data_type": data_type}}
-    return ex.leaf("TYPEDSTRING", f"({syntax.text_of(literal)})")
+    if scope.catalog.has_wide_times and variant(body["data_type"])[0] == "Timestamp":
+        # The rules can widen a cast, but not a leaf.
+        return cast_to(bind({"Value": body["value"]}, scope), body["data_type"], scope)
+    return ex.leaf("TYPEDSTRING", f"({syntax.text_of({'TypedString': body})})")
 
 
 def _bind_array(body: Node, scope: Scope) -> Expr:
@@ -351,7 +351,7 @@ def cast_to(value: Expr, data_type: Node, scope: Scope, kind: str = "Cast") -> E
     cast = {
         "kind": kind,
         "expr": _BOUND_OPERAND,
-        "data_type": times.with_default_precision(data_type, value, scope.catalog),
+        "data_type": data_type,
         "array": False,
         "format": None,
     }

@@ -1,4 +1,4 @@
-"""Binds the types of timestamps: in casts, in literals and in the tables of a context."""
+"""Binds the types of timestamps: in literals, in series and in the tables of a context."""
 
 from __future__ import annotations
 
@@ -8,29 +8,12 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.io.conversion.exact import is_number
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.binding.syntax import Node, variant
 from laminar.query.corrections.faults import Fault
 
 _DATE_TEXT: Final = re.compile(r"\d{4}-\d\d?-\d")
-_NANOSECOND_DIGITS: Final = re.compile(r"(19|20|21)\d\d-.*\.\d{7}")
-
-
-def with_default_precision(data_type: Node, value: Expr, catalog: Catalog) -> Node:
-    """Read TIMESTAMP as TIMESTAMP(6) in a query with wide times. ``value`` is what is cast."""
-    kind, body = variant(data_type)
-    if not catalog.has_wide_times or kind != "Timestamp" or body[0] is not None:
-        return data_type
-    source = catalog.type_of(value)
-    has_nanoseconds = pat.is_timestamp(source) and source.unit == "ns"
-    # The precision would change the unit of a number.
-    if is_number(source) or has_nanoseconds or _NANOSECOND_DIGITS.search(value.key):
-        return data_type
-    catalog.faults.add(Fault.TIME)
-    return {kind: (6, body[1])}
 
 
 def with_typed_literals(call: Expr, catalog: Catalog) -> Expr:
@@ -47,13 +30,15 @@ def with_typed_literals(call: Expr, catalog: Catalog) -> Expr:
         return call
     data_type = catalog.type_of(ex.call("coalesce", *others))
     if pat.is_timestamp(data_type):
-        if catalog.has_wide_times or data_type.unit != "ns":
+        if data_type.unit != "ns":
             data_type = pa.timestamp("us", data_type.tz)
     elif not pat.is_date(data_type):
         return call
     catalog.faults.add(Fault.TIME)
     name = catalog.type_name(data_type)
-    return call.with_args(ex.cast(arg, name) if arg in literals else arg for arg in call.args)
+    return call.with_args(
+        ex.implicit_cast(arg, name) if arg in literals else arg for arg in call.args
+    )
 
 
 def as_series_bound(value: Expr, catalog: Catalog) -> Expr:

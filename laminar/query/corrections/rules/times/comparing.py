@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from itertools import permutations
-from typing import Final
 
 import pyarrow as pa
 import pyarrow.types as pat
@@ -21,14 +20,12 @@ from laminar.query.corrections.rules.scalars.casts import CASTS
 from laminar.query.corrections.rules.times.units import (
     COMPARISONS,
     DATE_PARTS,
+    NANOSECOND_YEARS,
     field_of,
     ticks,
     unit_of,
 )
 from laminar.query.corrections.rules.times.zones import first_local_zone
-
-_NANOSECOND_YEARS: Final = range(1678, 2262)
-"""The years whose start and end both fit a timestamp of nanoseconds."""
 
 
 def hide_year(node: Expr, catalog: Catalog) -> Expr:
@@ -66,7 +63,7 @@ def _is_nanosecond_year(value: Expr, catalog: Catalog) -> bool:
     if not value.is_constant:
         return False
     year = catalog.value_of(Expr("CAST", "TRY_CAST({0} AS BIGINT)", [value]))
-    return year in _NANOSECOND_YEARS
+    return year in NANOSECOND_YEARS
 
 
 def compare_dates_in_microseconds(node: Expr, catalog: Catalog) -> Expr:
@@ -122,7 +119,11 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
     catalog.faults.add(Fault.TIME)
     unit = data_type.unit
     if any(_is_finer_than(constant, unit, catalog) for constant in constants):
-        unit = "us" if catalog.has_wide_times else "ns"
+        unit = "ns"
+        if catalog.has_wide_times and not any(
+            _is_finer_than(arg, "us", catalog) for arg in constants
+        ):
+            unit = "us"
     common_type = pa.timestamp(unit, data_type.tz or constant_zone)
     converted = unsimplified(ex.cast(variable, catalog.type_name(common_type)))
     operands = list(node.args)
@@ -144,6 +145,6 @@ def _is_finer_than(constant: Expr, unit: str, catalog: Catalog) -> bool:
     may_have_fraction = "." in constant.key or constant.has("PARAMETER")
     if unit == "ns" or not may_have_fraction:
         return False
-    finest = "us" if catalog.has_wide_times or unit_of(catalog.type_of(constant)) == "us" else "ns"
+    finest = "us" if unit_of(catalog.type_of(constant)) == "us" else "ns"
     count: int | None = catalog.value_of(ticks(ex.cast(constant, f"Timestamp({finest})")))
     return bool((count or 0) * NANOSECONDS_PER_UNIT[finest] % NANOSECONDS_PER_UNIT[unit])

@@ -2,7 +2,7 @@
 
 Invariant: a query either has the right result in DataFusion's types, or fails with an error that
 :func:`~laminar.query.engine_errors.is_time_out_of_range` knows. It then starts again with the plan
-of :mod:`.widening`.
+of :mod:`.fallback`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from laminar.query.corrections.rules.times.units import (
     is_time_point,
     unit_of,
 )
-from laminar.query.engine_errors import TIME_OUT_OF_RANGE
+from laminar.query.engine_errors import FAR_TRY_CAST, TIME_OUT_OF_RANGE
 
 _SECONDS_MAX: Final = 2**63 // 10**9
 
@@ -36,8 +36,6 @@ def check_limits(node: Expr, catalog: Catalog) -> Expr:
         return _check_series(node, catalog)
     if node.op == "date_bin":
         return _check_bin(node, catalog)
-    if catalog.has_wide_times:
-        return node
     if node.op == "CAST" and is_try_cast(node):
         return _check_try_cast(node, catalog)
     if node.op == "to_timestamp":
@@ -74,7 +72,7 @@ def _check_try_cast(node: Expr, catalog: Catalog) -> Expr:
     ::
 
         before: TRY_CAST(x AS TIMESTAMP)
-        after:  coalesce(TRY_CAST(x AS TIMESTAMP), CAST(TRY_CAST(x AS TIMESTAMP(6)) AS TIMESTAMP))
+        after:  coalesce(TRY_CAST(x AS TIMESTAMP), <an error if x is a TIMESTAMP(6)>)
     """
     source, target = catalog.type_of(node.args[0]), catalog.type_of(node)
     if not pat.is_timestamp(target) or target.unit != "ns" or "(9)" in node.template:
@@ -83,7 +81,9 @@ def _check_try_cast(node: Expr, catalog: Catalog) -> Expr:
         return node
     wide_type = catalog.type_name(pa.timestamp("us", target.tz))
     wide = ex.call("arrow_try_cast", node.args[0], ex.string(wide_type))
-    return ex.call("coalesce", node, ex.cast(wide, catalog.type_name(target)))
+    is_lost = ex.all_of([ex.postfix("IS NOT NULL", wide), ex.postfix("IS NULL", node)])
+    null = ex.cast(ex.NULL, catalog.type_name(target))
+    return ex.call("coalesce", node, fail_if(is_lost, FAR_TRY_CAST, null))
 
 
 def _check_seconds(node: Expr, catalog: Catalog) -> Expr:

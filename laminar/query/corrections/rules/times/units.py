@@ -18,6 +18,8 @@ COMBINING: Final = (
     *("-", "UNION", "make_array", "lead", "lag"),
 )
 """The operators that convert the times among their operands to one type."""
+NANOSECOND_YEARS: Final = range(1678, 2262)
+"""The years whose start and end both fit a timestamp of nanoseconds."""
 DATE_PARTS: Final = ("date_part", "datepart")
 NAIVE_TIMESTAMP: Final = "Timestamp(Microsecond, None)"
 MICROSECONDS: Final = {
@@ -67,12 +69,14 @@ def cast_to(value: Expr, data_type: pa.DataType, catalog: Catalog) -> Expr:
     return ex.cast(value, catalog.type_name(data_type))
 
 
-def in_microseconds(value: Expr, catalog: Catalog) -> Expr:
+def in_microseconds(value: Expr, catalog: Catalog, zone: str | None = None) -> Expr:
     """Convert a timestamp or a duration to microseconds, and a date or text to such a timestamp."""
     data_type = catalog.type_of(value)
+    if pat.is_null(data_type):
+        return value
     if pat.is_duration(data_type):
         return cast_to(value, pa.duration("us"), catalog)
-    return cast_to(value, pa.timestamp("us", zone_of(data_type)), catalog)
+    return cast_to(value, pa.timestamp("us", zone or zone_of(data_type)), catalog)
 
 
 def ticks(value: Expr) -> Expr:

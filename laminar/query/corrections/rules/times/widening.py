@@ -1,47 +1,51 @@
 """Computes times in microseconds, for a query with a time that does not fit DataFusion's types.
 
 DataFusion converts most times to nanoseconds, which hold the years 1678 to 2261, and durations of
-292 years. Microseconds hold any year. If ``catalog.has_wide_times``, the binder reads TIMESTAMP as
-TIMESTAMP(6), and this module replaces the implicit conversions::
+292 years. Microseconds hold any year. This module replaces the conversions of one operator::
 
     before: coalesce(closed, DATE '9999-12-31')
     after:  coalesce(CAST(closed AS TIMESTAMP(6)), CAST(DATE '9999-12-31' AS TIMESTAMP(6)))
 
-A column of nanoseconds keeps them unless the query computes with it.
+An operator that cannot overflow keeps its nanoseconds.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.io.conversion.exact import is_number
-from laminar.io.nested import is_text
+from laminar.io.nested import is_list, is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.instants import EPOCH_UNITS
-from laminar.query.corrections.algebra.relations import (
-    Relation,
-    Source,
-)
 from laminar.query.corrections.rules.scalars.casts import is_try_cast
-from laminar.query.corrections.rules.times import traversal, truncation
+from laminar.query.corrections.rules.times import truncation
+from laminar.query.corrections.rules.times.precision import (
+    checked,
+    compared_exactly,
+    fits_nanoseconds,
+    has_nanoseconds,
+    widened,
+)
 from laminar.query.corrections.rules.times.units import (
     COMBINING,
     COMPARISONS,
     DATE_PARTS,
     MICROSECONDS,
     cast_to,
+    field_of,
     in_microseconds,
+    is_time_point,
     ticks,
     unit_of,
     zone_of,
 )
 
-_NOTE: Final = "the query computes times in microseconds, and drops any further digits of operands"
 _TIME_POSITIONS: Final = {
     **dict.fromkeys(("lead", "lag"), (0, 2)),
     "nvl2": (1, 2),
@@ -49,46 +53,39 @@ _TIME_POSITIONS: Final = {
 """For functions that also have other arguments, the positions of those that get one type."""
 
 
-def widen_times(rows: Relation, catalog: Catalog) -> Relation:
-    """Make one operator compute in microseconds, if the query needs that."""
-    if not catalog.has_wide_times:
-        return rows
-    if isinstance(rows, Source) and rows.is_work_table:
-        for column in rows.columns:
-            if unit_of(catalog.type_of(column)):
-                catalog.redefine(column, catalog.type_of(in_microseconds(column, catalog)))
-    return traversal.apply(_widen_node, rows, catalog)
-
-
-def _widen_node(node: Expr, catalog: Catalog) -> Expr:
-    if node.op in ("+", "-") and _adds_days(node, catalog):
-        return _add_days(node, catalog)
-    if node.op in (*COMBINING, "+"):
-        return _widen_operands(node, catalog)
+def widen(node: Expr, catalog: Catalog) -> Expr:
+    """Make the operator of ``node`` compute in microseconds, if it could overflow."""
+    if node.op in ("+", "-"):
+        return (_add_days if _adds_days(node, catalog) else widen_operands)(node, catalog)
+    if node.op in COMBINING:
+        return node if _stays_in_nanoseconds(node, catalog) else widen_operands(node, catalog)
+    if node.op.startswith(("array_", "list_")) or node.op in ("ANYOP", "ALLOP"):
+        return _widen_elements(node, catalog)
     if node.op in EPOCH_UNITS or node.op == "to_unixtime":
         return _widen_conversion(node, catalog)
-    if node.op == "ATTIMEZONE":
-        return widened(node.args[0], catalog, zone_of(catalog.type_of(node)))
-    if node.op == "CAST":
+    if node.op in ("CAST", "ATTIMEZONE"):
         return _widen_cast(node, catalog)
     if len(node.args) < 2:
         return node
-    if node.op in DATE_PARTS and is_text(catalog.type_of(node.args[1])):
-        return node.with_args([node.args[0], widened(node.args[1], catalog)])
-    is_truncation = node.op in ("date_trunc", "datetrunc", "date_bin")
-    if is_truncation and not pat.is_time(catalog.type_of(node.args[1])):
-        value = widened(node.args[1], catalog)
-        return truncation.truncate(node.with_args([node.args[0], value, *node.args[2:]]), catalog)
-    return node
+    first, value, *origins = node.args
+    if node.op in DATE_PARTS and is_text(catalog.type_of(value)):
+        convert = widened if field_of(node, catalog) in ("epoch", "nanosecond") else in_microseconds
+        return node.with_args([first, convert(value, catalog)])
+    if node.op not in ("date_trunc", "datetrunc", "date_bin"):
+        return node
+    if pat.is_time(catalog.type_of(value)) or (
+        not origins and unit_of(catalog.type_of(value)) == "ns"
+    ):
+        return node
+    operands = [first, _floored(value, catalog), *(widened(origin, catalog) for origin in origins)]
+    return truncation.truncate(node.with_args(operands), catalog)
 
 
-def widened(value: Expr, catalog: Catalog, zone: str | None = None) -> Expr:
-    """Convert to microseconds, and to ``zone`` if there is one. Notes a loss of digits."""
-    if unit_of(catalog.type_of(value)) == "ns" and not value.has("now", "current_timestamp"):
-        catalog.notes.append(_NOTE)
-    if zone is None:
-        return in_microseconds(value, catalog)
-    return cast_to(value, pa.timestamp("us", zone), catalog)
+def _floored(value: Expr, catalog: Catalog) -> Expr:
+    """Round down to microseconds. A cast rounds towards 1970."""
+    if unit_of(catalog.type_of(value)) == "ns":
+        value = ex.call("date_trunc", ex.string("microsecond"), value)
+    return in_microseconds(value, catalog)
 
 
 def _adds_days(node: Expr, catalog: Catalog) -> bool:
@@ -106,32 +103,57 @@ def _add_days(node: Expr, catalog: Catalog) -> Expr:
 
 
 def _widen_cast(node: Expr, catalog: Catalog) -> Expr:
-    """Widen the casts to TIMESTAMP that the binder has left: of seconds, and of widened values."""
-    [value] = node.args
+    """Widen a cast to a timestamp whose precision the user has not stated."""
+    value = node.args[0]
     source, target = catalog.type_of(value), catalog.type_of(node)
-    if unit_of(target) != "ns" or "(9)" in node.template:
+    if not pat.is_timestamp(target) or re.search(r"TIMESTAMP(TZ)?\(", node.template):
         return node
-    if pat.is_integer(source) and not is_try_cast(node):
-        return widened(ex.cast(ticks(value), "Timestamp(s)"), catalog, zone_of(target))
-    if unit_of(source) == "us":
-        return cast_to(value, pa.timestamp("us", zone_of(target)), catalog)
-    return node
+    if pat.is_integer(source) and node.op == "CAST" and not is_try_cast(node):
+        return widened(ex.cast(ticks(value), "Timestamp(s)"), catalog, target.tz)
+    if unit_of(source) == "ns" or not (is_text(source) or is_time_point(source)):
+        return node
+    if value.is_constant and has_nanoseconds(value, catalog) != ex.FALSE:
+        return node
+    wide_type = ex.string(catalog.type_name(pa.timestamp("us", target.tz)))
+    function = "arrow_try_cast" if is_try_cast(node) else "arrow_cast"
+    return checked(ex.call(function, value, wide_type), value, catalog)
 
 
-def _widen_operands(node: Expr, catalog: Catalog) -> Expr:
+def _widen_elements(node: Expr, catalog: Catalog) -> Expr:
+    """Give one unit to the lists of timestamps that a function combines, and to their elements."""
+    types: dict[Expr, Any] = {}
+    for operand in node.args:
+        data_type: Any = catalog.type_of(operand)
+        element = data_type.value_type if is_list(data_type) else data_type
+        if is_time_point(element):
+            types[operand] = element
+    if len(set(map(unit_of, types.values()))) < 2:
+        return node
+    if node.op.endswith(("_has", "_contains")):  # a value with further digits is just not found
+        values, wanted = node.args
+        is_found = node.with_args([widened(values, catalog), in_microseconds(wanted, catalog)])
+        is_exact = ex.negated(has_nanoseconds(wanted, catalog))
+        return ex.all_of([is_found, ex.infix("OR", is_exact, ex.postfix("IS NULL", values))])
+    return node.with_args(widened(arg, catalog) if arg in types else arg for arg in node.args)
+
+
+def widen_operands(node: Expr, catalog: Catalog) -> Expr:
+    """Convert the times that ``node`` combines to microseconds."""
     positions = _TIME_POSITIONS.get(node.op, range(len(node.args)))
     types = [catalog.type_of(node.args[position]) for position in positions]
     if node.op == "+" and any(map(pat.is_date, types)) and any(map(pat.is_time, types)):
         day, time = node.args if pat.is_date(types[0]) else reversed(node.args)
-        elapsed = ex.cast(ticks(ex.cast(time, "Time64(us)")), "Duration(us)")
-        return ex.infix("+", widened(day, catalog), elapsed)
-    if not any(map(unit_of, types)) or _compares_in_nanoseconds(node, catalog):
+        nanoseconds = ex.cast(ticks(ex.cast(time, "Time64(ns)")), "Duration(ns)")
+        return ex.infix("+", widened(day, catalog), widened(nanoseconds, catalog))
+    if not any(map(unit_of, types)):
         return node
     if node.op in ("nvl", "ifnull"):  # their result is text
         return node
 
     has_timestamp = any(map(pat.is_timestamp, types))
     zone = next(filter(None, map(zone_of, types)), None)
+    if node.op in COMPARISONS and (has_timestamp or all(map(pat.is_duration, types))):
+        return compared_exactly(node, zone, catalog)
     operands = list(node.args)
     for position, data_type in zip(positions, types, strict=True):
         if unit_of(data_type):
@@ -140,7 +162,10 @@ def _widen_operands(node: Expr, catalog: Catalog) -> Expr:
             operands[position] = widened(operands[position], catalog, zone)
     result = node.with_args(operands)
     if node.op in ("+", "-") and not has_timestamp:
-        return _add_durations(result, catalog)
+        result = _add_durations(result, catalog)
+    for position, data_type in zip(positions, types, strict=True):
+        if pat.is_interval(data_type):
+            result = checked(result, operands[position], catalog)
     return result
 
 
@@ -160,33 +185,25 @@ def _add_durations(node: Expr, catalog: Catalog) -> Expr:
     return ex.cast(node.with_args(counts), "Duration(us)")
 
 
-def _compares_in_nanoseconds(node: Expr, catalog: Catalog) -> bool:
-    """Whether ``node`` compares nanoseconds with values that fit, and so needs no change."""
-
-    def has_nanoseconds(value: Expr) -> bool:
-        data_type = catalog.type_of(value)
-        return pat.is_timestamp(data_type) and data_type.unit == "ns"
-
-    def fits(value: Expr) -> bool:
-        converted = ex.call("arrow_try_cast", value, ex.string("Timestamp(ns)"))
-        return value.is_constant and catalog.value_of(ticks(converted)) is not None
-
-    if node.op not in COMPARISONS or not any(map(has_nanoseconds, node.args)):
+def _stays_in_nanoseconds(node: Expr, catalog: Catalog) -> bool:
+    """Whether ``node`` combines nanoseconds with values that fit, and so needs no change."""
+    if not any(unit_of(catalog.type_of(operand)) == "ns" for operand in node.args):
         return False
-    return all(has_nanoseconds(operand) or fits(operand) for operand in node.args)
+    return all(fits_nanoseconds(operand, catalog) for operand in node.args)
 
 
 def _widen_conversion(node: Expr, catalog: Catalog) -> Expr:
     """Replace ``to_timestamp`` and its relatives, which pass through nanoseconds, with casts."""
     value, *patterns = node.args
     source = catalog.type_of(value)
-    if node.op == "to_timestamp_nanos" or (patterns and is_text(source)):
+    if node.op == "to_timestamp_nanos" or unit_of(source) == "ns" or (patterns and is_text(source)):
         return node
     if node.op != "to_timestamp":
         if is_text(source):
-            return node.with_args([widened(value, catalog, catalog.time_zone)])
+            return node.with_args([in_microseconds(value, catalog, catalog.time_zone)])
         return node
     if is_number(source):
         seconds = ex.cast(value, "Decimal128(24, 6)")
         value = ticks(ex.infix("*", seconds, ex.cast(ex.number(10**6), "Decimal128(7, 0)")))
-    return cast_to(value, pa.timestamp("us", zone_of(catalog.type_of(node))), catalog)
+    wide_type = pa.timestamp("us", zone_of(catalog.type_of(node)))
+    return checked(cast_to(value, wide_type, catalog), value, catalog)

@@ -28,7 +28,6 @@ from laminar.query.corrections.rules.times.units import (
     unit_of,
     zone_of,
 )
-from laminar.query.corrections.rules.times.widening import widened
 
 _UTC_ZONES: Final = ("UTC", "+00:00", "Etc/UTC")
 _KEEPING_ZONE: Final = ("UNION", "make_array", "lead", "lag", "date_bin")
@@ -136,10 +135,8 @@ def _unify_time_zones(node: Expr, catalog: Catalog) -> Expr:
 
 
 def _with_zone(value: Expr, zone: Any, catalog: Catalog) -> Expr:
-    if catalog.has_wide_times:
-        return widened(value, catalog, zone)
     unit: Any = unit_of(catalog.type_of(value)) or "ns"
-    return cast_to(value, pa.timestamp(unit, zone), catalog)
+    return ex.implicit_cast(value, catalog.type_name(pa.timestamp(unit, zone)))
 
 
 def first_local_zone(values: Sequence[Expr], catalog: Catalog) -> str | None:
