@@ -37,13 +37,16 @@ def hide_year(node: Expr, catalog: Catalog) -> Expr:
         before: extract(year FROM ts) <= 9999
         after:  unsimplified(extract(year FROM ts)) <= 9999
 
-    The optimizer can turn another column into a constant, so a column counts as any year.
+    The optimizer can turn another column into a constant, so a column counts as any year. So does
+    a second operand that depends on a year.
     """
     if node.op not in COMPARISONS:
         return node
     years = [operand for operand in node.args if _depends_on_year(operand, catalog)]
     others = [operand for operand in node.args if operand not in years]
-    if not years or all(_is_nanosecond_year(operand, catalog) for operand in others):
+    if not years:
+        return node
+    if len(years) == 1 and all(_is_nanosecond_year(operand, catalog) for operand in others):
         return node
     return node.with_args(unsimplified(arg) if arg in years else arg for arg in node.args)
 
