@@ -8,6 +8,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.io.nested import children, map_children
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
@@ -53,16 +54,28 @@ def as_series_bound(value: Expr, catalog: Catalog) -> Expr:
 def stored_field(table: str, field: pa.Field[Any], catalog: Catalog) -> tuple[Column, str]:
     """Return the column of a table's field, with its declared type, and the SQL that selects it.
 
-    Like any TIMESTAMPTZ, a stored one takes the time zone of the session.
+    Like any TIMESTAMPTZ, a stored one takes the session's zone, also in a list or a struct.
     """
     declared = catalog.stored_types.get(table, {}).get(field.name)
     value = ex.leaf("FIELD", ex.quoted(field.name))
-    if declared is not None and catalog.time_zone and pat.is_timestamp(field.type):
+    if declared is not None and catalog.time_zone:
         catalog.faults.add(Fault.TIME)
         for zone in ("UTC", catalog.time_zone):
-            data_type = pa.timestamp(field.type.unit, zone)
+            data_type = _with_zone(field.type, declared, zone)
             value = ex.cast(value, catalog.type_name(data_type))
         return Column(field.name, data_type), value.key
     column = Column(field.name, field.type)
     catalog.declared_types[column] = declared
     return column, value.key
+
+
+def _with_zone(stored: pa.DataType, declared: pa.DataType, zone: str) -> Any:
+    """Put ``zone`` into a type wherever its declared type has one."""
+    if pat.is_timestamp(stored) and pat.is_timestamp(declared) and declared.tz:
+        return pa.timestamp(stored.unit, zone)
+    declared_children = children(declared)
+
+    def change(name: str, child: pa.Field[Any]) -> pa.Field[Any]:
+        return child.with_type(_with_zone(child.type, declared_children[name].type, zone))
+
+    return map_children(stored, change)

@@ -46,6 +46,8 @@ def correct_zones(rows: Relation, catalog: Catalog) -> Relation:
 def _correct_node(node: Expr, catalog: Catalog) -> Expr:
     if node.op == "CAST":
         return _cast_to_local_time(node, catalog)
+    if node.op == "from_unixtime" and len(node.args) == 1:
+        return _in_session_zone(node, catalog)
     if node.op in EPOCH_UNITS:
         return _count_from_epoch(node, catalog)
     if node.op in (*COMBINING, "ATTIMEZONE", "date_bin"):
@@ -66,6 +68,13 @@ def restore_session_zone(node: Expr, catalog: Catalog) -> Expr:
     if not is_text(catalog.type_of(node.args[0])):
         return node
     return cast_to(ticks(node), catalog.type_of(node), catalog)
+
+
+def _in_session_zone(node: Expr, catalog: Catalog) -> Expr:
+    """Give ``from_unixtime`` the session's zone. DataFusion returns the time in UTC."""
+    if catalog.time_zone is None or catalog.time_zone in _UTC_ZONES:
+        return node
+    return ex.call(node.op, *node.args, ex.string(catalog.time_zone))
 
 
 def _count_from_epoch(node: Expr, catalog: Catalog) -> Expr:
