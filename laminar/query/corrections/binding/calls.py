@@ -22,6 +22,7 @@ from laminar.query.corrections.binding.syntax import (
     Node,
     keywords,
     name_of,
+    names_of,
     positional_arguments,
     refuse,
     variant,
@@ -55,6 +56,9 @@ def bind_call(name: str, body: Node, scope: Scope, bind: ExpressionBinder) -> Ex
     if not body["over"]:  # within an aggregate, a column wins over an alias
         argument_scope = replace(scope, aliases_can_shadow=False)
     argument_nodes = _argument_expressions(name, body, scope)
+    if argument_nodes and null_treatment is None:
+        last, null_treatment = _split_null_treatment(argument_nodes[-1], scope)
+        argument_nodes = [*argument_nodes[:-1], last]
     call = Call(
         name,
         args=tuple(bind(node, argument_scope) for node in argument_nodes),
@@ -112,6 +116,27 @@ def _read_argument_clauses(name: str, body: Node) -> tuple[list[Node], str | Non
     if body["within_group"] and "OrderBy" in inner_clauses:
         refuse(body, f"{name} has two orders: remove ORDER BY or WITHIN GROUP")
     return order_by, null_treatment
+
+
+def _split_null_treatment(argument: Node, scope: Scope) -> tuple[Node, str | None]:
+    """Take back an ``IGNORE NULLS`` that the parser has given to a call at an argument's end.
+
+    ::
+
+        before: last_value(nullif(a, 0) IGNORE NULLS) OVER (ORDER BY b)
+        after:  last_value(nullif(a, 0)) IGNORE NULLS OVER (ORDER BY b)
+    """
+    kind, body = variant(argument)
+    if kind in ("BinaryOp", "UnaryOp"):
+        field = "right" if kind == "BinaryOp" else "expr"
+        operand, treatment = _split_null_treatment(body[field], scope)
+        return {kind: {**body, field: operand}}, treatment
+    if kind != "Function" or body["over"] or not body["null_treatment"]:
+        return argument, None
+    if names_of(body["name"])[-1] in (*ORDER_SENSITIVE_AGGREGATES, "any_value"):
+        return argument, None
+    scope.catalog.faults.add(Fault.SYNTAX)
+    return {kind: {**body, "null_treatment": None}}, body["null_treatment"]
 
 
 def _argument_expressions(name: str, body: Node, scope: Scope) -> list[Node]:
