@@ -20,6 +20,9 @@ from laminar.query.plan.expressions import columns_in, substitute_columns
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Expression, Operator, Plan
 
+_OUTPUT_BYTES_MAX: Final = 2**16
+"""A longer expression counts as unknown. Stacked projections can multiply its size."""
+
 _ROW_WISE_KINDS: Final = (
     Kind.FILTER,
     Kind.PROJECTION,
@@ -106,6 +109,10 @@ def _collect_demand(
     for operator in (scan, *above):
         if operator.kind is Kind.PROJECTION:
             outputs = [on_table_columns(value) for _, value in properties.named_outputs(operator)]
+            outputs = [
+                value if len(value) <= _OUTPUT_BYTES_MAX else expressions.UNKNOWN
+                for value in outputs
+            ]
         elif operator.kind is Kind.FILTER:
             condition = on_table_columns(properties.filter_condition(operator))
             conditions += expressions.conjuncts(condition)
