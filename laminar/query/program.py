@@ -114,12 +114,12 @@ class QueryProgram:
         return Outcome(_combine_results(results), plan.partitions, plan.notes)
 
     async def fallback_after(self, error: QueryError) -> QueryProgram | None:
-        """Return the query with times in microseconds, if one has not fitted its type."""
+        """Return the query with the next fallback, if this plan could not compute a time."""
         job = replace(self.job, session=self.plan.session).widened_after(error)
         if job is None:
             return None
         plan = await anyio.to_thread.run_sync(plan_query, job, self.cache)
-        note = "read twice: a time did not fit its type, so times are computed in microseconds"
+        note = "read twice: a time needed microseconds, or time zone rules after 2099"
         return replace(self, job=job, plan=replace(plan, notes=(*plan.notes, note)))
 
     def adapt_summary(self, summary: Summary) -> Summary:
