@@ -49,6 +49,7 @@ from laminar.query.corrections.rules.times import (
     arithmetic,
     comparing,
     fallback,
+    late_years,
     limits,
     traversal,
     zones,
@@ -147,7 +148,7 @@ _TYPE_RULES: Final = (
 )
 """The operator rules that settle the types of values, before any time is widened."""
 
-_RULES: Final = (
+_VALUE_RULES: Final = (
     partial(traversal.apply, zones.restore_session_zone),
     partial(traversal.apply, limits.check_limits),
     partial(traversal.apply, comparing.hide_year),
@@ -168,6 +169,10 @@ _RULES: Final = (
         arithmetic.correct_duration_field,
         comparing.keep_timestamp_constants_exact,
     ),
+)
+"""The operator rules for single functions and operators, which also make casts explicit."""
+
+_RULES: Final = (
     # The next two rules add aggregates, comparisons and keys, which the later rules correct.
     lowering.lower_subqueries,
     splitting.split_aggregates,
@@ -180,7 +185,7 @@ _RULES: Final = (
     # This rule comes last, because any other rule may have repeated an operand.
     volatility.compute_random_values_once,
 )
-"""The operator rules. A rule is applied to every operator before the next rule starts."""
+"""The other operator rules. A rule is applied to every operator before the next rule starts."""
 
 _QUERY_RULES: Final = (
     sharing.store_repeated_joins,
@@ -225,11 +230,9 @@ def rewrite(
         check_text_uses(root, catalog)
         for first_rule in _FIRST_RULES:
             root = first_rule(root, catalog)
-        for type_rule in _TYPE_RULES:
-            root = transformed(root, partial(_apply_rule, type_rule, catalog))
-        root = fallback.widen_times(root, catalog)
-        for rule in _RULES:
-            root = transformed(root, partial(_apply_rule, rule, catalog))
+        root = fallback.widen_times(_apply_rules(_TYPE_RULES, root, catalog), catalog)
+        root = late_years.correct_late_years(_apply_rules(_VALUE_RULES, root, catalog), catalog)
+        root = _apply_rules(_RULES, root, catalog)
         for rule in _QUERY_RULES:
             root = rule(root, catalog)
         root = prune_columns(root)
@@ -245,6 +248,12 @@ def rewrite(
     declared_types = tuple(map(catalog.declared_types.get, root.columns))
     notes = tuple(dict.fromkeys(catalog.notes))
     return Rewritten(script, names, frozenset(catalog.faults), notes, declared_types, narrowed)
+
+
+def _apply_rules(rules: Sequence[Rule], root: Relation, catalog: Catalog) -> Relation:
+    for rule in rules:
+        root = transformed(root, partial(_apply_rule, rule, catalog))
+    return root
 
 
 def _apply_rule(rule: Rule, catalog: Catalog, rows: Relation) -> Relation:

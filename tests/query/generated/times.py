@@ -24,8 +24,6 @@ MONTHS = {"month": 1, "quarter": 3, "year": 12}
 PRECISIONS = {"date": DAY, "s": 10**6, "ms": 10**3, "us": 1, "ns": 1, "text": 1}
 ZONES = {name: ZoneInfo(name) for name in ("America/New_York", "Australia/Sydney", "Asia/Kolkata")}
 ZONES |= {"UTC": UTC, "-03:30": timezone(timedelta(hours=-3.5))}
-LAST_RULE = datetime(2099, 12, 31)
-"""As the guide says, a zone keeps the offset of this day in all later years."""
 COMPARISONS = {"<": operator.lt, "<=": operator.le, "=": operator.eq}
 COMPARISONS |= {">": operator.gt, ">=": operator.ge, "<>": operator.ne}
 
@@ -128,14 +126,14 @@ class _Generator:
         time = to_datetime(term.value(row))
         if not term.is_zoned:
             return time
-        instant = min(time, LAST_RULE).replace(tzinfo=UTC)
+        instant = time.replace(tzinfo=UTC)
         return time + instant.astimezone(ZONES[self.zone]).utcoffset()
 
     def from_local(self, local, is_zoned):
         if not is_zoned:
             return to_time(local)
         zone = ZONES[self.zone]
-        offsets = {zone.utcoffset(min(local, LAST_RULE).replace(fold=fold)) for fold in (0, 1)}
+        offsets = {zone.utcoffset(local.replace(fold=fold)) for fold in (0, 1)}
         if len(offsets) > 1:
             raise UndefinedError
         return to_time(local - offsets.pop())

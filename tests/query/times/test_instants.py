@@ -85,6 +85,7 @@ def test_a_number_counts_from_utc_in_any_session():
     calls = ["to_timestamp(value)", "to_timestamp(value::double)", "to_timestamp(value::decimal)"]
     calls += [f"to_timestamp_{unit}(value)" for unit in ("seconds", "millis", "micros", "nanos")]
     calls += ["to_timestamp_millis(value::double)", "from_unixtime(value)::timestamptz"]
+    calls += ["from_unixtime(value)", "from_unixtime(value)::timestamp"]
     items = ", ".join(f"hour({call})" for call in calls)
     result = run(f"select {items} from range(1)", {}, workers=1, time_zone="Asia/Tokyo").table
     assert rows_of(result) == [(9,) * len(calls)]
@@ -103,11 +104,14 @@ def test_a_table_keeps_its_instants_and_their_result_type():
         def rows(text, **options):
             return rows_of(context.sql(text, **options).read_all())
 
-        context.sql(f"""create table a as select [timestamptz {NOON}] times;
+        context.sql(f"""create table a as select [timestamptz {NOON}] times,
+            {{instant: timestamptz {NOON}, clock: timestamp {NOON}}} pair;
             create materialized view b (ts) as select times[1] from a""")
         assert rows(f"select {HOUR} from b") == [(7,)]
         assert context.sql("select * from b").schema.types == [pa.timestamp("ns")]
         in_tokyo = "select hour(ts) from b where ts = '2026-01-15 21:00:00'"
         assert rows(in_tokyo, time_zone="Asia/Tokyo") == [(21,)]
+        nested = "select hour(times[1]), hour(pair.instant), hour(pair.clock) from a"
+        assert rows(nested, time_zone="Asia/Tokyo") == [(21, 21, 12)]
         context.sql("create or replace table a as select ts::timestamp ts from b")
         assert rows(f"select {HOUR} from a") == [(12,)]

@@ -75,11 +75,11 @@ def test_times_that_fit_keep_their_nanoseconds(inputs):
     assert outcome.notes == ()
 
 
-def test_a_restart_and_a_loss_of_digits_are_noted(inputs):
+def test_a_restart_is_noted(inputs):
     outcome = run("select opened, coalesce(closed, opened) from t", inputs, workers=1)
     assert outcome.table.schema.types == [pa.timestamp("ns"), pa.timestamp("us")]
-    assert ["further digits" in note for note in outcome.notes] == [True, False]
-    assert outcome.notes[1].startswith("read twice")
+    [note] = outcome.notes
+    assert note.startswith("read twice")
 
 
 def test_a_series_beyond_nanoseconds_is_an_error(inputs):

@@ -56,6 +56,11 @@ def declare_like(column: Column, values: Sequence[Expr], catalog: Catalog) -> No
             return
 
 
+def states_offset(call: Expr) -> bool:
+    """Whether a literal or a pattern of ``to_timestamp`` fixes the offset from UTC."""
+    return any(_OFFSET.search(ex.string_of(arg) or "") for arg in call.args)
+
+
 def _infer(value: Expr, catalog: Catalog) -> pa.DataType | None:
     if isinstance(value, Subquery):
         return declared_type(value.relation.columns[0], catalog) if value.kind == "scalar" else None
@@ -90,7 +95,7 @@ def _creates_instant(value: Expr, catalog: Catalog) -> bool:
     if value.op in EPOCH_UNITS and value.args:
         source = catalog.type_of(value.args[0])
         if is_text(source):
-            return any(_OFFSET.search(ex.string_of(arg) or "") for arg in value.args)
+            return states_offset(value)
         return is_number(source) or _is_zoned(source) or is_instant(value.args[0], catalog)
     return value.op in ("now", "current_timestamp", "from_unixtime")
 

@@ -6,6 +6,7 @@ operation, ``VALUES``, another query in parentheses, or a ``SELECT``, which :mod
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache, partial
@@ -34,6 +35,7 @@ from laminar.query.corrections.binding.syntax import (
 )
 from laminar.query.corrections.faults import Fault, UncheckedError
 
+_LATE_YEAR: Final = re.compile(r"'(2[1-9]|[3-9]\d)\d\d-(?!01|12)")
 _LITERAL_OPS: Final = ("NUMBER", "STRING", "NULL", "BOOLEAN", "TYPEDSTRING", "INTERVAL", "CAST")
 
 
@@ -317,6 +319,8 @@ def _bind_values(row_nodes: Sequence[Sequence[Node]], scope: Scope) -> BoundRela
 def _is_literal(value: Expr) -> bool:
     if "TRY_CAST" in value.key and "TIMESTAMP" in value.key:  # a rule must check its range
         return False
+    if _LATE_YEAR.search(value.key) and re.search("TIMESTAMPTZ|WITH TIME ZONE", value.key):
+        return False  # a rule must correct its summer time
     return all(node.op in _LITERAL_OPS for node in value.walk())
 
 

@@ -28,6 +28,7 @@ from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.scalars.casts import CASTS, is_try_cast
 from laminar.query.corrections.rules.times import traversal, widening
 from laminar.query.corrections.rules.times.units import (
+    COMPARISONS,
     NANOSECOND_YEARS,
     cast_to,
     in_microseconds,
@@ -101,8 +102,7 @@ def _widen_operator(rows: Relation, catalog: Catalog) -> Relation:
 def _widen_node(node: Expr, catalog: Catalog) -> Expr:
     if node.op == "PINNED":
         return _restore_type(node, catalog)
-    widens_all = TimeFallback.ALL_OPERANDS in catalog.time_fallback
-    if widens_all or any(_may_be_far(source, catalog) for source in lineage(node)):
+    if TimeFallback.ALL_OPERANDS in catalog.time_fallback or _has_far_operand(node, catalog):
         return widening.widen(node, catalog)
     return node
 
@@ -117,10 +117,15 @@ def _restore_type(pinned: Expr, catalog: Catalog) -> Expr:
     return fail_if(is_lost, _TOO_MANY_TICKS, result)
 
 
-def _may_be_far(node: Expr, catalog: Catalog) -> bool:
-    if is_try_cast(node):
-        return pat.is_timestamp(catalog.type_of(node))
-    return _is_far_constant(node, catalog)
+def _has_far_operand(node: Expr, catalog: Catalog) -> bool:
+    sources = lineage(node)
+    if any(_is_far_constant(source, catalog) for source in sources):
+        return True
+    if not any(is_try_cast(cast) and pat.is_timestamp(catalog.type_of(cast)) for cast in sources):
+        return False
+    # A filter may have removed the far values of TRY_CAST, so other operands keep their digits.
+    units = [unit_of(catalog.type_of(arg)) for arg in node.args if not arg.is_constant]
+    return node.op in COMPARISONS or "ns" not in units
 
 
 def _is_far_constant(node: Expr, catalog: Catalog) -> bool:

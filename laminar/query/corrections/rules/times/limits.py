@@ -21,9 +21,12 @@ from laminar.query.corrections.rules.barriers import fail_if
 from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
 from laminar.query.corrections.rules.scalars.casts import is_try_cast
 from laminar.query.corrections.rules.times.units import (
+    COMPARISONS,
     cast_to,
     is_time_point,
+    ticks,
     unit_of,
+    zone_of,
 )
 from laminar.query.engine_errors import FAR_TRY_CAST, TIME_OUT_OF_RANGE
 
@@ -38,6 +41,8 @@ def check_limits(node: Expr, catalog: Catalog) -> Expr:
         return _check_bin(node, catalog)
     if node.op == "CAST" and is_try_cast(node):
         return _check_try_cast(node, catalog)
+    if node.op in (*COMPARISONS, "IS NULL", "IS NOT NULL"):
+        return _clamp_tested_try_cast(node, catalog)
     if node.op == "to_timestamp":
         return _check_seconds(node, catalog)
     if node.op in ("+", "-"):
@@ -84,6 +89,23 @@ def _check_try_cast(node: Expr, catalog: Catalog) -> Expr:
     is_lost = ex.all_of([ex.postfix("IS NOT NULL", wide), ex.postfix("IS NULL", node)])
     null = ex.cast(ex.NULL, catalog.type_name(target))
     return ex.call("coalesce", node, fail_if(is_lost, FAR_TRY_CAST, null))
+
+
+def _clamp_tested_try_cast(node: Expr, catalog: Catalog) -> Expr:
+    """Avoid a restart for ``TRY_CAST(x AS TIMESTAMP) > <constant>``: only the side matters."""
+    variables = [operand for operand in node.args if not operand.is_constant]
+    if len(variables) != 1 or variables[0].op != "coalesce":
+        return node
+    [checked] = variables
+    cast = checked.args[0]
+    if cast.op != "CAST" or not is_try_cast(cast) or checked != _check_try_cast(cast, catalog):
+        return node
+    if any(zone_of(catalog.type_of(operand)) for operand in node.args):
+        return node  # an offset would make the limit overflow
+    wide = ex.call("arrow_try_cast", cast.args[0], ex.string("Timestamp(us)"))
+    sign = ticks(ex.call("signum", ticks(wide)))
+    limit = ex.cast(ex.infix("*", sign, ex.number(2**63 - 1)), "Timestamp(ns)")
+    return node.replaced({checked: ex.call("coalesce", cast, limit)})
 
 
 def _check_seconds(node: Expr, catalog: Catalog) -> Expr:
