@@ -50,6 +50,7 @@ def test_each_hour_converts_in_both_directions(zone, tmp_path):
         "ts = timestamp '2150-07-01 00:30:00' and ts = timestamptz '2150-07-01 00:30:00'",
         "ts in (values (timestamptz '2150-07-01 00:30:00'))",
         "ts = to_timestamp('2150-07-01 00:30', '%Y-%m-%d %H:%M')",
+        "hour(date_trunc('day', ts + interval '1 year') + interval '6 months') = 0",
         "date_trunc('month', ts) = '2150-06-30 22:00:00Z'",
         "ts - interval '100 years 6 months 1 hour' = '2049-12-31 22:30:00Z'",
         "ts + ((year(ts) - 2144) || ' months')::interval = '2150-12-31 23:30:00Z'",
@@ -61,7 +62,7 @@ def test_an_operator_has_summer_time(condition, tmp_path):
     assert rows_of(outcome.table) == [(True,)]
 
 
-@pytest.mark.parametrize(("year", "is_checked"), [(2024, False), (9999, True)])
+@pytest.mark.parametrize(("year", "is_checked"), [(2024, False), (2999, True), (9999, True)])
 def test_usual_times_and_open_ends_need_no_restart(year, is_checked, tmp_path):
     inputs = inputs_of(tmp_path, [datetime(year, 12, 31, tzinfo=UTC)], "Europe/Berlin")
     outcome = run("select extract(hour from ts) from t", inputs, workers=1)
@@ -69,10 +70,10 @@ def test_usual_times_and_open_ends_need_no_restart(year, is_checked, tmp_path):
     assert bool(outcome.faults) == is_checked
 
 
-@pytest.mark.nightly
+@pytest.mark.slow
 def test_deeply_nested_conversions_need_a_subquery(tmp_path):
     inputs = inputs_of(tmp_path, [datetime(2150, 7, 1, tzinfo=UTC)], "Europe/Berlin")
-    day = " + interval '1 day'"
+    day = " + interval '1 day 1 second'"
     with pytest.raises(QueryError, match="in a subquery"):
         run(f"select ts{day * 4} from t", inputs, workers=1)
     text = "t"

@@ -57,7 +57,7 @@ _OPERATORS: Final = frozenset(
 _UNAFFECTED_FIELDS: Final = ("year", "epoch", "second", "millisecond", "microsecond", "nanosecond")
 _EARLY_LITERAL: Final = re.compile(r"[^']*'(1\d|20)\d\d-")
 _CHECK: Final = "LATE CHECK"
-_CHARACTERS_MAX: Final = 100_000
+_CHARACTERS_MAX: Final = 150_000
 """The limit on a corrected expression, which repeats its operand at each level of nesting."""
 
 
@@ -180,6 +180,9 @@ class _Corrector:
         return seconds is None or seconds < TABLE_END_S
 
     def _read(self, node: Expr, time: Expr, season: Season) -> Expr:
+        shows_offset = node.op in _TRUNCATIONS or is_text(self._catalog.type_of(node))
+        if not shows_offset:
+            return node.replaced({time: season.to_clock(time)})
         fixed = node.replaced({time: season.with_fixed_offset(time)})
         fixed = cast_to(fixed, self._catalog.type_of(node), self._catalog)
         return ex.case(season.contains(time), fixed, node)
@@ -188,9 +191,9 @@ class _Corrector:
         def corrected() -> Expr:
             return season.from_clock(node.with_args([node.args[0], season.to_clock(time)]))
 
-        # The last quarter of 9999 starts in a season, although the open end is in none.
-        is_quarter = field_of(node, self._catalog) == "quarter"
-        return self._choose(node, [node if is_quarter else time], corrected)
+        # A long period can start in a season that has ended weeks before the time.
+        is_long = field_of(node, self._catalog) in ("month", "quarter")
+        return self._choose(node, [time, node] if is_long else [time], corrected)
 
     def _convert(self, node: Expr, value: Expr) -> Expr:
         """Correct ``node`` if it reads ``value`` as a local time."""
@@ -241,6 +244,8 @@ class _Corrector:
             return node
 
         def corrected() -> Expr:
+            if step.is_constant and self._catalog.value_of(step).nanoseconds == 0:
+                return season.from_clock(ex.infix(node.op, season.to_clock(time), step))
             moved = season.from_clock(ex.infix(node.op, season.to_clock(time), days))
             total = ex.infix(node.op, moved, ex.infix("-", step, days))
             return total if step.is_constant else ex.case(has_days, total, node)

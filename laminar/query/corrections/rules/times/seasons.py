@@ -25,7 +25,9 @@ def _start_s(year: int, month: int) -> int:
 
 
 TABLE_END_S: Final = _start_s(2099, 12)
-_LAST_SEASON_END_S: Final = _start_s(9999, 12)
+_MEAN_YEAR_S: Final = 31_556_952
+_SEASON_DAYS: Final = (55, 325)
+"""Days of the year that enclose every season, but not the usual open ends around New Year."""
 _WEEK_S: Final = 7 * 86_400
 _STEP_S: Final = 900
 """All clocks change at a multiple of this time."""
@@ -33,7 +35,9 @@ _STEP_S: Final = 900
 
 def is_late(time: Expr, catalog: Catalog) -> Expr:
     """Build a cheap test for a timestamp that could be in a season that DataFusion lacks."""
-    return _between(_seconds(time, catalog), ex.number(TABLE_END_S), ex.number(_LAST_SEASON_END_S))
+    seconds = ex.call("greatest", _seconds(time, catalog), ex.number(TABLE_END_S))
+    first, last = (ex.number(day * 86_400) for day in _SEASON_DAYS)
+    return _between(ex.infix("%", seconds, ex.number(_MEAN_YEAR_S)), first, last)
 
 
 class Season:
@@ -42,6 +46,8 @@ class Season:
     def __init__(self, zone: str, catalog: Catalog) -> None:
         self._zone = zone
         self._catalog = catalog
+        self._clocks: dict[Expr, Expr] = {}
+        """The operand of each result of :meth:`from_clock`, so that nested conversions cancel."""
         offsets = [self._offset(ex.number(_start_s(2099, month))) for month in (7, 12)]
         self._offset_s, december_s = catalog.value_of(ex.call("make_array", *offsets))
         self.shift_s: int = self._offset_s - december_s
@@ -61,8 +67,7 @@ class Season:
             template = f"to_char(from_unixtime({weeks} * {_WEEK_S} + {phase}), '%m%d')"
             first = min(f"{datetime.fromtimestamp(change, UTC):%m%d}" for change in changes)
             tests.append((Expr("WEEKDAY", template, [seconds]), ex.string(first)))
-        # In the first days of a year, the latest such weekday is in December.
-        is_within = ex.all_of([_between(*tests[0], ex.string("1215")), ex.infix("<", *tests[1])])
+        is_within = ex.all_of([ex.infix(">=", *tests[0]), ex.infix("<", *tests[1])])
         return ex.case(is_late(time, self._catalog), is_within, ex.FALSE)
 
     def with_fixed_offset(self, time: Expr) -> Expr:
@@ -73,12 +78,20 @@ class Season:
 
     def to_clock(self, time: Expr) -> Expr:
         """Return the timestamp for which DataFusion shows the true local time of ``time``."""
+        inner = time
+        while inner.op in ("UNKNOWN", "greatest") and len(inner.args) == 1:
+            if inner in self._clocks:
+                return self._clocks[inner]
+            inner = inner.args[0]
         return self._shifted(time, self.contains(time), self.shift_s)
 
     def from_clock(self, time: Expr, condition: Expr = ex.TRUE) -> Expr:
         """Reverse :meth:`to_clock` where ``condition`` holds. A skipped time moves forward."""
         is_within = self.contains(time, delay_s=max(0, self.shift_s))
-        return self._shifted(time, ex.all_of([is_within, condition]), -self.shift_s)
+        result = self._shifted(time, ex.all_of([is_within, condition]), -self.shift_s)
+        if condition == ex.TRUE:
+            self._clocks[result] = time
+        return result
 
     def _shifted(self, time: Expr, condition: Expr, seconds: int) -> Expr:
         step = ex.number(seconds * _ticks_per_second(time, self._catalog))
