@@ -39,7 +39,12 @@ def engine_with(folder, paths, time_zone=None):
 def bound_script(statements, engine, tables, query_rules=()):
     """The algebra has no text for a correlated subquery, so that one rule remains."""
     with patch.multiple(
-        rewriting, _FIRST_RULES=(), _RULES=[lower_subqueries], _QUERY_RULES=query_rules
+        rewriting,
+        _FIRST_RULES=(),
+        _TYPE_RULES=(),
+        _VALUE_RULES=(),
+        _RULES=[lower_subqueries],
+        _QUERY_RULES=query_rules,
     ):
         return rewriting.rewrite(statements, engine, tables, frozenset()).script
 
