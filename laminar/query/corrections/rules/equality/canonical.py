@@ -33,7 +33,6 @@ _NANOSECONDS_PER_FIELD: Final = {
     "day": _NANOSECONDS_PER_DAY,
     "hour": 3600 * 10**9,
     "minute": 60 * 10**9,
-    "microsecond": 1000,  # includes the seconds
 }
 
 
@@ -97,8 +96,22 @@ def _is_float_list(data_type: pa.DataType) -> bool:
     return is_plain_list(data_type) and data_type.field(0).type in (pa.float32(), pa.float64())
 
 
+def nanoseconds_of_minute(interval: Expr) -> Expr:
+    """Return the seconds of an interval, with their fraction, as a count of nanoseconds.
+
+    DataFusion's ``date_part`` drops the fraction from about two seconds on. A time of day that is
+    moved by the interval has all digits but no sign, so it supplies just the missing fraction.
+    """
+    field = ex.call("date_part", ex.string("nanosecond"), interval)
+    midnight = ex.cast(ex.number(0), "Time64(ns)")
+    clock = ex.cast(Expr("FORMULA", "({0} + {1})", [midnight, interval]), "Int64")
+    minute = _NANOSECONDS_PER_FIELD["minute"]
+    fraction = f"({{1}} - {{0}} + {minute * 3 // 2}) % {minute} - {minute // 2}"
+    return Expr("FORMULA", f"({{0}} + {fraction})", [field, clock])
+
+
 def _interval_length(interval: Expr) -> Expr:
-    terms = []
+    terms = [_to_nanoseconds(nanoseconds_of_minute(interval), 1)]
     for field, nanoseconds in _NANOSECONDS_PER_FIELD.items():
         count = ex.call("date_part", ex.string(field), interval)
         terms.append(_to_nanoseconds(count, nanoseconds))

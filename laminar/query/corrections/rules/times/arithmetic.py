@@ -14,7 +14,10 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr, definition_of
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import fail_if, unsimplified
-from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
+from laminar.query.corrections.rules.equality.canonical import (
+    NANOSECONDS_PER_UNIT,
+    nanoseconds_of_minute,
+)
 from laminar.query.corrections.rules.times.units import (
     DATE_PARTS,
     MICROSECONDS,
@@ -25,10 +28,11 @@ from laminar.query.corrections.rules.times.units import (
 )
 from laminar.query.engine_errors import TIME_OUT_OF_RANGE
 
+_FRACTION_FIELDS: Final = ("millisecond", "microsecond", "nanosecond")
 _ENCLOSING_FIELDS: Final = {
     "hour": "day",
     "minute": "hour",
-    **dict.fromkeys(("second", "millisecond", "microsecond", "nanosecond"), "minute"),
+    **dict.fromkeys(("second", *_FRACTION_FIELDS), "minute"),
 }
 
 
@@ -91,7 +95,7 @@ def cast_first_result(node: Expr, catalog: Catalog) -> Expr:
 
 
 def correct_duration_field(node: Expr, catalog: Catalog) -> Expr:
-    """Compute a field of a duration from its integer.
+    """Compute a field of a duration from its integer, or restore the fraction of an interval.
 
     DataFusion includes the larger units, so two days and three hours have 51 hours. It drops the
     fraction of a second, and gives null for more than 68 years of seconds::
@@ -102,9 +106,14 @@ def correct_duration_field(node: Expr, catalog: Catalog) -> Expr:
     if node.op not in DATE_PARTS or len(node.args) != 2:
         return node
     data_type = catalog.type_of(node.args[1])
-    if not pat.is_duration(data_type):
+    if not (pat.is_duration(data_type) or pat.is_interval(data_type)):
         return node
     field = field_of(node, catalog)
+    if pat.is_interval(data_type):
+        if field not in _FRACTION_FIELDS:
+            return node
+        catalog.faults.add(Fault.TIME)
+        return _in_unit(nanoseconds_of_minute(node.args[1]), field)
     if field != "epoch" and field not in _ENCLOSING_FIELDS:
         return node
     catalog.faults.add(Fault.TIME)
@@ -120,9 +129,13 @@ def correct_duration_field(node: Expr, catalog: Catalog) -> Expr:
         return ex.case(is_exact, ex.infix("/", count, divisor), in_parts)
     period = MICROSECONDS[_ENCLOSING_FIELDS[field]] * 1000 // tick_ns
     rest_ns = ex.infix("*", ex.infix("%", count, ex.number(period)), ex.number(tick_ns))
+    return _in_unit(rest_ns, field)
+
+
+def _in_unit(nanoseconds: Expr, field: str) -> Expr:
     if field == "nanosecond":
-        return rest_ns
-    return ex.cast(ex.infix("/", rest_ns, ex.number(MICROSECONDS[field] * 1000)), "Int32")
+        return nanoseconds
+    return ex.cast(ex.infix("/", nanoseconds, ex.number(MICROSECONDS[field] * 1000)), "Int32")
 
 
 def is_duration_sum(call: Call, catalog: Catalog) -> bool:
