@@ -103,8 +103,7 @@ class QueryInput:
         if "input_file_name" in self._query_text:  # DataFusion would give the path of a link
             table = replace(table, is_plain=False, has_file_column=True)
         # DataFusion's scan trusts all statistics, but only that scan can number the rows of a file.
-        has_wrong_bounds = any(facts.wrong_bounds for facts in table.facts.values())
-        if has_wrong_bounds and "file_row_index" not in self._query_text:
+        if table.has_wrong_bounds and "file_row_index" not in self._query_text:
             table = replace(table, is_plain=False)
         self._dirty_columns |= table.dirty_columns
         if self._has_final_types:

@@ -77,7 +77,7 @@ def _statistics_of(
     scanned_schema = table.scanned_schema(engine)
     types = {}
     constant_columns = []
-    statistics = []
+    statistics: list[pa.Array[Any]] = []
     for name, field in fields.items():
         bounds = bounds_of(field, parts)
         types[name] = scanned_schema.field(name).type

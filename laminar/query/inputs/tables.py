@@ -199,11 +199,15 @@ class Table:
         return self.is_plain and local_path(self.files[0].source) is not None
 
     @cached_property
+    def has_wrong_bounds(self) -> bool:
+        """Whether the statistics of a file would mislead DataFusion."""
+        return any(file.wrong_bounds for file in self.facts.values())
+
+    @cached_property
     def can_skip_rows(self) -> bool:
         """Whether DataFusion can be trusted to skip pages and single rows of the files."""
-        facts = (self.facts[source] for source in self._row_groups)
-        has_obstacles = (file.has_long_delta_blocks or file.wrong_bounds for file in facts)
-        return self.is_plain and not any(has_obstacles)
+        has_long_blocks = any(file.has_long_delta_blocks for file in self.facts.values())
+        return self.is_plain and not has_long_blocks and not self.has_wrong_bounds
 
     def source_of(self, path: str) -> str:
         """Return the original file behind a path in the scan of a plain table."""

@@ -1,6 +1,7 @@
 """No filter loses rows, fails or exceeds its memory because of how a Parquet file was written."""
 
 import struct
+from pathlib import Path
 
 import duckdb
 import pyarrow as pa
@@ -75,3 +76,9 @@ def test_wrong_bounds_are_ignored(text, expected, misleading_file, monkeypatch):
 
 def test_the_filter_of_an_input_ignores_wrong_bounds(misleading_file):
     assert len(run("select * from t", {"t": misleading_file}, where="k = 'mmmm'").table) == 2
+
+
+def test_the_text_categories_of_a_real_fastparquet_file_are_found():
+    """The file is ``fastparquet.write(stats=True)`` of the categories low, mid and high."""
+    inputs = {"t": Path(__file__).with_name("fastparquet-categories.parquet")}
+    assert run("select c from t where c = 'mid'", inputs).table[0].to_pylist() == ["mid"] * 5

@@ -16,10 +16,10 @@ def columns_with_wrong_bounds(metadata: Any) -> set[str]:
     """Return the columns whose minimum and maximum follow another order than their values."""
     writer = metadata.created_by or ""
     if writer.startswith("fastparquet"):  # it uses the order of a pandas column's categories
+        # pyarrow hides some of those bounds, so a column counts even if it seems to have none.
         return {
             chunk.path_in_schema
             for chunk in _chunks(metadata)
-            if chunk.is_stats_set and chunk.statistics.has_min_max
             if any(encoding.endswith("DICTIONARY") for encoding in chunk.encodings)
         }
     if _ORDERS_TEXT_BY_SIGNED_BYTES.match(writer):
