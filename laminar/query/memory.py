@@ -96,7 +96,7 @@ class Memory:
     def batch_rows(self, row_bytes: float) -> int:
         """DataFusion's batch size for rows of ``row_bytes`` each."""
         rows = int(self.batch_bytes / max(1.0, row_bytes))
-        return max(128, min(32_768, rows))
+        return max(128, min(16_384, rows))  # a larger batch leaves the CPU's cache
 
     def input_batch_bytes(self, merged: int = 1) -> int:
         """The size of the batches of a task that reads ``merged`` inputs at the same time."""

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+import pyarrow as pa
+
+from laminar.query.plan import building, properties
 from laminar.query.plan import operators as ops
+from laminar.query.plan.expressions import as_column
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.operators import Exchange, Operator, Plan, Read
+from laminar.query.plan.operators import Exchange, Expression, Operator, Plan, Read
 from laminar.query.worker.key_values import KeyValues
 
 
@@ -28,6 +32,7 @@ class Reusable:
     exchange: Exchange
     scalars: Sequence[Read]
     """The subquery results that the exchange runs with. Other values may give other rows."""
+    observed: frozenset[object]
     read: Read | None = None
     """None while the stages below the exchange are being planned."""
 
@@ -68,15 +73,22 @@ class StageOutputs:
         count = self._occurrences.count(_normalize(exchange))
         return count if count > 1 and not ops.is_random(exchange) else 1
 
-    def find(self, exchange: Exchange, scalars: Sequence[Read]) -> Reusable | None:
+    def find(
+        self, exchange: Exchange, scalars: Sequence[Read], observed: Iterable[Expression]
+    ) -> Reusable | None:
         """Return an equal exchange that is already planned, if there is one."""
         exchange = _normalize(exchange)
+        # A small input of a join runs again if that gives the values which prune a large one.
+        needed = _identities(observed if exchange.distribution == "spread" else ())
         for earlier in self._reusable:
-            if earlier.exchange == exchange and earlier.scalars in ((), scalars):
+            has_same_rows = earlier.exchange == exchange and earlier.scalars in ((), scalars)
+            if has_same_rows and needed <= earlier.observed:
                 return earlier
         return None
 
-    def begin(self, exchange: Exchange, scalars: Sequence[Read]) -> Reusable | None:
+    def begin(
+        self, exchange: Exchange, scalars: Sequence[Read], observed: Iterable[Expression]
+    ) -> Reusable | None:
         """Record that an exchange is being planned. Returns None unless the query repeats it."""
         readers = self.readers(exchange)
         if readers == 1:
@@ -85,8 +97,13 @@ class StageOutputs:
             for inner in list(_shareable_exchanges(exchange.input)) * (readers - 1):
                 if inner in self._occurrences:
                     self._occurrences.remove(inner)
-        self._reusable.append(Reusable(_normalize(exchange), scalars))
+        self._reusable.append(Reusable(_normalize(exchange), scalars, _identities(observed)))
         return self._reusable[-1]
+
+
+def _identities(values: Iterable[Expression]) -> frozenset[object]:
+    """Identify each column by its position, and any other value by its expression."""
+    return frozenset(column.position if (column := as_column(value)) else value for value in values)
 
 
 def _shareable_exchanges(plan: Plan) -> Iterator[Exchange]:
@@ -96,5 +113,15 @@ def _shareable_exchanges(plan: Plan) -> Iterator[Exchange]:
 
 
 def _normalize(exchange: Exchange) -> Exchange:
-    """Clear the flag that describes the reader of an exchange rather than its rows."""
+    """Clear the flag and the aliases that describe the reader of an exchange, and not its rows."""
+    rows = exchange.input
+    if (
+        exchange.distribution == "spread"
+        and isinstance(rows, Operator)
+        and rows.kind is Kind.PROJECTION
+    ):
+        values = [("", value) for _, value in properties.named_outputs(rows)]
+        schema = pa.schema([("", data_type) for data_type in exchange.schema.types])
+        unnamed = replace(rows, message=building.project(rows.inputs[0], values).message)
+        exchange = replace(exchange, input=unnamed, schema=schema)
     return replace(exchange, is_optional=False)

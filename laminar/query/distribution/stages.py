@@ -227,11 +227,11 @@ class StagePlanner:
 
     def run(self, exchange: Exchange, scope: StageScope, observed: TypedValues) -> Steps[Read]:
         """Plan the stage below ``exchange``, unless an equal one already computes its rows."""
-        if (earlier := self._query.outputs.find(exchange, scope.scalars)) is not None:
+        if (earlier := self._query.outputs.find(exchange, scope.scalars, observed)) is not None:
             while earlier.read is None:
                 yield None
-            return earlier.read
-        reusable = self._query.outputs.begin(exchange, scope.scalars)
+            return replace(earlier.read, schema=exchange.schema)
+        reusable = self._query.outputs.begin(exchange, scope.scalars, observed)
         inner = self._new_scope(scope.scalars)
         rows = yield from self.resolve(exchange.input, inner, depth=0)
         read = yield from self._send(exchange, rows, inner, observed)
@@ -250,7 +250,12 @@ class StagePlanner:
             return None
         self._query.estimate.correct_stage(read, size)
         observed = self._stages[read.stage - 1].observed
-        return Measured(read, size, {value: size.values[at] for value, at in observed.items()})
+        values = {value: size.values[position] for value, position in observed.items()}
+        # A reader that reuses the stage may have other names for its columns.
+        for position, name in enumerate(read.schema.names):
+            if position in size.values:
+                values[expressions.column(name, position)] = size.values[position]
+        return Measured(read, size, values)
 
     def _send(
         self, exchange: Exchange, rows: Plan, scope: StageScope, observed: TypedValues

@@ -156,3 +156,14 @@ def test_a_large_table_is_not_broadcast_because_its_filter_looks_selective(input
     source = "(select text from docs where u % 1000 < 1) a, docs b where b.text like '% %'"
     outcome = run_and_compare(f"select max(length(a.text || b.text)) from {source}", inputs)
     assert max(stage.rows for stage in outcome.sizes) < 100
+
+
+def test_shared_groups_are_finished_once_whatever_their_aliases(inputs):
+    frequent = "with f as (select p, count(*) n from hits group by p having min(u) < 9)"
+    branches = [
+        f"select sum({name} + x) from (select p {name} from f), hits h, users o "
+        f"where {name} = h.{key} and h.u = o.u"
+        for name, key in (("a", "p"), ("b", "k"))
+    ]
+    outcome = run_and_compare(f"{frequent} {' union all '.join(branches)}", inputs)
+    assert [stage.rows for stage in outcome.sizes if "spread" in stage.description].count(9) == 1
