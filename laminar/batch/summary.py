@@ -112,6 +112,10 @@ class StageProgress:
     skipped: tuple[str, ...] = ()
     """What each scan of a query skips, like ``sales: skipped 133 of 140 files``."""
 
+    def __setstate__(self, state: list[Any]) -> None:
+        """Give their defaults to the fields that the pickle of an earlier release lacks."""
+        StageProgress.__init__(self, *state)
+
     @property
     def task_seconds(self) -> float:
         """Total time of the stage's finished tasks."""

@@ -2,6 +2,7 @@
 
 import pickle
 
+from laminar.batch.summary import StageProgress
 from tests.compat.releases import RELEASES, release
 
 PICKLE_VALUE_CLASSES = """
@@ -34,3 +35,10 @@ def test_the_settings_results_statistics_and_errors_of_the_last_release_are_foun
     assert {"NodeConfig", "Summary", "ReloadStatistics", "PeerSchemaError"} <= dict(pickles).keys()
     for name, data in pickles:
         assert pickle.loads(bytes.fromhex(data)).__name__ == name
+
+
+def test_a_stage_of_the_last_release_gets_the_newer_fields():
+    imports = "import pickle; from laminar.batch.summary import StageProgress"
+    program = f"{imports}; print(pickle.dumps(StageProgress(1, 'scan', 5)).hex())"
+    data = bytes.fromhex(release(RELEASES[-1]).run("-c", program))
+    assert pickle.loads(data) == StageProgress(1, "scan", 5)
