@@ -149,7 +149,6 @@ _TYPE_RULES: Final = (
 """The operator rules that settle the types of values, before any time is widened."""
 
 _VALUE_RULES: Final = (
-    partial(traversal.apply, zones.restore_session_zone),
     partial(traversal.apply, limits.check_limits),
     partial(traversal.apply, comparing.hide_year),
     _for_each_expression(overflow.check_arithmetic),
@@ -173,6 +172,8 @@ _VALUE_RULES: Final = (
 """The operator rules for single functions and operators, which also make casts explicit."""
 
 _RULES: Final = (
+    # This rule must enclose each copy of a call that the checks for late years have made.
+    partial(traversal.apply, zones.restore_session_zone),
     # The next two rules add aggregates, comparisons and keys, which the later rules correct.
     lowering.lower_subqueries,
     splitting.split_aggregates,
