@@ -2,7 +2,7 @@
 
 # ruff: noqa: DTZ001 - local times have no zone
 
-from datetime import datetime
+from datetime import datetime, timedelta
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -116,3 +116,32 @@ def test_too_many_nanoseconds_for_a_number_are_an_error_with_a_remedy(query):
         query("select s::timestamp::bigint from t")
     text = "select min(extract(epoch from s::timestamp)), min(s::timestamp(6)::bigint) from t"
     assert rows_of(query(text)) == [(-62_135_596_800, -62_135_596_800 * 10**6)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("step", "microseconds"),
+    [
+        ("+ interval '5 seconds 1 microsecond'", 5_000_001),
+        ("+ arrow_cast(1500, 'Duration(ns)')", 1),
+        ("- arrow_cast(n + 1500, 'Duration(ns)')", -1),
+        ("+ interval '1 second' + interval '1500 nanoseconds'", 1_000_001),
+    ],
+)
+def test_a_sum_with_a_coarse_timestamp_keeps_microseconds(step, microseconds, query):
+    for column in ("us", "ms"):
+        found = query(f"select distinct {column} {step} from t")[0].to_pylist()
+        assert found == [NOON + timedelta(microseconds=microseconds)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("condition", [FAR_CONSTANT, FAR_DATA])
+def test_nanoseconds_added_to_microseconds_give_the_same_sum(condition, query):
+    text = "select us - interval '1 nanosecond' from t where {}"
+    assert query(text.format(condition)).columns == query(text.format("n < 2")).columns
+
+
+@pytest.mark.slow
+def test_a_cast_to_nanoseconds_makes_a_sum_exact(query):
+    text = "select distinct (ms::timestamp(9) + arrow_cast(1500, 'Duration(ns)'))::bigint from t"
+    assert rows_of(query(text)) == [(NOON_NS + 1500,)]

@@ -80,3 +80,19 @@ def test_deeply_nested_conversions_need_a_subquery(tmp_path):
     for _ in range(4):
         text = f"(select ts{day} ts from {text})"
     assert rows_of(run(f"select hour(ts) from {text}", inputs, workers=1).table) == [(2,)]
+
+
+@pytest.mark.parametrize("year", [2024, pytest.param(2150, marks=pytest.mark.slow)])
+def test_parsed_text_has_the_zone_of_the_session(year, tmp_path):
+    pq.write_table(pa.table({"s": [f"{year}-07-01 00:30:00"]}), tmp_path / "0.parquet")
+    text = "select to_timestamp(s), hour(to_timestamp_millis(s, '%Y-%m-%d %H:%M:%S')) from t"
+    outcome = run(text, {"t": tmp_path}, workers=1, time_zone="Europe/Berlin")
+    assert rows_of(outcome.table) == [(f"{year}-06-30T22:30:00+00:00", 0)]
+
+
+@pytest.mark.slow
+def test_an_open_end_with_a_zone_is_formatted(tmp_path):
+    times = [datetime(*day, tzinfo=UTC) for day in [(2024, 7, 1), (2150, 7, 1), (9999, 12, 31)]]
+    inputs = inputs_of(tmp_path, times, "Europe/Berlin")
+    result = run("select to_char(ts, '%Y %H') from t order by ts", inputs, workers=1).table
+    assert result[0].to_pylist() == ["2024 02", "2150 02", "9999 01"]

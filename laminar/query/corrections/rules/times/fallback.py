@@ -68,9 +68,11 @@ def widen_times(root: Relation, catalog: Catalog) -> Relation:
 
 
 def _prepare(node: Expr, catalog: Catalog) -> Expr:
-    """Pin the type of a time that becomes a number, and read the clock in whole microseconds."""
+    """Record where the units of the first plan matter, and read the clock in whole microseconds."""
     if node.op in ("now", "current_timestamp") and node.op not in catalog.user_functions:
         return cast_to(in_microseconds(node, catalog), catalog.type_of(node), catalog)
+    if node.op in ("+", "-"):
+        return widening.mark_fine_step(node, catalog)
     if node.op not in CASTS:
         return node
     value, *rest = node.args

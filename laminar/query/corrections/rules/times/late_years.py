@@ -140,9 +140,12 @@ class _Corrector:
 
     def _choose(self, node: Expr, times: Sequence[Expr], corrected: Callable[[], Expr]) -> Expr:
         """Return ``node`` as it is, checked or corrected, by whether ``times`` can be late."""
+        # Within a CASE, DataFusion would compute a test again that an operand has passed.
+        passed = {test for time in times if time.op == _CHECK for test in time.args[0].walk()}
         times = [time.mapped(_unchecked) for time in times]
         tests = [is_late(time, self._catalog) for time in times if not self._is_early(time)]
         tests = [test for test in tests if not test.is_constant or self._catalog.value_of(test)]
+        tests = [test for test in tests if test not in passed]
         if not tests:
             return node
         if not node.is_constant and TimeFallback.LATE_YEARS not in self._catalog.time_fallback:

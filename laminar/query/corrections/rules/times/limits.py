@@ -18,7 +18,10 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.barriers import fail_if
-from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
+from laminar.query.corrections.rules.equality.canonical import (
+    NANOSECONDS_PER_UNIT,
+    nanoseconds_of_minute,
+)
 from laminar.query.corrections.rules.scalars.casts import is_try_cast
 from laminar.query.corrections.rules.times.units import (
     COMPARISONS,
@@ -127,6 +130,8 @@ def _check_fraction(node: Expr, catalog: Catalog) -> Expr:
         step_type = catalog.type_of(step)
         if pat.is_interval(step_type) or pat.is_duration(step_type):
             microseconds = ex.call("date_part", ex.string("microsecond"), step)
+            if pat.is_interval(step_type) and step.is_constant:  # date_part is not corrected yet
+                microseconds = ex.infix("/", nanoseconds_of_minute(step), ex.number(1000))
             tick = ex.number(NANOSECONDS_PER_UNIT[data_type.unit] // 1000)
             is_lost = ex.infix("<>", ex.infix("%", microseconds, tick), ex.number(0))
             if pat.is_duration(step_type) or not step.is_constant or catalog.value_of(is_lost):

@@ -36,8 +36,10 @@ _STEP_S: Final = 900
 def is_late(time: Expr, catalog: Catalog) -> Expr:
     """Build a cheap test for a timestamp that could be in a season that DataFusion lacks."""
     seconds = ex.call("greatest", _seconds(time, catalog), ex.number(TABLE_END_S))
-    first, last = (ex.number(day * 86_400) for day in _SEASON_DAYS)
-    return _between(ex.infix("%", seconds, ex.number(_MEAN_YEAR_S)), first, last)
+    first, last = (day * 86_400 for day in _SEASON_DAYS)
+    # BETWEEN would compute the time twice.
+    elapsed = ex.infix("%", ex.infix("-", seconds, ex.number(first)), ex.number(_MEAN_YEAR_S))
+    return ex.infix("<=", elapsed, ex.number(last - first))
 
 
 class Season:
@@ -117,7 +119,3 @@ def _ticks_per_second(time: Expr, catalog: Catalog) -> int:
 
 def _seconds(time: Expr, catalog: Catalog) -> Expr:
     return ex.infix("/", unsimplified(ticks(time)), ex.number(_ticks_per_second(time, catalog)))
-
-
-def _between(value: Expr, low: Expr, high: Expr) -> Expr:
-    return Expr("BETWEEN", "({0} BETWEEN {1} AND {2})", [value, low, high])

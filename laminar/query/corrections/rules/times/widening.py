@@ -12,6 +12,7 @@ An operator that cannot overflow keeps its nanoseconds.
 from __future__ import annotations
 
 import re
+from itertools import permutations
 from typing import Any, Final
 
 import pyarrow as pa
@@ -51,10 +52,28 @@ _TIME_POSITIONS: Final = {
     "nvl2": (1, 2),
 }
 """For functions that also have other arguments, the positions of those that get one type."""
+_FINE_STEP: Final = "FINE STEP"
+_ZONE_SPECIFIER: Final = re.compile(r"%[-_0:#]*[zZs+]")
+
+
+def mark_fine_step(node: Expr, catalog: Catalog) -> Expr:
+    """Mark nanoseconds that are added to a coarser timestamp, so the first plan drops them too."""
+    for time, step in permutations(node.args, 2):
+        time_type, step_type = catalog.type_of(time), catalog.type_of(step)
+        is_fine = pat.is_interval(step_type) or step_type == pa.duration("ns")
+        is_coarse = pat.is_timestamp(time_type) and time_type.unit != "ns"
+        if is_fine and is_coarse and has_nanoseconds(step, catalog) != ex.FALSE:
+            marked = Expr(_FINE_STEP, "({0})", [step])
+            return node.with_args(marked if arg is step else arg for arg in node.args)
+    return node
 
 
 def widen(node: Expr, catalog: Catalog) -> Expr:
     """Make the operator of ``node`` compute in microseconds, if it could overflow."""
+    if any(arg.op == _FINE_STEP for arg in node.args):
+        return node.with_args(
+            arg.args[0] if arg.op == _FINE_STEP else widened(arg, catalog) for arg in node.args
+        )
     if node.op in ("+", "-"):
         return (_add_days if _adds_days(node, catalog) else widen_operands)(node, catalog)
     if node.op in COMBINING:
@@ -68,6 +87,8 @@ def widen(node: Expr, catalog: Catalog) -> Expr:
     if len(node.args) < 2:
         return node
     first, value, *origins = node.args
+    if node.op in ("to_char", "date_format"):
+        return _format_local_time(node, catalog)
     if node.op in DATE_PARTS and is_text(catalog.type_of(value)):
         convert = widened if field_of(node, catalog) in ("epoch", "nanosecond") else in_microseconds
         return node.with_args([first, convert(value, catalog)])
@@ -79,6 +100,15 @@ def widen(node: Expr, catalog: Catalog) -> Expr:
         return node
     operands = [first, _floored(value, catalog), *(widened(origin, catalog) for origin in origins)]
     return truncation.truncate(node.with_args(operands), catalog)
+
+
+def _format_local_time(node: Expr, catalog: Catalog) -> Expr:
+    """Remove a zone that the pattern does not show. DataFusion needs nanoseconds for a zone."""
+    time, pattern, *rest = node.args
+    text = ex.string_of(pattern)
+    if text is None or _ZONE_SPECIFIER.search(text) or not zone_of(catalog.type_of(time)):
+        return node
+    return node.with_args([ex.call("to_local_time", time), pattern, *rest])
 
 
 def _floored(value: Expr, catalog: Catalog) -> Expr:
