@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import ibis
+import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -314,8 +315,26 @@ def _cast(values: Any, kind: pa.DataType) -> Any:
         counts = pc.unique(values).drop_null()
         intervals = pa.array([(0, days, 0) for days in counts.to_pylist()], kind)
         return intervals.take(pc.index_in(values, counts))
+    if pa.types.is_duration(kind) and pa.types.is_interval(values.type):
+        return _as_durations(values, kind)
     rounds = {"allow_time_truncate": True, "allow_float_truncate": pa.types.is_floating(kind)}
     return values.cast(options=pc.CastOptions(kind, **rounds))
+
+
+def _as_durations(intervals: Any, kind: pa.DataType) -> Any:
+    """SQL gives an interval where a difference of timestamps meets one. Arrow cannot cast that."""
+    fields = np.frombuffer(intervals.buffers()[1], "i4,i4,i8", intervals.offset + len(intervals))
+    is_null = np.asarray(intervals.is_null())
+    months, days, nanoseconds = (
+        pa.array(fields[name][intervals.offset :], pa.int64(), mask=is_null)
+        for name in ("f0", "f1", "f2")
+    )
+    if np.any(months.drop_null()):
+        raise QueryError(
+            "a duration cannot hold months, whose length varies: add them to a timestamp instead"
+        )
+    total = pc.add_checked(pc.multiply_checked(days, pa.scalar(86_400 * 10**9)), nanoseconds)
+    return _cast(total.cast(pa.duration("ns")), kind)
 
 
 def _quoted(name: str) -> str:

@@ -1,7 +1,7 @@
 """Operations that the generator lacks, mostly because the DuckDB backend is no oracle for them."""
 
 import itertools
-from datetime import date, datetime, time
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 
 import ibis
@@ -66,6 +66,14 @@ COLUMNS = {
     "hours filled with an integer": (
         ELAPSED.hours.nullif(68).fill_null(5).cast("int"),
         [0, 5, 193],
+    ),
+    "elapsed time filled with an integer": (
+        ELAPSED.lag().over(order_by="n").fill_null(5),
+        [timedelta(seconds=5), timedelta(0), timedelta(hours=68)],
+    ),
+    "elapsed time minus days": (
+        ELAPSED.nullif(0) - ibis.interval(days=3),
+        [None, timedelta(hours=-4), timedelta(hours=121)],
     ),
     "elapsed hours": (ELAPSED.as_unit("h").cast("int64"), [0, 68, 193]),
     "months": (_.n.as_interval("Y").as_unit("M").cast("int64"), [12, 24, 36]),
@@ -151,6 +159,13 @@ def test_a_difference_keeps_its_unit(round_trip, gap, bound, expected, t):
     if gaps.x.type().is_interval():
         bound = bound.as_unit(gaps.x.type().unit.short)
     assert gaps.filter(_.x > bound).x.cast("int64").to_list() == [expected]
+
+
+def test_months_are_added_to_a_timestamp_and_not_to_a_duration(t):
+    first, month = t.filter(_.n == 1), ibis.interval(months=1)
+    with pytest.raises(QueryError, match="add them to a timestamp"):
+        first.select(x=ELAPSED + month).to_pyarrow()
+    assert first.select(x=_.ts + month - STAMPS[0]).x.to_list() == [timedelta(days=31)]
 
 
 def test_an_integer_column_needs_a_unit_to_be_compared_with_hours(t):
