@@ -25,6 +25,7 @@ LARGE_SUMS: Final = "integers are so large that their sums need an overflow chec
 
 TIME_OUT_OF_RANGE: Final = "a time or a duration does not fit the unit of its type"
 FAR_TRY_CAST: Final = f"{TIME_OUT_OF_RANGE}, in try_cast"
+LOST_FRACTION: Final = "a fraction of a second does not fit the timestamp that it is added to"
 LATE_YEAR: Final = "a time after 2099 needs further rules for daylight saving time"
 
 _TIME_RANGE_ERROR: Final = re.compile(

@@ -50,6 +50,8 @@ class TimeFallback(Flag):
     """It uses microseconds for what depends on a far constant, or on ``TRY_CAST`` to a time."""
     ALL_OPERANDS = auto()
     """It uses microseconds wherever nanoseconds could overflow."""
+    FRACTIONS = auto()
+    """It uses microseconds for a coarser timestamp to which a fraction may be added."""
     LATE_YEARS = auto()
     """It continues daylight saving time after 2099."""
 

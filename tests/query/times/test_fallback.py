@@ -145,3 +145,20 @@ def test_nanoseconds_added_to_microseconds_give_the_same_sum(condition, query):
 def test_a_cast_to_nanoseconds_makes_a_sum_exact(query):
     text = "select distinct (ms::timestamp(9) + arrow_cast(1500, 'Duration(ns)'))::bigint from t"
     assert rows_of(query(text)) == [(NOON_NS + 1500,)]
+
+
+@pytest.mark.parametrize("step", ["interval '1 microsecond'", "arrow_cast(n, 'Duration(us)')"])
+def test_a_fraction_that_is_added_to_milliseconds_changes_only_its_own_sum(step, query):
+    others = "ns - us::timestamp a, ns + interval '1 hour' b, ms + interval '1 day' c"
+    result = query(f"select ms - {step}, {others} from t where n = 1")
+    assert result[0].to_pylist() == [NOON - timedelta(microseconds=1)]
+    ticks = query(f"select (ms + {step})::bigint from t where n = 1")
+    assert rows_of(ticks) == [(NOON_NS // 10**6,)]
+    assert result.columns[1:] == query(f"select {others} from t where n = 1").columns
+
+
+def test_a_recursion_keeps_the_fractions_that_it_adds(query):
+    step = "select n + 1, x + interval '1 microsecond' from r where n < 2"
+    recursion = f"with recursive r(n, x) as (select n, ms from t where n = 0 union all {step})"
+    times = query(f"{recursion} select x from r order by n")[0].to_pylist()
+    assert times == [NOON + timedelta(microseconds=count) for count in range(3)]

@@ -19,3 +19,11 @@ def test_intervals_compare_sort_and_split_like_their_nanoseconds():
         sign, rest = (-1 if length < 0 else 1), abs(length) % (60 * 10**9)
         expected.append((length, sign * rest, sign * (rest // 10**6), rank, True))
     assert found == expected
+
+
+def test_nested_bounds_of_an_interval_compare_by_length():
+    bounded = "greatest(least(v::interval, interval '1 day'), interval '2.5 seconds')"
+    tests = f"{bounded} > interval '2.6 seconds', {bounded} = interval '24 hours'"
+    rows = "(values (0, '1 second'), (1, '2.7 seconds'), (2, '25 hours'), (3, null)) t(n, v)"
+    found = rows_of(run(f"select {tests} from {rows} order by n", {}).table)
+    assert found == [(False, False), (True, False), (True, True), (True, True)]

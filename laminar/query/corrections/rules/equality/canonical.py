@@ -24,6 +24,7 @@ from laminar.query.corrections.faults import Fault
 
 NANOSECONDS_PER_UNIT: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 
+_MEASURED: Final = "MEASURED"
 _LENGTH_TYPE: Final = "Decimal128(38, 0)"
 _FACTOR_TYPE: Final = "Decimal128(19, 0)"
 _NANOSECONDS_PER_DAY: Final = 86_400 * 10**9
@@ -52,7 +53,7 @@ def canonical(value: Expr, catalog: Catalog) -> Expr:
         return ex.call("nanvl", without_negative_zero, float_literal("NaN", data_type))
     if pat.is_interval(data_type):
         catalog.faults.add(Fault.INTERVALS)
-        return _interval_length(value)
+        return value.args[1] if value.op == _MEASURED else _interval_length(value)
     if _is_float_list(data_type):
         catalog.faults.add(Fault.FLOATS)
         return _canonical_list(value, data_type.field(0).type)
@@ -70,6 +71,11 @@ def length_in_nanoseconds(value: Expr, catalog: Catalog) -> Expr:
     if value.op == "STRING" or pat.is_null(data_type):
         value = ex.cast(value, "Interval(MonthDayNano)")
     return canonical(value, catalog)
+
+
+def with_length(interval: Expr, length: Expr) -> Expr:
+    """Attach a short expression for an interval's length. The usual one repeats the interval."""
+    return Expr(_MEASURED, "{0}", [interval, length])
 
 
 def float_literal(text: str, data_type: pa.DataType) -> Expr:

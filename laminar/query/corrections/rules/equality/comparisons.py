@@ -15,6 +15,7 @@ from laminar.query.corrections.rules.equality.canonical import (
     canonical,
     has_nested_floats,
     length_in_nanoseconds,
+    with_length,
 )
 from laminar.query.corrections.rules.lineage import is_source_column, lineage
 
@@ -90,7 +91,10 @@ def _expand_greatest_or_least(node: Expr, catalog: Catalog) -> Expr:
     for candidate in candidates:
         is_better = correct_comparison(ex.infix(operator, candidate, best), catalog)
         best = ex.case(is_better, candidate, ex.call("coalesce", best, candidate))
-    return best
+    if not pat.is_interval(catalog.type_of(node)):
+        return best
+    lengths = (length_in_nanoseconds(operand, catalog) for operand in node.args)
+    return with_length(best, ex.call(node.op, *lengths))
 
 
 def _comparable_floats(operands: Sequence[Expr], catalog: Catalog) -> list[Expr]:

@@ -26,7 +26,7 @@ from laminar.query.corrections.algebra.relations import Project, Relation, Sort,
 from laminar.query.corrections.rules.barriers import fail_if
 from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.scalars.casts import CASTS, is_try_cast
-from laminar.query.corrections.rules.times import traversal, widening
+from laminar.query.corrections.rules.times import limits, traversal, widening
 from laminar.query.corrections.rules.times.units import (
     COMPARISONS,
     NANOSECOND_YEARS,
@@ -45,13 +45,14 @@ _YEAR: Final = re.compile(r"(?:^|')\s*(\d{4})-\d")
 
 def widen_times(root: Relation, catalog: Catalog) -> Relation:
     """Compute in microseconds: everywhere, or only with far constants and with ``TRY_CAST``."""
-    if not catalog.has_wide_times:
+    keeps_fractions = TimeFallback.FRACTIONS in catalog.time_fallback
+    if not (catalog.has_wide_times or keeps_fractions):
         return root
     first_types = {column: catalog.type_of(column) for column in root.columns}
     prepare = partial(_prepare, catalog=catalog)
     root = rel.transformed(root, lambda rows: rows.mapped(lambda value: value.mapped(prepare)))
     root = rel.transformed(root, partial(_widen_operator, catalog=catalog))
-    if TimeFallback.ALL_OPERANDS in catalog.time_fallback:
+    if TimeFallback.ALL_OPERANDS in catalog.time_fallback or keeps_fractions:
         return root
 
     # The far values of TRY_CAST need not reach the result, which then keeps its types.
@@ -87,9 +88,11 @@ def _prepare(node: Expr, catalog: Catalog) -> Expr:
 def _widen_operator(rows: Relation, catalog: Catalog) -> Relation:
     widens_all = TimeFallback.ALL_OPERANDS in catalog.time_fallback
     # The type of a recursive column is needed before the expression that computes it is seen.
-    if isinstance(rows, Source) and rows.is_work_table and widens_all:
+    if isinstance(rows, Source) and rows.is_work_table:
+        keeps_fractions = TimeFallback.FRACTIONS in catalog.time_fallback
         for column in rows.columns:
-            if unit_of(catalog.type_of(column)):
+            unit = unit_of(catalog.type_of(column))
+            if (unit and widens_all) or (unit in ("s", "ms") and keeps_fractions):
                 catalog.redefine(column, catalog.type_of(in_microseconds(column, catalog)))
     if isinstance(rows, Union) and rows.work_table is not None:
         if widens_all:
@@ -106,7 +109,18 @@ def _widen_node(node: Expr, catalog: Catalog) -> Expr:
         return _restore_type(node, catalog)
     if TimeFallback.ALL_OPERANDS in catalog.time_fallback or _has_far_operand(node, catalog):
         return widening.widen(node, catalog)
+    if TimeFallback.FRACTIONS in catalog.time_fallback and node.op in ("+", "-"):
+        return _keep_fraction(node, catalog)
     return node
+
+
+def _keep_fraction(node: Expr, catalog: Catalog) -> Expr:
+    if limits.check_fraction(node, catalog) is node:
+        return node
+    return node.with_args(
+        in_microseconds(arg, catalog) if pat.is_timestamp(catalog.type_of(arg)) else arg
+        for arg in node.args
+    )
 
 
 def _restore_type(pinned: Expr, catalog: Catalog) -> Expr:
@@ -120,7 +134,7 @@ def _restore_type(pinned: Expr, catalog: Catalog) -> Expr:
 
 
 def _has_far_operand(node: Expr, catalog: Catalog) -> bool:
-    sources = lineage(node)
+    sources = lineage(node) if catalog.has_wide_times else []
     if any(_is_far_constant(source, catalog) for source in sources):
         return True
     if not any(is_try_cast(cast) and pat.is_timestamp(catalog.type_of(cast)) for cast in sources):

@@ -31,7 +31,7 @@ from laminar.query.corrections.rules.times.units import (
     unit_of,
     zone_of,
 )
-from laminar.query.engine_errors import FAR_TRY_CAST, TIME_OUT_OF_RANGE
+from laminar.query.engine_errors import FAR_TRY_CAST, LOST_FRACTION, TIME_OUT_OF_RANGE
 
 _SECONDS_MAX: Final = 2**63 // 10**9
 
@@ -49,7 +49,7 @@ def check_limits(node: Expr, catalog: Catalog) -> Expr:
     if node.op == "to_timestamp":
         return _check_seconds(node, catalog)
     if node.op in ("+", "-"):
-        return _check_fraction(node, catalog)
+        return check_fraction(node, catalog)
     return node
 
 
@@ -121,7 +121,7 @@ def _check_seconds(node: Expr, catalog: Catalog) -> Expr:
     return fail_if(ex.infix(">", seconds, ex.number(_SECONDS_MAX)), TIME_OUT_OF_RANGE, node)
 
 
-def _check_fraction(node: Expr, catalog: Catalog) -> Expr:
+def check_fraction(node: Expr, catalog: Catalog) -> Expr:
     """Fail if a timestamp of seconds or milliseconds loses the fraction that is added to it."""
     for timestamp, step in permutations(node.args, 2):
         data_type = catalog.type_of(timestamp)
@@ -135,5 +135,5 @@ def _check_fraction(node: Expr, catalog: Catalog) -> Expr:
             tick = ex.number(NANOSECONDS_PER_UNIT[data_type.unit] // 1000)
             is_lost = ex.infix("<>", ex.infix("%", microseconds, tick), ex.number(0))
             if pat.is_duration(step_type) or not step.is_constant or catalog.value_of(is_lost):
-                return fail_if(is_lost, TIME_OUT_OF_RANGE, node)
+                return fail_if(is_lost, LOST_FRACTION, node)
     return node
