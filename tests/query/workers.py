@@ -61,12 +61,13 @@ def run(
     host=None,
     partitions=None,
     threads=1,
+    reading=None,
     **options,
 ):
     sources = {name: (str(path),) for name, path in inputs.items()}
     with ExitStack() as stack:
         spec = JobSpec.of_named(
-            make_named_inputs(sources, InputOptions(), **options),
+            make_named_inputs(sources, reading or InputOptions(), **options),
             partitions or 2 * workers + 1,
             WorkerSize(workers, threads, 1 << 30),
             out=stack.enter_context(temporary_folder()),

@@ -94,11 +94,11 @@ class RowGroupPruner:
         return self._with_pieces(scan, table, pieces)
 
     def by_condition(self, scan: Operator, condition: Expression) -> Operator:
-        table = table_of(scan, self.tables)
+        table = self._table_with_final_types(scan)
         return self._prune(scan, table, table.pieces, Demand((condition,))) if table else scan
 
     def by_values(self, scan: Operator, key: Expression, values: KeyValues) -> Operator:
-        table = table_of(scan, self.tables)
+        table = self._table_with_final_types(scan)
         if table is None:
             return scan
         may_match = (bounds.may_have(values) for bounds in self._bounds(table, key))
@@ -114,6 +114,19 @@ class RowGroupPruner:
         count = len(_first_pieces([table.pieces[index] for index in ranked], rows))
         pieces = [table.pieces[index] for index in sorted(ranked[:count])]
         return self._with_pieces(scan, table, pieces) if pieces else scan
+
+    def _table_with_final_types(self, scan: Operator) -> Table | None:
+        """Return the table of a scan, unless only reading its files confirms their types."""
+        table = table_of(scan, self.tables)
+        if table is None:
+            return None
+        columns = set(scans.scanned_columns(scan))
+        for file in table.files:
+            facts = table.facts[file.source]
+            are_inferred = facts.is_sample and columns.difference(facts.exact, dict(file.constants))
+            if are_inferred or file.format == "json":  # any line can add a field
+                return None
+        return table
 
     def _bounds(self, table: Table, key: Expression) -> list[KeyBounds]:
         if (table.number, key) not in self._key_bounds:

@@ -52,14 +52,16 @@ def widen_times(root: Relation, catalog: Catalog) -> Relation:
     prepare = partial(_prepare, catalog=catalog)
     root = rel.transformed(root, lambda rows: rows.mapped(lambda value: value.mapped(prepare)))
     root = rel.transformed(root, partial(_widen_operator, catalog=catalog))
-    if TimeFallback.ALL_OPERANDS in catalog.time_fallback or keeps_fractions:
+    if TimeFallback.ALL_OPERANDS in catalog.time_fallback:
         return root
 
     # The far values of TRY_CAST need not reach the result, which then keeps its types.
     values: list[Expr] = []
     for column in root.columns:
         is_far = any(_is_far_constant(node, catalog) for node in lineage(column))
-        values.append(column if is_far else cast_to(column, first_types[column], catalog))
+        may_have_fraction = keeps_fractions and unit_of(first_types[column]) != "ns"
+        keeps_new_type = is_far or may_have_fraction
+        values.append(column if keeps_new_type else cast_to(column, first_types[column], catalog))
     if tuple(values) == root.columns:
         return root
     result = _projected_in_order(root, values)

@@ -128,6 +128,8 @@ def check_fraction(node: Expr, catalog: Catalog) -> Expr:
         if not pat.is_timestamp(data_type) or data_type.unit not in ("s", "ms"):
             continue
         step_type = catalog.type_of(step)
+        if unit_of(step_type) in ("s", data_type.unit):
+            continue
         if pat.is_interval(step_type) or pat.is_duration(step_type):
             microseconds = ex.call("date_part", ex.string("microsecond"), step)
             if pat.is_interval(step_type) and step.is_constant:  # date_part is not corrected yet
