@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import chain
+from itertools import chain, starmap
 from typing import Final, NamedTuple
 
 import anyio.to_thread
@@ -33,7 +33,7 @@ from laminar.batch.request.options import CallOptions
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
 from laminar.batch.worker.user_code import UserCode
-from laminar.errors import QueryError
+from laminar.errors import ColumnTypeError, QueryError
 from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.distribution.context import QueryContext
@@ -42,9 +42,11 @@ from laminar.query.distribution.stage_outputs import Size
 from laminar.query.distribution.stages import StagePlanner
 from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine
+from laminar.query.inputs.sampled_types import has_sampled_types
 from laminar.query.inputs.tables import table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.observations import Observations
+from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.planning import plan_query
 from laminar.query.stage_builder import StageBuilder, called_functions
@@ -96,9 +98,7 @@ class QueryProgram:
         """Run all stages. If ``cautious``, first plan again without trusting samples of inputs."""
         plan = self.plan
         if cautious:
-            plan = await anyio.to_thread.run_sync(
-                partial(plan_query, self.job, self.cache, cautious=True)
-            )
+            plan = await self._plan_cautiously()
         with ExitStack() as cleanup:
 
             def open_engine() -> Engine:
@@ -107,11 +107,33 @@ class QueryProgram:
 
             running_plan, context = plan.start(self.job, open_engine)
             context.observes_values = not cautious
-            outputs = await _Execution(self.job, running_plan, context, job, pool).run()
+            try:
+                outputs = await _Execution(self.job, running_plan, context, job, pool).run()
+            except QueryError as error:
+                if not cautious and await self._has_guessed_wrong_types():
+                    raise ColumnTypeError("later rows have changed an inferred type") from error
+                raise
         await anyio.to_thread.run_sync(_check_inputs_unchanged, plan)
         results = [result for output in outputs for result in output.value]
         check_stored_alike(results, self.job.spec.writing)
         return Outcome(_combine_results(results), plan.partitions, plan.notes)
+
+    async def _plan_cautiously(self) -> QueryPlan:
+        return await anyio.to_thread.run_sync(
+            partial(plan_query, self.job, self.cache, cautious=True)
+        )
+
+    async def _has_guessed_wrong_types(self) -> bool:
+        """Whether a join may have failed on rows of a scan whose later rows change their types."""
+        plan = self.plan
+        roots = filter(None, (plan.root, *plan.shared))
+        if not any(ops.contains(root, *ops.JOINS) for root in roots):
+            return False
+        if not any(starmap(has_sampled_types, plan.table_scans(plan.root))):
+            return False
+        schemas = {table.name: table.schema for table in plan.tables.values()}
+        exact_tables = (await self._plan_cautiously()).tables.values()
+        return any(table.schema != schemas[table.name] for table in exact_tables)
 
     async def fallback_after(self, error: QueryError) -> QueryProgram | None:
         """Return the query with the next fallback, if this plan could not compute a time."""

@@ -77,6 +77,8 @@ class FileFacts:
     """The rows from which the schema of a text file was inferred."""
     is_sample: bool = False
     """Whether the types are inferred from the first rows only."""
+    sampled_units: frozenset[str] = frozenset()
+    """The INT96 columns of a Parquet file whose unit is inferred from the first rows only."""
     precision: Precision = field(default_factory=Precision)
     """What is known of the JSON numbers that a double would change."""
     scan: TableScan | None = None

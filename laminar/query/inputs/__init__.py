@@ -6,6 +6,7 @@
 - ``profiles``: estimates the rows and the columns of a table.
 - ``predicates``: rewrites a condition on rows into a condition on statistics, for ``pruning``.
 - ``tables``: describes an input, and registers it with DataFusion.
+- ``sampled_types``: finds the columns whose types an unread row could change.
 - ``store``: names and writes the files that DataFusion scans.
 - ``plain_parquet``: decides whether DataFusion's own Parquet scan can read a table.
 """

@@ -18,6 +18,7 @@ from laminar.query.distribution.estimation.model import Estimate
 from laminar.query.engine import Engine
 from laminar.query.inputs.profiles import estimate_table
 from laminar.query.inputs.pruning import KeyBounds, key_bounds, prune
+from laminar.query.inputs.sampled_types import has_sampled_types
 from laminar.query.inputs.store import shared_number
 from laminar.query.inputs.tables import Table, table_of
 from laminar.query.plan import scans
@@ -118,14 +119,8 @@ class RowGroupPruner:
     def _table_with_final_types(self, scan: Operator) -> Table | None:
         """Return the table of a scan, unless only reading its files confirms their types."""
         table = table_of(scan, self.tables)
-        if table is None:
+        if table is None or has_sampled_types(table, scans.scanned_columns(scan)):
             return None
-        columns = set(scans.scanned_columns(scan))
-        for file in table.files:
-            facts = table.facts[file.source]
-            are_inferred = facts.is_sample and columns.difference(facts.exact, dict(file.constants))
-            if are_inferred or file.format == "json":  # any line can add a field
-                return None
         return table
 
     def _bounds(self, table: Table, key: Expression) -> list[KeyBounds]:

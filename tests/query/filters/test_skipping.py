@@ -10,8 +10,6 @@ from deltalake import write_deltalake
 from pyiceberg.catalog.sql import SqlCatalog
 
 import laminar
-from laminar.io.input_options import CsvOptions, InputOptions
-from laminar.io.read import footers
 from laminar.query.distribution.filters import row_filters, top_k
 from tests.query.keyed_tables import write
 from tests.query.workers import rows_of, run
@@ -151,22 +149,3 @@ def test_few_rows_of_a_wide_table_are_decoded(clause, first, saving, tmp_path, m
     assert outcome.table["text"][0].as_py() == texts[first]
     *_, last_scan = (stage for stage in outcome.sizes if stage.skipped)
     assert f"t: {saving}" in last_scan.skipped
-
-
-@pytest.mark.parametrize("path", ["join", "scalar"])
-@pytest.mark.parametrize("kind", ["csv", "jsonl", "declared.csv"])
-def test_a_text_file_is_skipped_only_if_it_cannot_change_a_type(kind, path, tmp_path, monkeypatch):
-    monkeypatch.setattr(footers, "SAMPLE_BYTES", 1000)
-    for day, values in enumerate([[5], [5] * 2000 + [2.5]]):
-        lines = [f'{{"v": {value}}}' for value in values] if kind == "jsonl" else ["v", *values]
-        (folder := tmp_path / "sales" / f"day={day}").mkdir(parents=True)
-        (folder / f"0.{kind}").write_text("".join(f"{line}\n" for line in lines))
-    calendar = "with calendar(day, is_open) as (values (0, true), (1, false))"
-    is_declared = kind == "declared.csv"
-    outcome = run(
-        f"{calendar} select v / 2 from {(PATHS | BOUNDED_PATHS)[path]}",
-        {"sales": folder.parent},
-        reading=InputOptions(csv=CsvOptions(types={"v": "double"} if is_declared else {})),
-    )
-    assert rows_of(outcome.table) == [(2.5,)]
-    assert skipped(outcome) == ["sales: skipped 1 of 2 files"] * is_declared

@@ -81,6 +81,7 @@ def inspect_parquet(
             _largest_page(opened, metadata, read),
             categories={} if legacy else file.categories(read),
             as_folders=_as_folders(source, schema, metadata),
+            sampled_units=frozenset(file.precise_columns if sample and not source.schema else ()),
             scan=scan,
             short_decimals=frozenset() if scan else short_decimals(schema, metadata),
             row_groups=metadata.num_row_groups,

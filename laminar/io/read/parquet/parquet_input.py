@@ -44,7 +44,7 @@ class ParquetInput:
         self._int96 = int96.leaf_numbers(self.metadata)
         self._calendars = spark.calendars(self.schema_arrow, self._int96)
         is_spark = spark.SCHEMA in entries and self.metadata.created_by.startswith("parquet-mr")
-        self._precise = [] if is_spark else int96.columns_with(schema, self._int96)
+        self.precise_columns = [] if is_spark else int96.columns_with(schema, self._int96)
         """The columns that may have nanoseconds."""
         index = range_index(self.schema_arrow)
         self._index = index if index and len(index.values) == self.metadata.num_rows else None
@@ -78,7 +78,7 @@ class ParquetInput:
     def schema(self, wanted: Collection[str], *, sample: bool) -> pa.Schema:
         """The logical schema. The INT96 columns ``wanted`` are read, or only a ``sample``."""
         schema = self.schema_arrow
-        for name in self._precise:
+        for name in self.precise_columns:
             if name in wanted and self._has_nanoseconds(name, 1 if sample else None):
                 position = schema.names.index(name)
                 schema = schema.set(position, self._nanos.schema_arrow.field(position))
@@ -104,7 +104,7 @@ class ParquetInput:
         """One row group in batches of ``rows``, for a checked cast to the schema ``target``."""
         names = self.schema_arrow.names if columns is None else columns
         used = set(target.names).intersection(names)
-        precise = [name for name in self._precise if name in used]
+        precise = [name for name in self.precise_columns if name in used]
         nanos = _read(self._nanos, group, rows, precise) if precise else None
         is_rebased = any(self._calendars.values()) and not spark.is_julian(target.metadata or {})
         for batch in self._decoded(group, rows, columns):

@@ -19,7 +19,8 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Project, Relation, Sort, Window
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.sizes import is_large
+from laminar.query.corrections.rules.sizes import is_large, scanned_table
+from laminar.query.inputs.sampled_types import has_sampled_types
 from laminar.query.plan.windows import RANKS, TOP_ROWS_MAX
 
 
@@ -40,6 +41,8 @@ def limit_windows(root: Relation, catalog: Catalog) -> Relation:
         keys = _order_of(rows, order, catalog)
         if keys is None or not is_large(rows, catalog):
             return rows
+        if not keys and _reads_sampled_types(rows, catalog):  # the limit would end the scan
+            return rows
         catalog.faults.add(Fault.ONE_TASK)
         return rows.with_inputs(Sort(rows.input, keys, count))
 
@@ -51,6 +54,14 @@ def limit_windows(root: Relation, catalog: Catalog) -> Relation:
 
     has_window = any(isinstance(rows, Window) for rows in readers)
     return rel.rebuilt(root, limit_input) if has_window else root
+
+
+def _reads_sampled_types(rows: Relation, catalog: Catalog) -> bool:
+    return any(
+        has_sampled_types(table, [column.name for column in below.columns])
+        for below in rel.walk(rows)
+        if (table := scanned_table(below, catalog))
+    )
 
 
 def _order_of(window: Window, wanted: list[Key], catalog: Catalog) -> tuple[Key, ...] | None:
