@@ -45,9 +45,10 @@ def test_a_join_fails_only_if_it_does_so_with_the_final_types(write_days):
         run(text.format("v + 1 / (w - 10)"), inputs, workers=1)
 
 
-def test_a_limit_above_a_window_does_not_end_the_scan(write_days, monkeypatch):
+@pytest.mark.parametrize("window", ["() from t", "(order by k) from (select v, 1 k from t)"])
+def test_a_limit_above_a_window_does_not_end_the_scan(window, write_days, monkeypatch):
     monkeypatch.setattr(Memory, "task_bytes", 1000)
-    outcome = run("select v / 2, row_number() over () from t limit 1", write_days("csv"))
+    outcome = run(f"select v / 2, row_number() over {window} limit 1", write_days("csv"))
     assert outcome.table[0].to_pylist() == [2.5]
     assert "pruning" not in outcome.mechanisms
 

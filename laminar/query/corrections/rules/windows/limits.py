@@ -41,7 +41,7 @@ def limit_windows(root: Relation, catalog: Catalog) -> Relation:
         keys = _order_of(rows, order, catalog)
         if keys is None or not is_large(rows, catalog):
             return rows
-        if not keys and _reads_sampled_types(rows, catalog):  # the limit would end the scan
+        if _reads_sampled_types(rows, catalog):  # with constant keys, a limit ends the scan
             return rows
         catalog.faults.add(Fault.ONE_TASK)
         return rows.with_inputs(Sort(rows.input, keys, count))
