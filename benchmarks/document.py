@@ -57,6 +57,8 @@ TOPICS = {
         "batch.join_sf10": "Partitioned join at scale factor 10",
         "batch.map_cost": "The cost of a function",
         "batch.sql": "SQL",
+        "batch.sql_tpcds": "TPC-DS",
+        "batch.sql_scans": "Selective queries",
         "batch.sql_corrections": "The cost of corrections",
         "batch.sql_clusters": "SQL on many workers",
         "batch.sql_memory": "SQL beyond memory",

@@ -24,6 +24,11 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
         ),
         ("batch.sql", "SQL, the 22 queries of TPC-H SF 10, start-up excluded", _speed(tpch, 2)),
         (
+            "batch.sql_tpcds",
+            "SQL, the 99 queries of TPC-DS SF 10, by CPU time",
+            _speed(sections["batch.sql_tpcds"][0]),
+        ),
+        (
             "streaming.long",
             "Six long Nexmark streams, start-up excluded",
             _speeds(sections["streaming.long"]),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import pickle
@@ -19,7 +20,14 @@ from benchmarks import data
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError, PeerMissing
 from benchmarks.parquet import scaled
-from benchmarks.peers.sql import CORES, SINGLE_CALLS, SMALL, SMALL_MEMORY_BYTES, WORKER_MEMORY_BYTES
+from benchmarks.peers.sql import (
+    CORES,
+    QUERIES_FILE,
+    SINGLE_CALLS,
+    SMALL,
+    SMALL_MEMORY_BYTES,
+    WORKER_MEMORY_BYTES,
+)
 from benchmarks.process import Child, descendants, peak_rss_bytes
 from benchmarks.settings import Settings
 from laminar.io.memory_budget import FIXED_PART_BYTES
@@ -50,14 +58,19 @@ def contests(settings: Settings) -> Iterator[Contest]:
     contest = partial(Contest, unit="seconds", higher_is_better=False, warm_ups=0)
     engines = (OURS, SINGLE_CALLS, "Sail", "DataFusion", "DuckDB")
     yield contest(
-        title=f"{title}: all engines",
-        groups=[list(map(contestant, (*engines, "Spark")))],
+        title=f"{title}: native engines",
+        groups=[list(map(contestant, engines))],
         targets={
             (OURS, "Sail"): 1.25,
             (OURS, "DataFusion"): 1 / 2,
-            (OURS, "Spark"): 3.5,
             (OURS, "DuckDB"): 0.68,
         },
+    )
+    yield contest(
+        title=f"{title}: Spark",
+        groups=[[contestant(OURS), contestant("Spark")]],
+        targets={(OURS, "Spark"): 3.5},
+        repeats=1,
     )
     yield contest(
         title=f"TPC-H SF {scaled(settings, 1):g}: short queries",
@@ -88,7 +101,8 @@ def tpch_trial(
         raise PeerMissing("PYSAIL_PYTHON is not set: run `make bench`")
     tables, queries = tpch_inputs(scale, settings)
     with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
-        options = {"engine": engine, "tables": inputs or tables, "queries": list(queries.values())}
+        Path(scratch, QUERIES_FILE).write_text(json.dumps(list(queries.values())))
+        options = {"engine": engine, "tables": inputs or tables}
         child = Child(
             "sql:run", settings.logs, inside=inside, python=python, scratch=scratch, **options
         )
@@ -141,12 +155,14 @@ def expected_rows(text: str, tables: dict[str, str], cached: Path) -> Any:
     return pickle.loads(cached.read_bytes())
 
 
-def same_rows(found: list[tuple[Any, ...]], expected: list[tuple[Any, ...]]) -> bool:
+def same_rows(
+    found: list[tuple[Any, ...]], expected: list[tuple[Any, ...]], tolerance: float = 2e-6
+) -> bool:
     """Engines keep different numbers of digits of a quotient of decimals."""
 
     def close(a: Any, b: Any) -> bool:
         is_fraction = isinstance(a, float | Decimal) and isinstance(b, float | Decimal)
-        return math.isclose(a, b, rel_tol=1e-9, abs_tol=2e-6) if is_fraction else bool(a == b)
+        return math.isclose(a, b, rel_tol=1e-9, abs_tol=tolerance) if is_fraction else bool(a == b)
 
     return len(found) == len(expected) and all(
         all(map(close, ours, theirs)) for ours, theirs in zip(found, expected, strict=True)

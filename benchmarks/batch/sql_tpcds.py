@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pickle
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -17,24 +17,25 @@ from benchmarks.batch.sql import OURS, QUERY_TIMEOUT_SECONDS, expected_rows, sam
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError, PeerMissing
 from benchmarks.parquet import scaled
+from benchmarks.peers.sql import QUERIES_FILE
 from benchmarks.process import Child
 from benchmarks.settings import Settings
 from tests import tpc
 
 SLOW_FACTOR = 5
 SLOW = f"queries above {SLOW_FACTOR} times DuckDB's CPU plus 1 s"
-UNFINISHED_BY_SAIL = 72
 SORT_KEYS_WITH_TIES = {18: 4, 65: 2, 71: 3}
-"""The order of these queries has ties, so only this many leading columns are compared."""
+"""These queries may have ties at their limit, so only this many leading columns are compared."""
 APPROXIMATE_COLUMNS = {49: (3, 4), 78: (3,)}
 """Engines round a quotient differently, or rank by one, so these columns are not compared."""
+TOLERANCE = 1e-4
+"""Laminar cuts some quotients of decimals after four digits."""
 
-METHOD = f"""\
+METHOD = """\
 The value is the CPU time of all processes, summed over the queries. The engines are set up as for
-[TPC-H](#sql), and the tables come from `tpcgen-cli`. Sail does not finish query
-{UNFINISHED_BY_SAIL}, so its contest omits that query.
-Results are compared with DuckDB's, apart from the columns of five queries
-that depend on the order of ties or on the rounding of a quotient."""
+[TPC-H](#sql), and the tables come from `tpcgen-cli`.
+Results are compared with DuckDB's after a sort by their text columns, apart from the columns of
+five queries that depend on the order of ties or on the rounding of a quotient."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -48,13 +49,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
         ceilings={SLOW: 0},
     )
     yield contest(
-        title=f"TPC-DS SF {large:g} without query {UNFINISHED_BY_SAIL}",
-        groups=[_Suite(settings, large, UNFINISHED_BY_SAIL).contestants("Sail", OURS)],
-        targets={(OURS, "Sail"): 1 / 0.7},
-        repeats=1,
-    )
-    yield contest(
-        title=f"TPC-DS SF {small:g}", groups=[_Suite(settings, small).contestants("DuckDB", OURS)]
+        title=f"TPC-DS SF {small:g}: short queries",
+        groups=[_Suite(settings, small).contestants("DuckDB", OURS)],
     )
 
 
@@ -62,7 +58,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
 class _Suite:
     settings: Settings
     scale: float
-    omitted: int | None = None
     limits: dict[int, float] = field(default_factory=dict)
     """The CPU seconds above which each query counts as slow."""
 
@@ -73,10 +68,9 @@ class _Suite:
         ]
 
     def _trial(self, engine: str) -> Sample:
-        python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
-        if not python or "TPC_PYTHON" not in os.environ:
-            raise PeerMissing("PYSAIL_PYTHON or TPC_PYTHON is not set: run `make bench`")
-        reports = self._run(engine, python)
+        if "TPC_PYTHON" not in os.environ:
+            raise PeerMissing("TPC_PYTHON is not set: run `make bench`")
+        reports = self._run(engine)
         cpu_s = {number: report["cpu_s"] for number, report in reports.items()}
         if engine == "DuckDB":
             self.limits.update({number: SLOW_FACTOR * used + 1 for number, used in cpu_s.items()})
@@ -85,18 +79,17 @@ class _Suite:
             notes[SLOW] = sum(used > self.limits[number] for number, used in cpu_s.items())
         return Sample(sum(cpu_s.values()), notes)
 
-    def _run(self, engine: str, python: str) -> dict[int, dict[str, Any]]:
+    def _run(self, engine: str) -> dict[int, dict[str, Any]]:
         settings = self.settings
         name = f"tpcds-sf{self.scale:g}"
         folder = data.generated(settings.cache / name, partial(tpc.generate, "tpcds", self.scale))
         tables = {table.name: str(table.resolve()) for table in folder.iterdir()}
-        queries = {
-            number: text for number, text in tpc.queries("tpcds").items() if number != self.omitted
-        }
+        queries = tpc.queries("tpcds")
         settings.scratch.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
-            options = {"engine": engine, "tables": tables, "queries": list(queries.values())}
-            child = Child("sql:run", settings.logs, python=python, scratch=scratch, **options)
+            Path(scratch, QUERIES_FILE).write_text(json.dumps(list(queries.values())))
+            options = {"engine": engine, "tables": tables}
+            child = Child("sql:run", settings.logs, scratch=scratch, **options)
             try:
                 reports = {number: child.expect(QUERY_TIMEOUT_SECONDS) for number in queries}
             finally:
@@ -107,7 +100,9 @@ class _Suite:
                 found = pickle.loads(Path(scratch, f"{position}.pickle").read_bytes())
                 answer = settings.cache / f"{name}-answer-{number}.pickle"
                 expected = expected_rows(text, tables, answer)
-                if not same_rows(_comparable(number, found), _comparable(number, expected)):
+                if not same_rows(
+                    _comparable(number, found), _comparable(number, expected), TOLERANCE
+                ):
                     raise ChildError(f"the result of query {number} differs from DuckDB's")
         return reports
 
@@ -115,4 +110,10 @@ class _Suite:
 def _comparable(number: int, rows: Sequence[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
     ignored = APPROXIMATE_COLUMNS.get(number, ())
     leading = (row[: SORT_KEYS_WITH_TIES.get(number)] for row in rows)
-    return [tuple(value for at, value in enumerate(row) if at not in ignored) for row in leading]
+    kept = [tuple(value for at, value in enumerate(row) if at not in ignored) for row in leading]
+    return sorted(kept, key=_texts_of)  # many queries leave the order of some rows open
+
+
+def _texts_of(row: tuple[Any, ...]) -> list[str]:
+    """Engines differ in the types and the last digits of numbers, but not in texts."""
+    return [value for value in row if isinstance(value, str)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pickle
 import time
@@ -19,6 +20,8 @@ WORKER_MEMORY_BYTES = 1 << 30
 SMALL_MEMORY_BYTES = 256 << 20
 SMALL = f"Laminar with {SMALL_MEMORY_BYTES >> 20} MiB"
 SINGLE_CALLS = "Laminar, single calls"
+QUERIES_FILE = "queries.json"
+"""In the scratch folder, because a suite can be too long for a command line."""
 
 Tables = Mapping[str, str]
 Started = Iterator[Callable[[str], list[tuple[Any, ...]]]]
@@ -27,8 +30,9 @@ Started = Iterator[Callable[[str], list[tuple[Any, ...]]]]
 _worker_peaks: list[int] = []
 
 
-def run(link: Link, *, engine: str, tables: Tables, queries: list[str], scratch: str) -> None:
+def run(link: Link, *, engine: str, tables: Tables, scratch: str) -> None:
     """Run each query once; report its seconds, or its error. The rows are left in ``scratch``."""
+    queries = json.loads(Path(scratch, QUERIES_FILE).read_text())
     with contextmanager(_ENGINES[engine])(tables, scratch) as execute:
         for number, text in enumerate(queries, 1):
             cpu_before = _cpu_seconds()
