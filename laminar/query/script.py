@@ -47,13 +47,13 @@ class TimeFallback(Flag):
 
     NONE = 0
     FAR_OPERANDS = auto()
-    """It uses microseconds for what depends on a far constant, or on ``TRY_CAST`` to a time."""
+    """The plan uses microseconds for what depends on a far constant or on ``TRY_CAST``."""
     ALL_OPERANDS = auto()
-    """It uses microseconds wherever nanoseconds could overflow."""
+    """The plan uses microseconds wherever nanoseconds could overflow."""
     FRACTIONS = auto()
-    """It uses microseconds for a coarser timestamp to which a fraction may be added."""
+    """The plan uses microseconds for a coarser timestamp to which a fraction may be added."""
     LATE_YEARS = auto()
-    """It continues daylight saving time after 2099."""
+    """The plan continues daylight saving time after 2099."""
 
 
 @dataclass(frozen=True, slots=True)
