@@ -20,7 +20,7 @@ from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.read.parquet.writers import columns_with_wrong_bounds, has_long_delta_blocks
 from laminar.io.read.sources import Ranges, SourceFile
 from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
-from laminar.io.read.where.bounds import holds_only, ranges_of
+from laminar.io.read.where.bounds import holds_only, ranges_of, ranges_of_groups
 
 SAMPLED_ROW_GROUPS: Final = 32
 """Encodings are looked up in this many row groups of a file, spread over it."""
@@ -104,9 +104,10 @@ def group_ranges(facts: FileFacts, columns: Collection[str]) -> list[Ranges]:
     names = {stored[name]: name for name in columns if name in stored}
     names = {column: name for column, name in names.items() if column not in facts.wrong_bounds}
     logged = source.statistics(columns) if source.statistics else {}
+    groups = [metadata.row_group(index) for index in range(metadata.num_row_groups)]
     return [
-        {**logged, **{names[name]: known for name, known in ranges_of(group, names).items()}}
-        for group in map(metadata.row_group, range(metadata.num_row_groups))
+        {**logged, **{names[name]: known for name, known in ranges.items()}}
+        for ranges in ranges_of_groups(groups, names)
     ]
 
 

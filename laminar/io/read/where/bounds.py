@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -50,21 +51,18 @@ def bounds_of(field: pa.Field[Any], pieces: Sequence[Known]) -> Bounds:
         else:
             values = pa.concat_arrays([known[folder_values[name]] for folder_values in keys])
             return Bounds(values, values, values.is_null(), True)
-    ranges = [
-        _UNKNOWN if name in own or not is_ordered(kind) else statistics.get(name, _UNKNOWN)
-        for (statistics, _), own in zip(pieces, keys, strict=True)
-    ]
-    nulls = pa.array([value_range[2] for value_range in ranges], pa.bool_())
     if not is_ordered(kind):
         nulls = pa.array(
             [statistics.get(name, _UNKNOWN)[2] or name in dict(own) for statistics, own in pieces]
         )
         return Bounds(pa.nulls(len(pieces), kind), pa.nulls(len(pieces), kind), nulls, False)
+    ranges = [
+        _UNKNOWN if name in own else statistics.get(name, _UNKNOWN)
+        for (statistics, _), own in zip(pieces, keys, strict=True)
+    ]
+    nulls = pa.array([value_range[2] for value_range in ranges], pa.bool_())
     plain = pa.string() if is_text(kind) else kind
-    low, high = (
-        pa.array([_converted(value_range[n], plain) for value_range in ranges], plain)
-        for n in (0, 1)
-    )
+    low, high = (_all_converted([value_range[n] for value_range in ranges], plain) for n in (0, 1))
     single = pc.and_not(pc.equal(low, high), nulls).true_count
     is_constant = single + sum(value_range is ALL_NULL for value_range in ranges) == len(pieces)
     return Bounds(low.cast(kind), high.cast(kind), nulls, is_constant)
@@ -79,15 +77,25 @@ def is_ordered(kind: pa.DataType) -> bool:
 
 def ranges_of(group: Any, columns: Collection[str]) -> Ranges:
     """The statistics of some columns in a Parquet row group."""
-    found = {}
-    chunks = [group.column(index) for index in range(group.num_columns)] if columns else []
-    for chunk in chunks:
-        name = chunk.path_in_schema
+    return ranges_of_groups([group], columns)[0]
+
+
+def ranges_of_groups(groups: Sequence[Any], columns: Collection[str]) -> list[Ranges]:
+    """The statistics of some columns in each of several row groups of one file."""
+    found: list[Any] = [{} for _ in groups]
+    for index in range(groups[0].num_columns if groups and columns else 0):
+        name = groups[0].column(index).path_in_schema
         # A name with a dot is indistinguishable from the path of a nested field.
-        if name in columns and "." not in name and chunk.is_stats_set:
-            known = chunk.statistics
-            if known.has_min_max and (bounds := _bounds(known)):
-                found[name] = *bounds, not known.has_null_count or known.null_count > 0
+        if name not in columns or "." in name:
+            continue
+        logical_type = None
+        for group, ranges in zip(groups, found, strict=True):
+            known = group.column(index).statistics
+            if known is None or not known.has_min_max:
+                continue
+            logical_type = logical_type or json.loads(known.logical_type.to_json())
+            if bounds := _bounds(known, logical_type):
+                ranges[name] = *bounds, not known.has_null_count or known.null_count > 0
     return found
 
 
@@ -109,9 +117,8 @@ def holds_only(group: Any, name: str, kind: pa.DataType, value: str | None) -> b
     return not nulls and _converted(low, kind) == wanted == _converted(high, kind)
 
 
-def _bounds(known: Any) -> tuple[Any, Any] | None:
+def _bounds(known: Any, logical: Mapping[str, Any]) -> tuple[Any, Any] | None:
     """Decode bounds from the raw values: Python's dates have a smaller range than Parquet's."""
-    logical = json.loads(known.logical_type.to_json())
     raw = known.min_raw, known.max_raw
     kind: Any = {"Date": pa.date32(), "String": pa.binary()}.get(logical["Type"])
     if logical["Type"] == "Timestamp":
@@ -128,6 +135,17 @@ def _bounds(known: Any) -> tuple[Any, Any] | None:
         return low, high
     exact = known.physical_type in ("INT32", "INT64", "BOOLEAN")
     return (known.min, known.max) if exact and logical["Type"] in ("Int", "None") else None
+
+
+def _all_converted(bounds: Sequence[Any], kind: pa.DataType) -> Any:
+    """An array of :func:`_converted` bounds. The usual cases take a single call of Arrow."""
+    types = {bound.type if isinstance(bound, pa.Scalar) else type(bound) for bound in bounds}
+    with suppress(pa.ArrowException, OverflowError):  # the bounds are then converted one by one
+        if types in ({int}, {kind}):
+            return pa.array(bounds, kind)
+        if types == {pa.binary()} and is_text(kind):
+            return pa.array(bounds, pa.binary()).cast(kind)
+    return pa.array([_converted(bound, kind) for bound in bounds], kind)
 
 
 def _converted(bound: Any, kind: pa.DataType) -> Any:
