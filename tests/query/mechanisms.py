@@ -10,7 +10,7 @@ from laminar.io.naming import part_name
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query import engine, stage_builder, stored_partitions
 from laminar.query.distribution import aggregations, cutting, stages
-from laminar.query.distribution.filters import pruning, row_filters, top_k
+from laminar.query.distribution.filters import condition_order, pruning, row_filters, top_k
 from laminar.query.distribution.joins import planner
 from laminar.query.distribution.joins.costs import JoinCosts
 from laminar.query.distribution.joins.order import JoinOrder
@@ -33,7 +33,9 @@ def with_filters(monkeypatch, *, bloom, broadcasts=False):
 
 
 def with_scan_filters(monkeypatch):
-    """Every scan tests its conditions first, and every top-k looks for a bound."""
+    """Every scan tests its conditions first and in another order, and every top-k gets a bound."""
+    monkeypatch.setattr(condition_order, "SCAN_ROWS_MIN", 0)
+    monkeypatch.setattr(condition_order, "COPIED_SHARE_MAX", 1)
     monkeypatch.setattr(row_filters, "SCAN_ROWS_MIN", 0)
     monkeypatch.setattr(row_filters, "SELECTIVITY_MAX", 10)
     monkeypatch.setattr(row_filters, "is_worthwhile", lambda *_: True)

@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.filters import key_filters, pruning
+from laminar.query.distribution.filters.condition_order import order_conditions
 from laminar.query.distribution.filters.row_filters import add_row_filters
 from laminar.query.distribution.filters.top_k import bound_top_k
 from laminar.query.distribution.in_place import scan_by_partition
@@ -34,7 +35,7 @@ from laminar.query.distribution.steps import (
     interleave,
 )
 from laminar.query.memory import Memory
-from laminar.query.plan import building, expressions, properties, scans
+from laminar.query.plan import building, expressions, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.literals import has_literals
@@ -99,8 +100,7 @@ class StagePlanner:
             return (yield from self._resolve_subqueries(plan, scope, depth))
         if plan.kind in ops.JOINS:
             return (yield from self._joins.resolve(plan, scope, depth))
-        if plan.kind is Kind.SORT and properties.stops_early(plan) and not plan.is_placed:
-            plan = yield from bound_top_k(self._query, self, plan, scope)
+        plan = yield from bound_top_k(self._query, self, plan, scope)
         inputs = (self.resolve(child, scope, depth + 1) for child in plan.inputs)
         return plan.with_inputs(*(yield from interleave(inputs)))
 
@@ -299,7 +299,8 @@ class StagePlanner:
             if size and can_build and self._costs.is_worth_a_bloom_filter(size, plan):
                 bloom_stage = yield from self._build_bloom_filter(build)
                 tests.append(BloomTest(bloom_stage, tuple(map(outputs.index, keys))))
-        plan = building.with_subqueries(add_row_filters(self._query, plan), scope.scalars)
+        plan = add_row_filters(self._query, order_conditions(self._query, plan))
+        plan = building.with_subqueries(plan, scope.scalars)
         return replace(stage, plan=plan, filters=tuple(tests))
 
     def _build_bloom_filter(self, build: Read) -> Steps[int]:

@@ -92,6 +92,12 @@ def filter_rows(plan: Plan, condition: Expression, column_count: int, batch_rows
     return Operator(Kind.FILTER, message, (plan,))
 
 
+def with_condition(filter_operator: Operator, condition: Expression) -> Operator:
+    """Return a filter with another predicate."""
+    message = filter_operator.message.replace(FilterExec.EXPR, condition)
+    return replace(filter_operator, message=message)
+
+
 def copy_batches(plan: Plan, column_count: int, batch_rows: int) -> Operator:
     """Copy the rows of ``plan`` into new batches.
 
@@ -146,6 +152,11 @@ def sort(plan: Plan, keys: Sequence[Message], rows_max: int = _NO_LIMIT) -> Oper
         (SortExec.PRESERVE_PARTITIONING, True),
     )
     return Operator(Kind.SORT, message, (plan,))
+
+
+def sort_key(expression: Expression, *, is_descending: bool) -> Message:
+    """Build a sort key that puts nulls last."""
+    return Message.of((SortExpr.EXPR, expression), (SortExpr.ASC, not is_descending))
 
 
 def with_sort_expression(key: Message, expression: Expression) -> Message:

@@ -327,6 +327,22 @@ def aggregate_functions(aggregation: Operator) -> list[Message]:
     return [expression.message(Expr.AGGREGATE_EXPR) for expression in expressions]
 
 
+def sole_extreme(aggregation: Operator) -> SortExpression | None:
+    """If an aggregation is just one ``min`` or ``max``, return the order that puts it first."""
+    message = aggregation.message
+    functions = aggregate_functions(aggregation)
+    if len(functions) != 1 or not is_plain_aggregation(aggregation) or group_keys(aggregation):
+        return None
+    if merges_totals(aggregation) or any(message.repeated(AggregateExec.FILTER_EXPR)):
+        return None
+    [function] = functions
+    name = function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION)
+    if name not in ("min", "max") or function.has(AggregateExpr.FUN_DEFINITION):
+        return None
+    argument = function.repeated(AggregateExpr.EXPR)[0]
+    return SortExpression(argument, is_descending=name == "max", nulls_first=False)
+
+
 def merges_totals(operator: Operator) -> bool:
     """Whether ``operator`` is a final aggregation without group keys."""
     return (

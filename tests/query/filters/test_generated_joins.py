@@ -138,3 +138,18 @@ def test_a_bounded_top_k_equals_duckdb(seed, tmp_path, monkeypatch):
     text = f"select * from t where {where} order by {order} limit {limit}"
     with_scan_filters(monkeypatch)
     assert_same(run(text, inputs, workers=2).table, expected_rows(text, inputs), ordered=True)
+
+
+@pytest.mark.parametrize("seed", seeds(2, 500))
+def test_a_bounded_extreme_equals_duckdb(seed, tmp_path, monkeypatch):
+    rng = random.Random(seed)
+    table = keyed_table(rng, family(seed), 60, hot=rng.choice([0, 0, 0.5]))
+    inputs = {"t": write_clustered(rng, table, tmp_path / "t")}
+    conditions = ["j = 1", "j < 2", "v > 20", "v <= 50", "k is not null", "v % 2 = 0", "j < v"]
+    where = " and ".join(rng.sample(conditions, rng.randint(1, 4)))
+    value = rng.choice(["k", "k", "v", "v", "j", "-v", "v::text", "distinct v"])
+    tail = rng.choice(["", "", "", " filter (where v % 7 = 3)", ", count(*)", ", min(v + j)"])
+    grouping = rng.choice(["", "", "", "", "group by j", "group by rollup (j)"])
+    text = f"select {rng.choice(['min', 'max'])}({value}){tail} from t where {where} {grouping}"
+    with_scan_filters(monkeypatch)
+    assert_same(run(text, inputs, workers=2).table, expected_rows(text, inputs), ordered=False)

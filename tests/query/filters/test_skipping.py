@@ -10,7 +10,7 @@ from deltalake import write_deltalake
 from pyiceberg.catalog.sql import SqlCatalog
 
 import laminar
-from laminar.query.distribution.filters import row_filters, top_k
+from laminar.query.distribution.filters import condition_order, row_filters, top_k
 from tests.query.keyed_tables import write
 from tests.query.workers import rows_of, run
 
@@ -149,3 +149,26 @@ def test_few_rows_of_a_wide_table_are_decoded(clause, first, saving, tmp_path, m
     assert outcome.table["text"][0].as_py() == texts[first]
     *_, last_scan = (stage for stage in outcome.sizes if stage.skipped)
     assert f"t: {saving}" in last_scan.skipped
+
+
+@pytest.mark.parametrize(("function", "expected"), [("min", 3), ("max", 997)])
+def test_a_sole_extreme_skips_row_groups(function, expected, tmp_path, monkeypatch):
+    monkeypatch.setattr(top_k, "SCAN_BYTES_MIN", 0)
+    pq.write_table(pa.table({"n": np.arange(1000)}), tmp_path / "0.parquet", row_group_size=100)
+    outcome = run(f"select {function}(n) from t where n % 7 = 3", {"t": tmp_path}, workers=1)
+    assert rows_of(outcome.table) == [(expected,)]
+    assert list(skipped(outcome)) == ["t: skipped 9 of 10 row groups"] * 2
+
+
+@pytest.mark.parametrize(
+    ("condition", "is_reordered"), [("text like '%7%'", True), ("text::int > 7", False)]
+)
+def test_a_selective_range_is_tested_first_unless_a_condition_can_fail(
+    condition, is_reordered, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(condition_order, "SCAN_ROWS_MIN", 0)
+    rows = pa.table({"n": np.arange(1000), "text": ["17"] * 1000})
+    pq.write_table(rows, tmp_path / "0.parquet")
+    text = f"select n from t where text <> 'x' and {condition} and n between 10 and 20"
+    plan = rows_of(laminar.sql(f"explain {text}", {"t": tmp_path}).read_all())
+    assert ("FilterExec: n@0 >= 10" in str(plan)) == is_reordered

@@ -5,6 +5,8 @@ small queries, which read only the key and the filtered columns, find such bound
 
 1. The row groups with the best statistics give a bound that skips most others of a sorted table.
 2. If much of a wide table is left, all of it gives the exact bound, which the scan tests first.
+
+A sole ``min`` or ``max`` needs only the first row of its order, so it gets the same bound.
 """
 
 from __future__ import annotations
@@ -51,16 +53,16 @@ class _TopK(NamedTuple):
 
 
 def bound_top_k(
-    query: QueryContext, runner: StageRunner, sort: Operator, scope: StageScope
+    query: QueryContext, runner: StageRunner, plan: Operator, scope: StageScope
 ) -> Steps[Operator]:
-    """Return a sort with a limit, whose scan skips rows that cannot be among the first."""
-    top_k = _match(query, sort)
+    """If ``plan`` needs only the first rows of an order, let its scan skip the others."""
+    top_k = _match(query, plan)
     if top_k is None or not query.observes_values:
-        return sort
+        return plan
     scan = top_k.scan
     sampled_rows = query.pruner.estimate(scan).rows * SAMPLED_SHARE
     if query.estimate(scan).size_bytes < SCAN_BYTES_MIN or not 0 < top_k.rows <= sampled_rows:
-        return sort
+        return plan
 
     is_descending = properties.decode_sort_key(top_k.order).is_descending
     sample = query.pruner.by_rank(scan, top_k.key, sampled_rows, highest=is_descending)
@@ -78,13 +80,19 @@ def bound_top_k(
             bound = (yield from _find_bound(query, runner, top_k, scope)) or bound
         if bound is not None:
             scan = row_filters.test_first(query, query.pruner.by_condition(scan, bound), [bound])
-    return _with_scan(sort, scan)
+    return _with_scan(plan, scan)
 
 
-def _match(query: QueryContext, sort: Operator) -> _TopK | None:
-    [order, *_], rows = properties.top_k_of(sort)
+def _match(query: QueryContext, plan: Operator) -> _TopK | None:
+    if plan.kind is Kind.SORT and properties.stops_early(plan) and not plan.is_placed:
+        [order, *_], rows = properties.top_k_of(plan)
+    elif plan.kind is Kind.AGGREGATE and (extreme := properties.sole_extreme(plan)):
+        order = building.sort_key(extreme.expression, is_descending=extreme.is_descending)
+        rows = 1
+    else:
+        return None
     values = [properties.decode_sort_key(order).expression]
-    node = sort.inputs[0]
+    node = plan.inputs[0]
     while isinstance(node, Operator) and not node.key_filters:
         values = (
             columns.trace(node, 0, values, query.functions) if _is_row_wise(node) else [UNKNOWN]
