@@ -63,7 +63,7 @@ def type_of(expression: Expression, column_types: Sequence[pa.DataType]) -> pa.D
 
 
 def cast_always_succeeds(source: pa.DataType, target: pa.DataType) -> bool:
-    """Whether DataFusion can cast every value of the type ``source``."""
+    """Whether DataFusion can cast every value of the type ``source``, apart from infinite times."""
     if pat.is_integer(source) and pat.is_signed_integer(target):
         return source == target or source.bit_width < target.bit_width
     if pat.is_integer(source) and pat.is_decimal(target):
@@ -83,6 +83,8 @@ def cast_always_succeeds(source: pa.DataType, target: pa.DataType) -> bool:
 def _operator_can_fail(parsed: Parsed, column_types: Sequence[pa.DataType]) -> bool:
     if parsed.node is Node.CAST:
         source = type_of(parsed.operands[0], column_types)
+        if pat.is_date(source) or pat.is_timestamp(source):
+            return source != parsed.target_type  # some writers store infinity as the largest value
         return source == OTHER_TYPE or not cast_always_succeeds(source, parsed.target_type)
     if parsed.node is Node.FUNCTION and parsed.message.has(ScalarUdf.FUN_DEFINITION):
         return True  # a user's function

@@ -12,6 +12,7 @@ from pyiceberg.catalog.sql import SqlCatalog
 import laminar
 from laminar.query.distribution.filters import condition_order, row_filters, top_k
 from tests.query.keyed_tables import write
+from tests.query.mechanisms import with_scan_filters
 from tests.query.workers import rows_of, run
 
 DAYS, DAY_ROWS = 12, 2000
@@ -170,5 +171,46 @@ def test_a_selective_range_is_tested_first_unless_a_condition_can_fail(
     rows = pa.table({"n": np.arange(1000), "text": ["17"] * 1000})
     pq.write_table(rows, tmp_path / "0.parquet")
     text = f"select n from t where text <> 'x' and {condition} and n between 10 and 20"
-    plan = rows_of(laminar.sql(f"explain {text}", {"t": tmp_path}).read_all())
-    assert ("FilterExec: n@0 >= 10" in str(plan)) == is_reordered
+    plan = laminar.sql(text, {"t": tmp_path}, explain=True)
+    assert ("FilterExec: n@0 >= 10" in plan) == is_reordered
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("select count(*) from t where state = 'closed' and ts::date > day and k < 15", 80),
+        ("select count(*) from t where state = 'closed' and day::text like '19%' and k < 15", 80),
+        ("select max(ts::date) from t where k = 0", datetime.date(1970, 1, 3)),
+        ("select k from t where k = 0 order by ts::date desc limit 1", 0),
+    ],
+)
+def test_an_excluded_infinite_time_is_not_cast(text, expected, tmp_path, monkeypatch):
+    keys = np.arange(1000) % 100
+    is_closed = (keys % 2 == 0) & (keys < 20)
+    rows = {
+        "k": keys,
+        "state": np.where(is_closed, "closed", "open"),
+        "ts": pa.array(np.where(is_closed, 2 * 86_400 * 10**6, 2**63 - 1), pa.timestamp("us")),
+        "day": pa.array(np.where(is_closed, 0, 2**31 - 1).astype(np.int32), pa.date32()),
+    }
+    pq.write_table(pa.table(rows), tmp_path / "0.parquet")
+    with_scan_filters(monkeypatch)
+    assert rows_of(run(text, {"t": tmp_path}, workers=1).table) == [(expected,)]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "t join days on ts::date = day",
+        "t join days on ts >= day",
+        "t where ts::date = (select max(day) from days where day > '2000-01-01')",
+    ],
+)
+def test_a_date_skips_the_row_groups_of_a_timestamp(source, tmp_path):
+    times = np.arange("2026-01-01", "2026-01-11", dtype="datetime64[m]").astype("datetime64[us]")
+    inputs = {"t": tmp_path / "t.parquet", "days": tmp_path / "days.parquet"}
+    pq.write_table(pa.table({"ts": times}), inputs["t"], row_group_size=1440)
+    pq.write_table(pa.table({"day": [datetime.date(2026, 1, 10)]}), inputs["days"])
+    outcome = run(f"select count(*) from {source}", inputs, workers=1)
+    assert rows_of(outcome.table) == [(1440,)]
+    assert skipped(outcome) == ["t: skipped 9 of 10 row groups"]
