@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import pickle
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -24,16 +25,20 @@ from tests import tpc
 
 SLOW_FACTOR = 5
 SLOW = f"queries above {SLOW_FACTOR} times DuckDB's CPU plus 1 s"
+UNFINISHED_BY_SAIL = 72
+SAIL_NULL_ORDER = "nulls_first_on_asc_last_on_desc"
 SORT_KEYS_WITH_TIES = {18: 4, 65: 2, 71: 3}
 """These queries may have ties at their limit, so only this many leading columns are compared."""
 APPROXIMATE_COLUMNS = {49: (3, 4), 78: (3,)}
 """Engines round a quotient differently, or rank by one, so these columns are not compared."""
 TOLERANCE = 1e-4
-"""Laminar cuts some quotients of decimals after four digits."""
+"""Laminar and Sail cut some quotients of decimals after four digits."""
 
-METHOD = """\
+METHOD = f"""\
 The value is the CPU time of all processes, summed over the queries. The engines are set up as for
-[TPC-H](#sql), and the tables come from `tpcgen-cli`.
+[TPC-H](#sql), and the tables come from `tpcgen-cli`. Sail does not finish query
+{UNFINISHED_BY_SAIL}, so its contest omits that query. Sail also sorts nulls first, so DuckDB
+computes the expected rows for Sail with that order.
 Results are compared with DuckDB's after a sort by their text columns, apart from the columns of
 five queries that depend on the order of ties or on the rounding of a quotient."""
 
@@ -49,6 +54,12 @@ def contests(settings: Settings) -> Iterator[Contest]:
         ceilings={SLOW: 0},
     )
     yield contest(
+        title=f"TPC-DS SF {large:g} without query {UNFINISHED_BY_SAIL}",
+        groups=[_Suite(settings, large, UNFINISHED_BY_SAIL).contestants("Sail", OURS)],
+        targets={(OURS, "Sail"): 1 / 0.7},
+        repeats=1,
+    )
+    yield contest(
         title=f"TPC-DS SF {small:g}: short queries",
         groups=[_Suite(settings, small).contestants("DuckDB", OURS)],
     )
@@ -58,6 +69,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
 class _Suite:
     settings: Settings
     scale: float
+    omitted: int | None = None
     limits: dict[int, float] = field(default_factory=dict)
     """The CPU seconds above which each query counts as slow."""
 
@@ -68,9 +80,10 @@ class _Suite:
         ]
 
     def _trial(self, engine: str) -> Sample:
-        if "TPC_PYTHON" not in os.environ:
-            raise PeerMissing("TPC_PYTHON is not set: run `make bench`")
-        reports = self._run(engine)
+        python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
+        if not python or "TPC_PYTHON" not in os.environ:
+            raise PeerMissing("PYSAIL_PYTHON or TPC_PYTHON is not set: run `make bench`")
+        reports = self._run(engine, python)
         cpu_s = {number: report["cpu_s"] for number, report in reports.items()}
         if engine == "DuckDB":
             self.limits.update({number: SLOW_FACTOR * used + 1 for number, used in cpu_s.items()})
@@ -79,31 +92,37 @@ class _Suite:
             notes[SLOW] = sum(used > self.limits[number] for number, used in cpu_s.items())
         return Sample(sum(cpu_s.values()), notes)
 
-    def _run(self, engine: str) -> dict[int, dict[str, Any]]:
+    def _run(self, engine: str, python: str) -> dict[int, dict[str, Any]]:
         settings = self.settings
         name = f"tpcds-sf{self.scale:g}"
         folder = data.generated(settings.cache / name, partial(tpc.generate, "tpcds", self.scale))
         tables = {table.name: str(table.resolve()) for table in folder.iterdir()}
-        queries = tpc.queries("tpcds")
+        queries = {
+            number: text for number, text in tpc.queries("tpcds").items() if number != self.omitted
+        }
+        null_order = SAIL_NULL_ORDER if engine == "Sail" else "nulls_last"
         settings.scratch.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
             Path(scratch, QUERIES_FILE).write_text(json.dumps(list(queries.values())))
             options = {"engine": engine, "tables": tables}
-            child = Child("sql:run", settings.logs, scratch=scratch, **options)
+            child = Child("sql:run", settings.logs, python=python, scratch=scratch, **options)
             try:
                 reports = {number: child.expect(QUERY_TIMEOUT_SECONDS) for number in queries}
             finally:
                 child.stop()
+            wrong = []
             for position, (number, text) in enumerate(queries.items(), 1):
                 if "error" in reports[number]:
                     raise ChildError(f"query {number}: {reports[number]['error']}")
                 found = pickle.loads(Path(scratch, f"{position}.pickle").read_bytes())
-                answer = settings.cache / f"{name}-answer-{number}.pickle"
-                expected = expected_rows(text, tables, answer)
+                answer = settings.cache / f"{name}-answer-{number}-{null_order}.pickle"
+                expected = expected_rows(text, tables, answer, null_order)
                 if not same_rows(
                     _comparable(number, found), _comparable(number, expected), TOLERANCE
                 ):
-                    raise ChildError(f"the result of query {number} differs from DuckDB's")
+                    wrong.append(number)
+        if wrong:
+            raise ChildError(f"the results of the queries {wrong} differ from DuckDB's")
         return reports
 
 
