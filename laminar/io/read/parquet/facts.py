@@ -20,7 +20,7 @@ from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.read.parquet.writers import columns_with_wrong_bounds, has_long_delta_blocks
 from laminar.io.read.sources import Ranges, SourceFile
 from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
-from laminar.io.read.where.bounds import holds_only, ranges_of, ranges_of_groups
+from laminar.io.read.where.bounds import holds_only, ranges_of_groups
 
 SAMPLED_ROW_GROUPS: Final = 32
 """Encodings are looked up in this many row groups of a file, spread over it."""
@@ -152,12 +152,13 @@ def _parquet_pieces(
 ) -> tuple[Piece, ...]:
     groups = [metadata.row_group(index) for index in range(metadata.num_row_groups)]
     total = sum(group.total_byte_size for group in groups) or 1
+    ranges = ranges_of_groups(groups, compared)
     return tuple(
         Piece(
             index,
             group.num_rows,
             file_bytes * group.total_byte_size // total,
-            {compared[name]: known for name, known in ranges_of(group, compared).items()},
+            {compared[name]: known for name, known in ranges[index].items()},
         )
         for index, group in enumerate(groups)
         if group.num_rows > 0
