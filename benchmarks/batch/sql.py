@@ -96,9 +96,7 @@ def tpch_trial(
 
     ``inputs`` are other places that have the tables.
     """
-    python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
-    if not python:
-        raise PeerMissing("PYSAIL_PYTHON is not set: run `make bench`")
+    python = python_of(engine)
     tables, queries = tpch_inputs(scale, settings)
     with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
         Path(scratch, QUERIES_FILE).write_text(json.dumps(list(queries.values())))
@@ -118,6 +116,14 @@ def tpch_trial(
             child.stop()
         check_results(queries, tables, scale, settings, scratch)
     return Sample(sum(report["seconds"] for report in reports.values()), {MEMORY: peak / 2**20})
+
+
+def python_of(engine: str) -> str:
+    """The interpreter that runs an engine. Sail has an environment of its own."""
+    python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
+    if not python:
+        raise PeerMissing("PYSAIL_PYTHON is not set: run `make bench`")
+    return python
 
 
 def tpch_inputs(scale: float, settings: Settings) -> tuple[dict[str, str], dict[int, str]]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import pickle
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -14,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import data
-from benchmarks.batch.sql import OURS, QUERY_TIMEOUT_SECONDS, expected_rows, same_rows
+from benchmarks.batch.sql import OURS, QUERY_TIMEOUT_SECONDS, expected_rows, python_of, same_rows
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError, PeerMissing
 from benchmarks.parquet import scaled
@@ -80,10 +79,9 @@ class _Suite:
         ]
 
     def _trial(self, engine: str) -> Sample:
-        python = os.environ.get("PYSAIL_PYTHON") if engine == "Sail" else sys.executable
-        if not python or "TPC_PYTHON" not in os.environ:
-            raise PeerMissing("PYSAIL_PYTHON or TPC_PYTHON is not set: run `make bench`")
-        reports = self._run(engine, python)
+        if "TPC_PYTHON" not in os.environ:
+            raise PeerMissing("TPC_PYTHON is not set: run `make bench`")
+        reports = self._run(engine, python_of(engine))
         cpu_s = {number: report["cpu_s"] for number, report in reports.items()}
         if engine == "DuckDB":
             self.limits.update({number: SLOW_FACTOR * used + 1 for number, used in cpu_s.items()})
