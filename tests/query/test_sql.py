@@ -81,17 +81,20 @@ def test_a_sort_beyond_memory_spills_and_its_files_are_in_order(hot, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("memory_mib", "spills"), [(256, True), (4096, False)])
-def test_a_query_in_one_task_reports_the_spills_of_its_operators(memory_mib, spills, hot, tmp_path):
+@pytest.mark.parametrize(("rows", "spills"), [(800_000, True), (100, False)])
+def test_a_query_in_one_task_reports_the_spills_of_its_operators(rows, spills, hot, tmp_path):
+    """Much memory would not prevent spills: DataFusion spills what waits for a slow thread."""
     # Only the corrections give a recursion its own stage, and they do not cover pipe operators.
     text = """with recursive once(n) as (select 1 union select n from once)
         select count(*) as texts, sum(copies) as copies from (
         select count(*) as copies from hot where id >= (select n - 1 from once) group by text)
         |> select *"""
-    options = {"workers": 1, "threads": 1, "memory_limit_bytes": memory_mib << 20}
-    summary = laminar.sql(text, hot, out=tmp_path / "out", **options)
+    path = tmp_path / "hot.parquet"
+    pq.write_table(pq.read_table(hot["hot"])[:rows], path, row_group_size=20_000)
+    options = {"workers": 1, "threads": 1, "memory_limit_bytes": 256 << 20}
+    summary = laminar.sql(text, {"hot": path}, out=tmp_path / "out", **options)
     assert any("one task" in note for note in summary.notes)
-    assert pq.read_table(tmp_path / "out").to_pylist() == [{"texts": 800_000, "copies": 800_000}]
+    assert pq.read_table(tmp_path / "out").to_pylist() == [{"texts": rows, "copies": rows}]
     assert (summary.bytes_spilled > 0) == spills
 
 
