@@ -9,7 +9,6 @@ import os
 import queue
 import threading
 from contextlib import ExitStack
-from functools import partial
 
 import anyio
 
@@ -61,7 +60,13 @@ class _Worker(WorkerProcess):
 
     async def follow(self, on_stdout, on_stderr=None):
         lines, bugs = asyncio.Queue(), []
-        emit = partial(asyncio.get_running_loop().call_soon_threadsafe, lines.put_nowait)
+        loop, following, is_followed = asyncio.get_running_loop(), threading.Lock(), True
+
+        def emit(line):
+            # A pool kills a worker that is slow to stop, but a thread may outlive the event loop.
+            with following:
+                if is_followed:
+                    loop.call_soon_threadsafe(lines.put_nowait, line)
 
         def send(message):
             self._hooks[1](self, message)
@@ -80,8 +85,12 @@ class _Worker(WorkerProcess):
             emit(None)
 
         threading.Thread(target=serve, daemon=True).start()
-        while (line := await lines.get()) is not None:
-            on_stdout(line)
+        try:
+            while (line := await lines.get()) is not None:
+                on_stdout(line)
+        finally:
+            with following:
+                is_followed = False
         self._exited.set()
         if bugs:
             raise bugs[0]
