@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 import pyarrow as pa
 
 from laminar.io.read.file_facts import fixed_bytes
-from laminar.io.read.where.bounds import Known, bounds_of, ranges_of
+from laminar.io.read.where.bounds import Known, bounds_of, ranges_of_groups
 from laminar.query.distribution.estimation.model import ColumnEstimate, Estimate
 from laminar.query.inputs.tables import Table
 from laminar.query.plan.literals import has_literals, values_of
@@ -40,11 +40,13 @@ def estimate_table(table: Table, columns: Collection[str]) -> Estimate:
 
 def _estimate_columns(table: Table, names: Sequence[str]) -> dict[str, ColumnEstimate]:
     row_groups: list[Any] = []
+    parts: list[Known] = []
     for file in _sample(table.files):
         if file.format == "parquet":
             metadata = table.metadata(file.source)
-            row_groups += map(metadata.row_group, _sample(range(metadata.num_row_groups)))
-    parts: list[Known] = [(ranges_of(group, names), ()) for group in row_groups]
+            sampled = list(map(metadata.row_group, _sample(range(metadata.num_row_groups))))
+            row_groups += sampled
+            parts += [(ranges, ()) for ranges in ranges_of_groups(sampled, names)]
     value_bytes = _value_bytes(table, row_groups)
 
     estimates = {}
