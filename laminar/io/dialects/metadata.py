@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.errors import InputError
-from laminar.io.dialects import geo, int96, logical_types, pandas, spark
+from laminar.io.dialects import geo, hugging_face, int96, logical_types, pandas, spark
 from laminar.io.nested import Field, FieldPath, map_fields, tag, walk, with_tag
 
 FIELD_ID: Final = b"PARQUET:field_id"
@@ -28,6 +28,7 @@ _RECOMPUTED: Final = {
     spark.SCHEMA: spark.describe,
     pandas.KEY: pandas.describe,
     geo.KEY: geo.describe,
+    hugging_face.KEY: hugging_face.describe,
 }
 _OF_ONE_FILE: Final = (
     b"parquet.avro.",
@@ -104,7 +105,9 @@ def _merge_entries(
         except NotImplementedError as error:
             dropped[f"does not apply ({error})"].append(key)
             continue
-        if recomputed is not None:
+        # The class names of one file say nothing about the labels of another.
+        is_partial = key == hugging_face.KEY and len(values) < len(files)
+        if recomputed is not None and not is_partial:
             kept[key] = recomputed
         elif key.startswith(_OF_ONE_FILE) or key == _R_ATTRIBUTES:
             dropped["describes a single input file"].append(key)

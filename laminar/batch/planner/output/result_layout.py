@@ -39,7 +39,7 @@ def result_layout(spec: JobSpec, first_batch: pa.RecordBatch) -> tuple[Layout, t
         raise FunctionError(f"{RESULT} has {count} columns named {name!r}: rename or drop one")
 
     writing = spec.writing
-    # Drop schema metadata and nullability, which may describe one partition only.
+    # Drop nullability, which may describe one partition only.
     schema = pa.schema([field.with_nullable(True) for field in first_batch.schema])
     schema = with_derived(schema, writing.derived, RESULT)
     table = open_table(spec.target)
@@ -68,6 +68,9 @@ def result_layout(spec: JobSpec, first_batch: pa.RecordBatch) -> tuple[Layout, t
         notes += name_notes(schema, writing.partition_by)
     else:
         notes += untyped_notes(schema)
+    if first_batch.schema.metadata:
+        metadata: Any = first_batch.schema.metadata | (schema.metadata or {})
+        schema = schema.with_metadata(metadata)
     layout = Layout(
         pack_schema(schema), dictionary_columns=(), row_bytes=0.0, categories=categories
     )
