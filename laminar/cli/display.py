@@ -64,6 +64,10 @@ def line(snapshot: Snapshot) -> str:
     """The state of a job in one plain line."""
     if snapshot.phase == "starting":
         return f"starting {plural(len(snapshot.workers), 'worker')}, inspecting the input"
+    if snapshot.phase == "counting":
+        return (
+            f"counting the rows of {plural(snapshot.files, 'file')}, {duration(snapshot.seconds)}"
+        )
     silent = "".join(
         f", worker {number} unresponsive for {duration(seconds)}"
         for number, seconds in enumerate(snapshot.silent_s)

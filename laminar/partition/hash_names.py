@@ -11,6 +11,9 @@ HashName: TypeAlias = Literal["laminar", "spark", "iceberg"]
 
 HASH_NAMES: Final[tuple[HashName, ...]] = get_args(HashName)
 
+PERMUTATION_VERSION: Final = 1
+"""The version of the order that a seed gives; see :mod:`.permutation`."""
+
 
 def check_hash(name: str, key: Sequence[str | int]) -> None:
     """Raise :class:`ConfigError` unless the hash exists and accepts this many key columns."""

@@ -185,9 +185,12 @@ class Manifest:
 
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
-        defaults = JobSpec(inputs=spec.inputs, by=spec.by, out=spec.out, workers=1)
+        defaults = JobSpec(inputs=spec.inputs, by=spec.by or ("key",), out=spec.out, workers=1)
         before = stored_values(defaults, OPTIONS) | self._stored.options
-        check_same(before, option_values(spec, OPTIONS))
+        now = option_values(spec, OPTIONS)
+        if spec.seed is not None:
+            del now["--workers"]  # only whole shards are finished, and any worker can write one
+        check_same(before, now)
 
     def check_plan(self, plan: Plan) -> None:
         """Raise :class:`~laminar.errors.ResumeError` if the inputs have changed."""

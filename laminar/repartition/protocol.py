@@ -7,6 +7,11 @@
     worker      → coordinator  Ready; Planned; WorkerProgress, periodically; Done and Received,
                                for each Work; Notice; Finished; Failure, after which it exits
 
+before the assignment, if a random shuffle must count its rows::
+
+    coordinator → worker       StartCounting; Count, repeatedly
+    worker      → coordinator  WorkerProgress, periodically; Counted, for each Count
+
 periodically in a long run::
 
     coordinator → worker       TakeCheckpoint
@@ -100,6 +105,30 @@ class Planned:
 
 
 @dataclass(frozen=True, slots=True)
+class StartCounting:
+    """Everything a worker needs before it counts rows."""
+
+    spec: JobSpec
+    layout: Layout
+
+
+@dataclass(frozen=True, slots=True)
+class Count:
+    """Count the rows of these splits that match the filter."""
+
+    pack: int
+    splits: tuple[Split, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Counted:
+    """The answer to :class:`Count`."""
+
+    pack: int
+    rows: int
+
+
+@dataclass(frozen=True, slots=True)
 class Assignment:
     """Everything a worker needs before it processes rows."""
 
@@ -115,6 +144,8 @@ class Assignment:
     """Reads with lower numbers were addressed to the previous incarnation in this slot."""
     begun: Counts = dataclasses.field(default_factory=dict)
     """Rows in finished files, for each of the worker's partitions that has any."""
+    rows: int = 0
+    """The row count of a random shuffle."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +154,8 @@ class Work:
 
     read: Read
     splits: tuple[Split, ...]
+    row_numbers: tuple[int, int] = (0, 0)
+    """In a random shuffle: the number of the first row, and the number after the last one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,7 +241,7 @@ class CheckpointStarted:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointCompleted:
-    """The files of a checkpoint are finished and durable."""
+    """The files of a checkpoint, or those of some shards, are finished and durable."""
 
     files: tuple[File, ...]
 
@@ -225,11 +258,22 @@ class Finished:
 
 
 ToWorker: TypeAlias = (
-    Identity | PlanRequest | Assignment | Work | Forget | Recall | Readmit | TakeCheckpoint | Finish
+    Identity
+    | PlanRequest
+    | StartCounting
+    | Count
+    | Assignment
+    | Work
+    | Forget
+    | Recall
+    | Readmit
+    | TakeCheckpoint
+    | Finish
 )
 FromWorker: TypeAlias = (
     Ready
     | Planned
+    | Counted
     | WorkerProgress
     | Failure
     | Done
@@ -248,6 +292,9 @@ AnyMessage: TypeAlias = ToWorker | FromWorker
 _KINDS: Final[dict[str, type[Any]]] = {
     "Membership": Identity,
     "PlanRequest": PlanRequest,
+    "StartCounting": StartCounting,
+    "Count": Count,
+    "Counted": Counted,
     "Assignment": Assignment,
     "Work": Work,
     "Forget": Forget,

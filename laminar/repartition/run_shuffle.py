@@ -49,6 +49,7 @@ def run_shuffle(
     data: Data,
     *,
     by: str | Sequence[str] = ...,
+    seed: int | None = ...,
     out: Name | None = ...,
     partitions: int = ...,
     hash: HashName = ...,
@@ -98,6 +99,7 @@ def run_shuffle(
     data: Data,
     *,
     by: str | Sequence[str] = (),
+    seed: int | None = None,
     out: Name | None = None,
     partitions: int = 16,
     hash: HashName = "laminar",  # noqa: A002 - named after --hash
@@ -117,12 +119,13 @@ def run_shuffle(
     dry_run: bool = False,
     **options: Any,
 ) -> Summary | Preview:
-    """Repartition rows by key into files, with all cores; returns when the output is complete.
+    """Repartition rows into files, by key or at random; returns when the output is complete.
 
     ::
 
         laminar.run_shuffle("orders/", by="customer", out="by_customer")
         laminar.run_shuffle(frame, by=["day", "host"], out="by_host", where="status >= 500")
+        laminar.run_shuffle("docs/", seed=7, partitions=1024, out="shards")
 
     ``data`` is a file, folder, glob or URI, a list of these, or anything with
     ``__arrow_c_stream__``: a pyarrow table or reader, a polars or pandas frame, a DuckDB relation.
@@ -130,6 +133,9 @@ def run_shuffle(
     column or a list. The other options match ``laminar shuffle``; ``dry_run`` returns the plan
     without writing output. ``resume`` is True or the name of the run, ``replace_partitions`` is
     True or the column values of one partition, and ``out`` is optional with ``table``.
+
+    With ``seed`` in place of ``by``, the rows are put in a random order and cut into ``partitions``
+    shards, whose row counts differ by at most one. The same files and seed give the same shards.
 
     A Ray Dataset or Dask DataFrame is first written by its own tasks to a temporary folder in
     ``staging``, by default beside ``out``.
@@ -155,13 +161,15 @@ def run_shuffle(
             data = sources = stack.enter_context(
                 staged_blocks(data, STREAM, out=out, staging=staging, on=on, scheduler=scheduler)
             )
-        sizing = Sizing(placing.workers, placing.threads, placing.memory_limit_bytes, partitions)
+        open_files = partitions if seed is None else 1
+        sizing = Sizing(placing.workers, placing.threads, placing.memory_limit_bytes, open_files)
         host = None if dry_run else open_cluster(placing, sizing, is_elastic=False)
         if host is not None:
             stack.callback(host.close)
         spec = JobSpec(
             inputs=sources,
             by=column_names(by),
+            seed=seed,
             out=out,
             reading=InputOptions(
                 select=None if select is None else column_names(select),

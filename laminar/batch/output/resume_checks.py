@@ -23,6 +23,8 @@ from laminar.support.redaction import without_secrets
 OPTIONS: Final = {
     "--resume-name": "resume_name",
     "INPUT": "inputs",
+    "--seed": "seed",
+    "permutation version": "permutation_version",
     "--by": "by",
     "--partitions": "partitions",
     "--hash": "hash",

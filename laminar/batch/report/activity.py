@@ -72,6 +72,8 @@ def _headline(
     title = call.title
     if spec is not None and spec.by:
         title += f" by {', '.join(spec.by)}"
+    if spec is not None and spec.seed is not None:
+        title += f" with seed {spec.seed}"
     state = call.outcome or snapshot.phase
     if call.error:
         first_line, _, _ = sanitize(call.error).partition("\n")

@@ -107,7 +107,10 @@ def _stage_ray(dataset: Any, name: str, write: WriteBlock) -> list[str]:
 
     free_cpus_before = free_cpus() if ray.is_initialized() else 0
     files = []
-    for result in dataset.map_batches(stage, batch_size=None, batch_format="pyarrow").take_all():
+    staging = dataset.map_batches(stage, batch_size=None, batch_format="pyarrow")
+    with _preserving_order(staging):
+        results = staging.take_all()
+    for result in results:
         if result["error"]:
             raise InputError(result["error"])
         files.append(str(result["file"]))
@@ -119,6 +122,17 @@ def _stage_ray(dataset: Any, name: str, write: WriteBlock) -> list[str]:
     while free_cpus() < free_cpus_before and time.monotonic() < deadline:
         time.sleep(0.05)
     return files
+
+
+@contextmanager
+def _preserving_order(dataset: Any) -> Iterator[None]:
+    """By default, Ray gives blocks as they finish. The options may be those of the user's data."""
+    options = dataset.context.execution_options
+    before, options.preserve_order = options.preserve_order, True
+    try:
+        yield
+    finally:
+        options.preserve_order = before
 
 
 def _empty_ray_block(dataset: Any, name: str) -> pa.Table:

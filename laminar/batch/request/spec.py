@@ -12,8 +12,9 @@ import os
 import re
 from abc import ABC
 from dataclasses import dataclass, field, replace
+from operator import index
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, SupportsIndex
 
 from laminar.batch.request.sizing import Sizing, least_memory_bytes
 from laminar.errors import ConfigError
@@ -25,7 +26,7 @@ from laminar.io.output_options import ICEBERG, OutputFormat, OutputOptions
 from laminar.io.read.plan import Layout
 from laminar.io.sort_key import SortKey
 from laminar.io.target import Target
-from laminar.partition.hash_names import HashName, check_hash
+from laminar.partition.hash_names import PERMUTATION_VERSION, HashName, check_hash
 
 if TYPE_CHECKING:
     Location = Path | str
@@ -112,13 +113,18 @@ class JobSpec:
     """The user's options from which the workers, threads and memory limit were derived."""
     spill_dirs: tuple[str, ...] = ()
     """The workers' folders for scratch files; empty for the default place."""
+    seed: int | None = None
+    """Put the rows in the random order of this seed, instead of partitioning them by key."""
 
     def __post_init__(self) -> None:
         self._check_inputs()
         self._normalize_out()
         object.__setattr__(self, "resume", normalized_resume(self.resume))
         self._select_derived_columns()
-        self._resolve_key()
+        if self.seed is None:
+            self._resolve_key()
+        else:
+            self._check_seed(self.seed)
         check_hash(self.hash, self.by)
         if self.hash == "spark":
             self._apply_spark_rules()
@@ -177,7 +183,13 @@ class JobSpec:
         if writing is None:
             return self
         hash_name = self.hash
-        if self.compute is None:
+        if self.seed is not None:
+            if writing.partition_by or writing.sort_by:
+                raise ConfigError(
+                    "--seed cannot write equal shards in a random order to a table that is "
+                    "partitioned or sorted: use another table, or --out alone"
+                )
+        elif self.compute is None:
             if not (self.by or writing.partition_by):
                 raise ConfigError("--by is required, because the table is not partitioned")
             # With another hash, every partition would write a file into every bucket.
@@ -240,6 +252,11 @@ class JobSpec:
         return self.resume if isinstance(self.resume, str) else None
 
     @property
+    def permutation_version(self) -> int | None:
+        """The version of the order that ``seed`` gives; None without a seed."""
+        return None if self.seed is None else PERMUTATION_VERSION
+
+    @property
     def sort_columns(self) -> tuple[str, ...]:
         """The names of the columns that the output is sorted by."""
         return tuple(key.column for key in self.writing.order)
@@ -252,7 +269,7 @@ class JobSpec:
     @property
     def has_checkpoints(self) -> bool:
         """Whether the job is small enough to save the checkpoints that a resume needs."""
-        return self.cores * self.partitions <= CHECKPOINT_COUNTS_MAX
+        return self.seed is not None or self.cores * self.partitions <= CHECKPOINT_COUNTS_MAX
 
     @property
     def is_spark_table(self) -> bool:
@@ -262,8 +279,8 @@ class JobSpec:
     @property
     def least_memory_bytes(self) -> int:
         """The minimum memory limit for these workers and partitions; the input may need more."""
-        # A function writes one partition at a time.
-        open_partitions = 1 if self.compute else self.partitions
+        # A function and a random shuffle write one partition at a time.
+        open_partitions = 1 if self.compute or self.seed is not None else self.partitions
         return least_memory_bytes(open_partitions, self.workers)
 
     def budget(self, layout: Layout, columns: int) -> Budget:
@@ -309,13 +326,38 @@ class JobSpec:
                 return  # for_table supplies the table's partition columns later
             object.__setattr__(self, "by", self.writing.partition_by)
         if not self.by or not all(self.by):
-            raise ConfigError("--by must name one or more columns, separated by commas")
+            raise ConfigError(
+                "--by must name one or more columns, separated by commas; --seed shuffles at random"
+            )
         for column in self.by:
             if self.by.count(column) > 1:
                 raise ConfigError(f"--by names column {column!r} twice")
         self._check_selected("--by", self.by)
         self._check_selected("--sort-by", self.sort_columns)
         self._check_selected("--partition-by", self.writing.partition_by)
+
+    def _check_seed(self, seed: object) -> None:
+        """Refuse the options that would order the rows, or make the shards unequal."""
+        if not isinstance(seed, SupportsIndex) or isinstance(seed, bool):
+            raise ConfigError(f"--seed must be a whole number, got {seed!r}")
+        if not -(1 << 63) <= index(seed) < 1 << 64:
+            raise ConfigError("--seed must be a whole number of at most 64 bits")
+        object.__setattr__(self, "seed", index(seed))
+        contradictions = {
+            "--by": self.by,
+            "--hash": self.hash != "laminar",
+            "--split-hot-keys": self.writing.split_hot_keys,
+            "--sort-by": self.writing.sort_by,
+            "--partition-by": self.writing.partition_by,
+            "--replace-partitions": self.writing.replace_partitions,
+            "--append": self.writing.append,
+        }
+        for option, is_given in contradictions.items():
+            if is_given:
+                raise ConfigError(
+                    f"--seed and {option} are mutually exclusive: a seed puts all rows in a random "
+                    "order, in equal shards; omit one of them"
+                )
 
     def _check_selected(self, option: str, columns: tuple[str, ...]) -> None:
         if self.reading.select is None:

@@ -68,9 +68,8 @@ def worker_options(arguments: argparse.Namespace) -> WorkerOptions:
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
     """The options that size the workers."""
-    return Sizing(
-        arguments.workers, arguments.threads, arguments.memory_limit, arguments.partitions
-    )
+    open_files = arguments.partitions if arguments.seed is None else 1
+    return Sizing(arguments.workers, arguments.threads, arguments.memory_limit, open_files)
 
 
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
@@ -88,6 +87,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
         writing=writing,
         partitions=arguments.partitions,
         hash=arguments.hash,
+        seed=arguments.seed,
         sizing=sizing_of(arguments),
         **size._asdict(),
         output_format=arguments.format,

@@ -23,6 +23,7 @@ JSON_HELP: Final = "print one JSON object instead of a summary"
 EXAMPLES: Final = """\
 examples:
   laminar shuffle orders/ --by customer_id --out by_customer
+  laminar shuffle docs/ --seed 7 --partitions 1024 --out shards
   laminar shuffle 'logs/2026-*.parquet' --by host,service --out by_host \\
       --partitions 64 --compression zstd --memory-limit 512MiB
   laminar shuffle s3://lake/events --by user --partitions 256 --out s3://lake/by_user
@@ -38,7 +39,7 @@ def register(add_parser: Adder) -> None:
     """Add the command and its options."""
     shuffle = add_parser(
         "shuffle",
-        help="repartition Parquet, Arrow, CSV or JSON files by key",
+        help="repartition Parquet, Arrow, CSV or JSON files, by key or at random",
         description="Hash-partition files by one or more columns, so that rows with equal keys "
         "are in\n"
         "the same partition. The schema is preserved, and Hive partition folders "
@@ -46,7 +47,7 @@ def register(add_parser: Adder) -> None:
         "day=3 each add a column. The output is committed when the run succeeds; a "
         "failed\n"
         "run publishes nothing.",
-        usage="%(prog)s INPUT [INPUT ...] --by COL[,COL] --out DIR [options]",
+        usage="%(prog)s INPUT [INPUT ...] (--by COL[,COL] | --seed N) --out DIR [options]",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -66,6 +67,13 @@ def register(add_parser: Adder) -> None:
         help="key columns; may be repeated. Quote names with commas or surrounding spaces as in "
         "CSV: --by '\"a, b\",c'. With only --partition-by, the rows of a folder are in one "
         "partition",
+    )
+    add(
+        "--seed",
+        type=int,
+        metavar="N",
+        help="instead of --by: put the rows in a random order, in partitions of equal size; the "
+        "same files and seed always give the same order",
     )
     add("--partitions", type=int, default=16, metavar="N", help="number of partitions (default 16)")
     add_job_options(shuffle)

@@ -93,6 +93,13 @@ class PartitionOutput:
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(f"{self._files}/{self._name}", error) from error
 
+    def write_in_order(self, batches: Iterable[pa.RecordBatch]) -> None:
+        """Write all rows of the partition, which are already in their order, without a spill."""
+        try:
+            self._arrange(batches)
+        except (pa.ArrowException, OSError) as error:
+            raise cannot_write(f"{self._files}/{self._name}", error) from error
+
     def prefetch(self) -> None:
         """Start to load the spilled rows that :meth:`close` needs. Thread-safe."""
         if (source := self._spill or self._file) is not None:

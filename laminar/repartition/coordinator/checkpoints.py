@@ -39,6 +39,7 @@ class ResumeCheckpoints:
     def __init__(self, request: PlanRequest, started: float, save: Callable[[bytes], None]) -> None:
         self.rows = sum(file.rows for file in request.files)
         """Rows in the files that the manifest lists."""
+        self._saved_files = len(request.files)
         self._request = request
         self._save = save
         self._started = started
@@ -54,10 +55,14 @@ class ResumeCheckpoints:
         """
         now_s = time.perf_counter() - self._started
         if self._due_s <= now_s:
-            self._due_s, self._in_progress = math.inf, True
-            return scheduler.start_checkpoint()
+            if self._request.spec.seed is None:
+                self._due_s, self._in_progress = math.inf, True
+                return scheduler.start_checkpoint()
+            # A random shuffle finishes whole shards, and reports them without being asked.
+            self._in_progress = len(files) > self._saved_files
         if self._in_progress and scheduler.checkpoint_complete:
             self._in_progress = False
+            self._saved_files = len(files)
             if files:
                 request = replace(self._request, files=tuple(files.values()))
                 manifest = Manifest.of(request, plan, scheduler.in_files, scheduler.rows)

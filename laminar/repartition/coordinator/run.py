@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from itertools import accumulate
 
 import anyio.to_thread
 
@@ -15,14 +15,15 @@ from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.skew import skew_notes
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress
-from laminar.errors import JobError, LaminarError
-from laminar.hosting.supervisor import Exited, Unresponsive, WaitExpired
+from laminar.errors import JobError, ResumeError
+from laminar.hosting.supervisor import Exited, Unresponsive
 from laminar.io.commit.output import Output
 from laminar.io.location import display_name
 from laminar.io.read.plan import Plan, Split, pack
 from laminar.io.target import File
 from laminar.repartition.coordinator.checkpoints import ResumeCheckpoints
 from laminar.repartition.coordinator.loss_summary import Losses
+from laminar.repartition.coordinator.preparation import Preparation
 from laminar.repartition.coordinator.stages import ShuffleStages
 from laminar.repartition.coordinator.stragglers import Stragglers
 from laminar.repartition.coordinator.worker_slots import (
@@ -42,7 +43,6 @@ from laminar.repartition.protocol import (
     Forgot,
     LinkFailing,
     Notice,
-    Planned,
     Readmitted,
     Ready,
     Received,
@@ -51,8 +51,6 @@ from laminar.repartition.protocol import (
     error_of,
 )
 from laminar.repartition.scheduler import (
-    LOSSES_MAX,
-    MACHINE_LOSSES_MAX,
     Counts,
     Finish,
     GiveUp,
@@ -61,6 +59,8 @@ from laminar.repartition.scheduler import (
     Replace,
     Scheduler,
 )
+from laminar.repartition.scheduler import Received as Saved
+from laminar.repartition.seeded.numbering import in_path_order
 
 
 class Run:
@@ -95,6 +95,9 @@ class Run:
         self._stragglers = Stragglers(())
         self._progress: list[WorkerProgress | None] = [None] * request.spec.workers
         self._losses = Losses()
+        self._preparation = Preparation(request, pool, self._losses, self.show)
+        self._first_rows = [0]
+        """In a random shuffle: the number of each pack's first row, and then the row count."""
         self._samples: list[tuple[int, Mapping[str, int]]] = []
         """The key sample of each worker; see ``skew``."""
         self._phase = "starting"
@@ -107,7 +110,8 @@ class Run:
     async def plan(self, open_output: Callable[[], object]) -> Plan:
         """Plan the job, while the output is opened."""
         self.show("starting")
-        return (await self._prepare_beside(open_output)).plan
+        plan = await self._preparation.plan(open_output)
+        return plan if self._spec.seed is None else in_path_order(plan)
 
     async def through(self, plan: Plan) -> None:
         """Run the job until every worker has finished its files."""
@@ -116,30 +120,15 @@ class Run:
         self._stragglers = Stragglers(
             [sum(split.size_bytes for split in pack) for pack in self._packs]
         )
-        absent = [member.number for member in self._pool.slots if not member.address]
-        schedule = partial(
-            Scheduler,
-            len(self._packs),
-            self._spec.workers,
-            absent=absent,
-            threads=plan.layout.readers,
-        )
-        scheduler = schedule()
         if self._before is not None:
             self._before.check_plan(plan)
             await self._delete_begun(range(self._spec.partitions))
-            scheduler = schedule(self._before.received, self._before.rows)
-            due = [
-                split
-                for number, pack in enumerate(self._packs)
-                if scheduler.owes(number)
-                for split in pack
-            ]
-            self._plan = replace(
-                plan,
-                rows=None if plan.rows is None else sum(split.rows or 0 for split in due),
-                size_bytes=sum(split.size_bytes for split in due),
-            )
+        if self._spec.seed is not None:
+            scheduler = await self._number_rows(plan)
+        elif self._before is not None:
+            scheduler = self._resume(plan, self._before)
+        else:
+            scheduler = self._scheduler(plan, (), {})
         self._stages.planned(sum(map(scheduler.owes, range(len(self._packs)))), self._seconds)
         self.show("shuffling")
         self._pool.supervisor.watching = True
@@ -161,6 +150,41 @@ class Run:
             await self._delete_begun(range(self._spec.partitions))
         self._check_counts(plan, scheduler)
 
+    def _scheduler(self, plan: Plan, saved: Sequence[Saved], rows: Mapping[int, int]) -> Scheduler:
+        absent = [member.number for member in self._pool.slots if not member.address]
+        workers = self._spec.workers
+        return Scheduler(len(self._packs), workers, saved, rows, absent, plan.layout.readers)
+
+    def _resume(self, plan: Plan, before: Manifest) -> Scheduler:
+        """Schedule the rows that are not in the finished files."""
+        scheduler = self._scheduler(plan, before.received, before.rows)
+        due: list[Split] = []
+        for number, splits in enumerate(self._packs):
+            if scheduler.owes(number):
+                due += splits
+        self._plan = replace(
+            plan,
+            rows=None if plan.rows is None else sum(split.rows or 0 for split in due),
+            size_bytes=sum(split.size_bytes for split in due),
+        )
+        return scheduler
+
+    async def _number_rows(self, plan: Plan) -> Scheduler:
+        """Schedule a random shuffle. Even its last unfinished shard needs all of the input."""
+        self._phase = "counting"
+        rows = await self._preparation.count(plan.layout, self._packs)
+        if self._before is not None and rows != self._before.rows:
+            raise ResumeError("the row counts of the input have changed")
+        self._first_rows = list(accumulate(map(rows.__getitem__, sorted(rows)), initial=0))
+        self._plan = replace(plan, rows=self._first_rows[-1])
+        return self._scheduler(plan, (), rows)
+
+    def _work(self, read: Read) -> Work:
+        splits = self._packs[read.split]
+        if self._spec.seed is None:
+            return Work(read, splits)
+        return Work(read, splits, (self._first_rows[read.split], self._first_rows[read.split + 1]))
+
     def _begun(self) -> Counts:
         """The rows of each partition that has a finished file."""
         begun: Counter[int] = Counter()
@@ -180,6 +204,7 @@ class Run:
             tuple(member.incarnation for member in members),
             since,
             {partition: begun[partition] for partition in partitions if partition in begun},
+            self._first_rows[-1],
         )
 
     def _take(self, scheduler: Scheduler, member: Member, message: SlotEvent) -> Iterable[Order]:
@@ -250,7 +275,7 @@ class Run:
                 splits = self._packs[order.split]
                 self._losses.reads(order.split, splits)
                 self._stages.read_assigned(number, order, self._seconds)
-                await self._pool.slots[number].send(Work(order, splits))
+                await self._pool.slots[number].send(self._work(order))
             elif isinstance(order, Replace):
                 self._losses.replaced(
                     sum(len(self._packs[pack_index]) for pack_index in order.again)
@@ -271,48 +296,6 @@ class Run:
 
     async def _delete_begun(self, partitions: Container[int]) -> None:
         await anyio.to_thread.run_sync(self._output.delete_begun, partitions, frozenset(self.files))
-
-    async def _prepare_beside(self, open_output: Callable[[], object]) -> Planned:
-        """If both fail, the output's error is reported, whichever comes first."""
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(anyio.to_thread.run_sync, open_output)
-            try:
-                return await self._prepare()
-            except LaminarError as error:
-                failure = error
-        raise failure
-
-    async def _prepare(self) -> Planned:
-        """Have one worker plan the job while the others start; some may join late."""
-        plan: Planned | None = None
-        overdue, crashes = False, 0
-        planner: Member | None = None
-        while plan is None or not (overdue or all(slot.address for slot in self._pool.slots)):
-            member, message = await self._pool.receive()
-            match message:
-                case Failure():
-                    raise error_of(message, member.name)
-                case Notice(text):
-                    self.warn(text)
-                case Planned():
-                    plan = message
-                case Ready():
-                    member.address = message.address
-                case WaitExpired():
-                    overdue = True
-                case Exited():
-                    self._losses.add(message.reason, None)
-                    crashes += not member.process.is_machine_lost
-                    if crashes >= LOSSES_MAX or member.incarnation >= MACHINE_LOSSES_MAX:
-                        raise self._losses.too_many_losses()
-                    self._losses.replaced(0)
-                    self.show("starting")
-                    await self._pool.start(member.number)
-            if planner is None or not planner.address:
-                planner = next((slot for slot in self._pool.slots if slot.address), None)
-                if planner is not None and plan is None:
-                    await planner.send(self._request)
-        return plan
 
     def _check_counts(self, plan: Plan, scheduler: Scheduler) -> None:
         """Fail the job unless the planned, read and written row counts match."""

@@ -38,6 +38,8 @@ class ShuffleStages:
     def planned(self, reads: int, now: float) -> None:
         """The first stage starts."""
         description = f"input → hash by {', '.join(self._spec.by)}"
+        if self._spec.seed is not None:
+            description = "input → random order"
         self.progress.stage_added(StageProgress(READING, description, tasks=reads, started_s=now))
 
     def read_assigned(self, worker: int, read: Read, now: float) -> None:

@@ -52,7 +52,8 @@ def preview(spec: JobSpec) -> Preview:
     plan = make_plan(spec, dry_run=True)
     read = selected(unpack_schema(plan.layout.schema), spec.reading.select)
     schema = without(read, spec.writing.partition_by)
-    spilled = 0 if not spec.writing.arranges else plan.rows and plan.rows * plan.layout.row_bytes
+    spills = spec.writing.arranges or spec.seed is not None
+    spilled = plan.rows and plan.rows * plan.layout.row_bytes if spills else 0
     return Preview(
         files=plan.files,
         size_bytes=plan.size_bytes,

@@ -19,12 +19,11 @@ from laminar.repartition.worker.deliveries import ReadEnd, Rows
 class Arrivals:
     """The reads that one worker is receiving, by sender.
 
-    Reads numbered below ``since`` were addressed to the previous incarnation in this slot. ``rows``
-    has the rows by partition that are already in finished files.
+    Reads numbered below ``since`` were addressed to the previous incarnation in this slot.
     """
 
-    def __init__(self, since: int = 0, rows: Counts | None = None) -> None:
-        self._rows = Counter(rows)
+    def __init__(self, since: int = 0) -> None:
+        self._rows = Counter[int]()
         """The row count of each partition, without the reads in flight."""
         self._since: defaultdict[int, int] = defaultdict(lambda: since)
         """By sender: the lowest read number that is accepted."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -22,6 +23,7 @@ from laminar.io.write.write_queue import Flusher, Outputs
 from laminar.io.write.writers import SAMPLE_ROWS, WriterBudget, dictionary_columns
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment
+from laminar.repartition.scheduler import Counts
 
 ROW_GROUP_ROWS: Final = 122_880
 ROW_GROUP_BYTES_MIN: Final = 8 * MIB
@@ -82,6 +84,15 @@ class FileSink:
     async def wait_for_threads(self, count: int) -> None:
         """See :meth:`Flusher.wait_for_threads`."""
         await self._flusher.wait_for_threads(count)
+
+    def partition_rows(self, received: Counts) -> Counts:
+        """The rows of each partition, given those ``received`` by partition and share."""
+        job = self._job
+        own = set(owned(self._number, job.spec.partitions, job.spec.workers))
+        rows = Counter({number: job.begun.get(number, 0) for number in own - {*job.layout.spread}})
+        for number, count in received.items():
+            rows[self._shared.get(number, number)] += count
+        return rows
 
     def hold(self, batch: pa.RecordBatch, runs: Sequence[tuple[int, int, int]]) -> None:
         """Accept rows; :meth:`drain` must follow."""

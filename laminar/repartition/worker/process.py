@@ -40,16 +40,19 @@ from laminar.model import NodeId
 from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
+    Count,
     FromWorker,
     Identity,
     LinkFailing,
     Notice,
     Planned,
     Ready,
+    StartCounting,
     decode,
     encode,
     failure_of,
 )
+from laminar.repartition.seeded.counting import RowCounter
 from laminar.repartition.worker.fabric import node_name, worker_number
 from laminar.repartition.worker.tasks import ShuffleWorker
 from laminar.shuffle.receiver import ShuffleReceiver
@@ -138,17 +141,22 @@ async def work(
     messages: MemoryObjectReceiveStream[AnyMessage],
     pipes: DriverPipes,
 ) -> None:
-    """Handle the coordinator's plan request and assignment."""
-    async for message in messages:
-        if isinstance(message, PlanRequest):
-            mark_reached(str(message.place))  # if it cannot be reached, the driver ends the job
-            write_message(pipes, Planned(await anyio.to_thread.run_sync(plan_for, message)))
-        elif isinstance(message, Assignment):
-            if isinstance(message.place, Path):
-                check_shared(message.place)
-            await ShuffleWorker(number, message, partial(write_message, pipes)).run(
-                sender, receiver, messages
-            )
+    """Handle the coordinator's requests to plan and to count, and then its assignment."""
+    send = partial(write_message, pipes)
+    async with anyio.create_task_group() as counting:
+        while not isinstance(message := await messages.receive(), Assignment):
+            if isinstance(message, PlanRequest):
+                mark_reached(str(message.place))  # if it cannot be reached, the driver ends the job
+                send(Planned(await anyio.to_thread.run_sync(plan_for, message)))
+            elif isinstance(message, StartCounting):
+                counter = RowCounter(message, send)
+                counting.start_soon(counter.report)
+            elif isinstance(message, Count):
+                counting.start_soon(counter.count, message)
+        counting.cancel_scope.cancel()
+    if isinstance(message.place, Path):
+        check_shared(message.place)
+    await ShuffleWorker(number, message, send).run(sender, receiver, messages)
 
 
 def plan_for(request: PlanRequest) -> Plan:

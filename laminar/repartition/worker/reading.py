@@ -14,6 +14,7 @@ from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
 from laminar.repartition.protocol import Done, Work
+from laminar.repartition.seeded.partitioner import RandomPartitioner
 from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.deliveries import (
     Delivery,
@@ -98,7 +99,10 @@ class ReadThread:
         work = read.work
         router, number = Router(self._routes, work.read, self._number), work.read.number
         delivered = Counter[int]()
-        for batch in self._batches(work.splits, read.ahead):
+        batches = self._batches(work.splits, read.ahead)
+        if isinstance(self._routes.partitioner, RandomPartitioner):
+            batches = self._routes.partitioner.with_positions(work, batches)
+        for batch in batches:
             read.rows += batch.num_rows
             read.size_bytes += size_of(batch)
             step: Step = []

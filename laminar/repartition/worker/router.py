@@ -18,6 +18,7 @@ from laminar.partition.hashing import VNodes
 from laminar.partition.row_numbers import stable_order
 from laminar.repartition.placement import shares
 from laminar.repartition.scheduler import Read
+from laminar.repartition.seeded.partitioner import RandomPartitioner
 
 TURN_ROWS: Final = 4096
 """A spread partition is distributed round-robin in chunks of this many rows."""
@@ -40,7 +41,9 @@ class Part(NamedTuple):
 class Routes:
     """The owner of every partition and share; see :mod:`~laminar.repartition.placement`."""
 
-    def __init__(self, partitioner: HashPartitioner, spread: Sequence[int] = ()) -> None:
+    def __init__(
+        self, partitioner: HashPartitioner | RandomPartitioner, spread: Sequence[int] = ()
+    ) -> None:
         self.partitioner = partitioner
         self.workers = workers = len(partitioner.nodes)
         self.shares = shares(0, partitioner.vnode_count, workers, spread)

@@ -33,9 +33,10 @@ from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.io.read.text.long_records import PROCESS_LOCK
 from laminar.io.schema import unpack_schema
+from laminar.io.target import File
 from laminar.io.write.part_files import part_files
 from laminar.partition.hash_partitioner import HashPartitioner
-from laminar.repartition.placement import owned, owners, shares
+from laminar.repartition.placement import owners, shares
 from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
@@ -50,6 +51,7 @@ from laminar.repartition.protocol import (
     Work,
 )
 from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, TakeCheckpoint
+from laminar.repartition.seeded.sink import ShardSink
 from laminar.repartition.worker.arrivals import Arrivals
 from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.cpu_load import CpuLoad
@@ -81,14 +83,18 @@ class ShuffleWorker:
         self._to_coordinator = send
         spec, layout = job.spec, job.layout
         budget = spec.budget(layout, len(unpack_schema(layout.schema)))
-        own = shares(number, spec.partitions, spec.workers, layout.spread)
-        self._shared = {share: partition for partition, share in own.items()}
-        """Maps each of this worker's shares to its spread partition."""
-        files = part_files(
-            job.place, usable_spill_dirs(spec.spill_dirs, partial(print, file=sys.stderr))
-        )
-        self._sink = FileSink(number, job, budget, files, self._shared)
-        routes = _routes(job)
+        spill_dirs = usable_spill_dirs(spec.spill_dirs, partial(print, file=sys.stderr))
+        files = part_files(job.place, spill_dirs)
+        self._sink: FileSink | ShardSink
+        if spec.seed is None:
+            own = shares(number, spec.partitions, spec.workers, layout.spread)
+            shared = {share: partition for partition, share in own.items()}
+            self._sink = FileSink(number, job, budget, files, shared)
+            routes = _hash_routes(job)
+        else:
+            report = self._files_finished
+            self._sink = ShardSink(number, job, spec.seed, budget, files, spill_dirs, report)
+            routes = Routes(self._sink.partitioner)
         self._totals = ReadTotals(spec.by)
         readers = [
             SplitReader(spec, layout, None, files.scratch, PROCESS_LOCK)
@@ -100,14 +106,12 @@ class ShuffleWorker:
                 number,
                 routes,
                 reader.batches,
-                partial(Collector, spec.partitions, budget.batch_bytes),
+                partial(Collector, routes.partitioner.vnode_count, budget.batch_bytes),
                 self._totals,
             )
             for reader in readers
         ]
-        partitions = set(owned(number, spec.partitions, spec.workers)).difference(layout.spread)
-        before = {partition: job.begun.get(partition, 0) for partition in partitions}
-        self._arrivals = Arrivals(job.since, before)
+        self._arrivals = Arrivals(job.since)
         self._partition_rows = ""
         self._limiter = CapacityLimiter(layout.readers)
         self._load = CpuLoad(spec.threads)
@@ -242,12 +246,13 @@ class ShuffleWorker:
             elif self._arrivals.add(sender, delivery):
                 self._sink.hold(delivery.batch, delivery.runs)
                 await self._sink.drain()
-            if self._checkpoint_requested:
+            if self._checkpoint_requested and isinstance(self._sink, FileSink):
                 await self._sink.checkpoint(
-                    self._tasks,
-                    self._checkpoint_started,
-                    lambda files: self._send(CheckpointCompleted(files)),
+                    self._tasks, self._checkpoint_started, self._files_finished
                 )
+
+    def _files_finished(self, files: tuple[File, ...]) -> None:
+        self._send(CheckpointCompleted(files))
 
     def _checkpoint_started(self) -> None:
         self._checkpoint_requested = False
@@ -277,8 +282,7 @@ class ShuffleWorker:
             await anyio.sleep(interval_s)
 
     def _count_rows(self) -> None:
-        rows = {self._shared.get(part, part): rows for part, rows in self._arrivals.rows.items()}
-        self._partition_rows = packed(rows)
+        self._partition_rows = packed(self._sink.partition_rows(self._arrivals.rows))
 
     def _state(self) -> str:
         if self._reads:
@@ -306,7 +310,7 @@ class ShuffleWorker:
         )
 
 
-def _routes(job: Assignment) -> Routes:
+def _hash_routes(job: Assignment) -> Routes:
     spec = job.spec
     partitioner = HashPartitioner(
         spec.by,
