@@ -9,9 +9,9 @@ Package layout; each layer imports only from the layers below it::
     laminar.testing       contract suites and fakes; imports all, imported by none
     laminar.cli           the command line
     laminar.ibis          the backend of ``ibis.laminar.connect``
-    laminar.context       ``Context``, ``sql`` and ``map_partitions``
+    laminar.context       ``Context``, ``sql``, ``map_partitions`` and ``map_batches``
     laminar.query         ``laminar sql``: DataFusion's plans, run in stages across workers
-    laminar.compute       ``map_partitions``: a function on each partition, run in stages
+    laminar.compute       a function on each partition or batch, run in stages
     laminar.flow          exactly-once streaming jobs: sources, keyed state, windows, sinks
     laminar.repartition   the pipelined job behind ``laminar shuffle``
     laminar.batch         what batch jobs share; the scheduler, driver and worker for tasks

@@ -29,6 +29,7 @@ from laminar.config import ShardsConfig as ShardsConfig
 from laminar.config import ShuffleConfig as ShuffleConfig
 from laminar.config import TlsConfig as TlsConfig
 from laminar.context.context import Context as Context
+from laminar.context.functions import map_batches as map_batches
 from laminar.context.functions import map_partitions as map_partitions
 from laminar.context.functions import sql as sql
 from laminar.errors import AdminRefusedError as AdminRefusedError

@@ -241,6 +241,16 @@ class FilePiece:
 
 
 @dataclass(frozen=True, slots=True)
+class Retrying:
+    """A call of the user's code has raised, and the attempt will repeat it after a pause."""
+
+    attempt: int
+    failures: int
+    backoff_s: float
+    error: str
+
+
+@dataclass(frozen=True, slots=True)
 class Calling:
     """The call of the user's code that an attempt is in, if any.
 
@@ -332,6 +342,7 @@ FromWorker: TypeAlias = (
     | Notice
     | FilePiece
     | Calling
+    | Retrying
     | CallsFinished
     | Flushing
     | Finished

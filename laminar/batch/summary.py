@@ -146,7 +146,7 @@ class Snapshot:
     """The progress of a job, as passed to ``on_progress``."""
 
     phase: str
-    """``starting``, ``counting`` in a random shuffle, ``shuffling`` or ``running``, ``publishing``."""
+    """``starting``, ``counting`` (for a seed), ``shuffling`` or ``running``, ``publishing``."""
     seconds: float
     rows_total: int | None
     bytes_total: int

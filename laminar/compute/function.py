@@ -1,18 +1,17 @@
-"""The function of ``map_partitions``: its serialization, and SQL queries as functions."""
+"""The user's function, a class of ``map_batches`` or a SQL query, and how workers get it."""
 
 from __future__ import annotations
 
 import inspect
-import io
-import marshal
 import pickle
+import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from types import CodeType
-from typing import TYPE_CHECKING, Final
+from numbers import Integral
+from typing import TYPE_CHECKING, Any, Final
 
 from laminar.batch.worker.calls import raised_by_user
 from laminar.compute.resume.identity import Identity
@@ -23,6 +22,7 @@ if TYPE_CHECKING:
 
 WORKER_MODULES: Final = (
     "laminar.compute.tasks",
+    "laminar.compute.batches.tasks",
     "laminar.compute.planning",
 )
 
@@ -35,57 +35,93 @@ class PackedFunction:
     name: str
 
     @classmethod
-    def of(cls, function: Callable[..., object], inputs: Iterable[str]) -> PackedFunction:
+    def of(
+        cls, function: Callable[..., object] | BatchFunction, inputs: Iterable[str]
+    ) -> PackedFunction:
         """Raises :class:`~laminar.errors.ConfigError` if workers could not call ``function``."""
+        from laminar.compute.pickling import pickled
+
         names = dict.fromkeys(inputs)
         try:
-            inspect.signature(function).bind(**names)
+            if not isinstance(function, BatchFunction):
+                inspect.signature(function).bind(**names)
         except (TypeError, ValueError) as error:
             raise ConfigError(
                 f"the function must take one argument per input ({', '.join(names)}): {error}"
             ) from error
         try:
-            pickled = _pickled(function)
+            return cls(pickled(function), name_of(function))
         except (TypeError, pickle.PicklingError) as error:
             raise ConfigError(
                 f"cannot send the function to the workers: {error}; "
                 "create connections, locks and files inside it"
             ) from error
-        return cls(pickled, name_of(function))
 
-    def load(self) -> Callable[..., object]:
+    def load(self) -> Any:
         """Unpickle the function in a worker. Raises :class:`~laminar.errors.FunctionError`."""
         with user_code("cannot load the function on a worker"):
-            function: Callable[..., object] = pickle.loads(self.pickled)
-        return function
+            return pickle.loads(self.pickled)
 
 
-def _pickled(function: object) -> bytes:
-    """``cloudpickle`` alone drops the file names of code, which tracebacks and stacks need."""
-    import cloudpickle
+@dataclass(frozen=True, slots=True)
+class BatchFunction:
+    """The function or class of ``map_batches``. Raises :class:`~laminar.errors.ConfigError`."""
 
-    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-        def reducer_override(self, value: object) -> object:
-            if isinstance(value, CodeType):
-                with suppress(ValueError):  # a library has put other objects among its constants
-                    return marshal.loads, (marshal.dumps(value),)
-            return super().reducer_override(value)
+    function: Callable[..., Any]
+    batch_rows: int | None
 
-    Pickler(pickled := io.BytesIO()).dump(function)
-    return pickled.getvalue()
+    def __post_init__(self) -> None:
+        rows: object = self.batch_rows
+        if rows is not None:
+            if not isinstance(rows, Integral) or isinstance(rows, bool) or rows < 1:
+                raise ConfigError(f"batch_rows must be a whole number from 1, got {rows!r}")
+            object.__setattr__(self, "batch_rows", min(int(rows), sys.maxsize))
+        target = _without_partials(self.function)
+        if not isinstance(target, type):
+            _check_arguments(self.function, 1, "the function must take one record batch")
+        elif "__call__" not in dir(target):
+            raise ConfigError(f"{target.__name__} must have a method __call__(self, batch)")
+        else:
+            requirement = "pass the arguments of the constructor with functools.partial"
+            _check_arguments(self.function, 0, requirement)
+
+    def constructed(self) -> Callable[[pa.RecordBatch], object]:
+        """What to call for each batch. Raises :class:`~laminar.errors.FunctionError`."""
+        if not isinstance(_without_partials(self.function), type):
+            return self.function
+        with user_code(f"cannot construct {name_of(self)}"):
+            instance: Callable[[pa.RecordBatch], object] = self.function()
+        return instance
+
+
+def _check_arguments(function: Callable[..., object], count: int, requirement: str) -> None:
+    try:
+        with suppress(ValueError):  # a compiled function may have no signature
+            inspect.signature(function).bind(*[None] * count)
+    except TypeError as error:
+        raise ConfigError(f"{requirement}: {error}") from error
+
+
+def _without_partials(function: object) -> object:
+    while isinstance(function, partial):
+        function = function.func
+    return function
 
 
 def identity_of(function: object) -> Callable[[], Identity]:
     """A callable for what an unnamed run must share with the run that it resumes."""
     if isinstance(function, Query):
         return partial(Identity.of_query, function.sql)
+    if isinstance(function, BatchFunction):
+        return Identity.deferred(function.function, function.batch_rows)
     return Identity.deferred(function)
 
 
 def name_of(function: object) -> str:
     """A name without the arguments and attributes of ``function``, which may be secret."""
-    while isinstance(function, partial):
-        function = function.func
+    if isinstance(function, BatchFunction):
+        function = function.function
+    function = _without_partials(function)
     if isinstance(function, Query):
         return "--sql"
     name = getattr(function, "__qualname__", type(function).__qualname__)

@@ -95,16 +95,16 @@ class FunctionInput:
         self._name, self._layout, self._splits = plan.name, plan.plan.layout, plan.plan.splits
         self._spec = with_select(spec, plan.select)
         self._hash, self._pool = hash_name, pool
-        self._schema = unpack_schema(plan.schema)
+        self.schema = unpack_schema(plan.schema)
         self.held_schema = physical_schema(
-            self._schema, self._layout.dictionary_columns, self._layout.decimal_columns
+            self.schema, self._layout.dictionary_columns, self._layout.decimal_columns
         )
         """Repeated text stays dictionary-encoded, and decimals short, until the function reads."""
         for index, field in enumerate(self.held_schema):
             if field.name in plan.unshared_categories and pa.types.is_dictionary(field.type):
                 plain = field.with_type(field.type.value_type)
                 self.held_schema = self.held_schema.set(index, plain)
-        self._broadcast = Argument(self._name, self._schema, 0, tuple)
+        self._broadcast = Argument(self._name, self.schema, 0, tuple)
 
     def split_reader(self) -> SplitReader:
         """A reader for one thread."""
@@ -120,7 +120,7 @@ class FunctionInput:
             return
         limit, size, buffer = self._spec.memory_limit_bytes, 0, self._pool.buffer(self.held_schema)
         try:
-            for batch in attempt.cancellable(self.held(self._from_files(self._splits))):
+            for batch in attempt.cancellable(self.held(self.from_files(self._splits))):
                 buffer.add(batch, [(0, 0, batch.num_rows)])
                 size += self._decoded_bytes(batch)
                 if max(size, buffer.size_bytes[0]) > limit:
@@ -132,7 +132,7 @@ class FunctionInput:
             buffer.close()
             raise
         size = max(size, buffer.size_bytes[0])
-        self._broadcast = Argument(self._name, self._schema, size, partial(buffer.reader, 0))
+        self._broadcast = Argument(self._name, self.schema, size, partial(buffer.reader, 0))
 
     def open(
         self, attempt: Attempt, partitions: range, shares: Sequence[Share] | None
@@ -150,7 +150,7 @@ class FunctionInput:
         segments = self._fetched(attempt, outputs)
         for partition, share in zip(partitions, shares, strict=True):
             batches = [piece.rows for piece in slices(segments, partition, partition + 1)]
-            yield Argument(self._name, self._schema, share.size_bytes, batches.copy)
+            yield Argument(self._name, self.schema, share.size_bytes, batches.copy)
 
     def _fetched(self, attempt: Attempt, outputs: Sequence[ShuffleOutput]) -> list[Segment]:
         """The rows of ``outputs``, sorted by partition."""
@@ -169,7 +169,7 @@ class FunctionInput:
         limit = self._spec.memory_limit_bytes
         count, size = share.rows, share.size_bytes
         if share.source is None:
-            rows = partial(self._from_files, share.splits)
+            rows = partial(self.from_files, share.splits)
             by = HashPartitioner(self._spec.by, ["all"], self._spec.partitions, hash=self._hash)
             count = sum(
                 map(len, verified_keys(self._name, self._spec, self._layout, share.splits, by))
@@ -182,18 +182,19 @@ class FunctionInput:
         if size > limit and (warning := self._hot_key(partition, rows(), count, size)):
             attempt.warn(warning)
         fits = share.source is not None and FETCHED_SHARE * size <= limit
-        return Argument(self._name, self._schema, size, rows, fits)
+        return Argument(self._name, self.schema, size, rows, fits)
 
     def _decoded_bytes(self, batch: pa.RecordBatch) -> int:
         """The size that the function sees."""
         size = size_of(batch)
-        for column, field in zip(batch.columns, self._schema, strict=True):
+        for column, field in zip(batch.columns, self.schema, strict=True):
             if column.type != field.type:
                 starts = range(0, len(column), DECODED_ROWS)
                 size += sum(column.slice(at, DECODED_ROWS).cast(field.type).nbytes for at in starts)
         return size
 
-    def _from_files(self, splits: Sequence[Split]) -> Iterator[pa.RecordBatch]:
+    def from_files(self, splits: Sequence[Split]) -> Iterator[pa.RecordBatch]:
+        """The rows of ``splits``, in order."""
         # A reader of its own: an engine may still be reading ahead in the previous partition.
         reader = SplitReader(self._spec, self._layout, None, self._pool.spill_dir)
         with closing(reader), closing(reader.read_ahead(splits)) as ahead:

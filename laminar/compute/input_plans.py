@@ -19,11 +19,12 @@ from laminar.compute.function import Query
 from laminar.compute.plan import with_select
 from laminar.compute.text_columns import TextColumns
 from laminar.errors import ConfigError
+from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.file_facts import FileFacts
-from laminar.io.read.plan import Plan
+from laminar.io.read.plan import Division, Plan
 from laminar.io.read.where.text_uses import text_uses_in
-from laminar.io.schema import physical_schema, selected, unpack_schema
+from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
 
 
 class _Typing(NamedTuple):
@@ -42,7 +43,11 @@ class _Typing(NamedTuple):
 class InputPlans:
     """The files and the plan of each input, by name. Raises what a batch job's planner raises."""
 
-    def __init__(self, spec: JobSpec, cache: InputCache, *, cautious: bool) -> None:
+    def __init__(
+        self, spec: JobSpec, cache: InputCache, *, cautious: bool, division: Division = ()
+    ) -> None:
+        """``division`` has the splits that the only input of a resumed run must keep."""
+        self._division = division
         self.specs = spec.input_specs
         self.plans: dict[str, Plan] = {}
         self.needed: dict[str, tuple[str, ...]] = {}
@@ -70,6 +75,12 @@ class InputPlans:
             )
             for name, plan in self.plans.items()
         }
+
+    def packed_for_function(self, name: str, schema: pa.Schema) -> str:
+        """The schema in which the function gets an input, with its Hugging Face features."""
+        stored = unpack_schema(self.plans[name].layout.schema)
+        features = features_of(schema.with_metadata(stored.metadata or {}))
+        return pack_schema(with_features(schema, features))
 
     def fit_function(self) -> None:
         """Let skipped files make a column text if its counterpart in another input is text."""
@@ -143,11 +154,11 @@ class InputPlans:
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:
             spec, texts = self.specs[name], self._output_texts
-            request = PlanRequest(spec, self._cautious)
+            request = PlanRequest(spec, self._cautious, division=self._division)
             planner = InputPlanner(request, self._listings[name], ExistingOutput(texts=texts))
             planner.text_uses = TextUses(required=self._texts[name])
             planner.number_columns = self._numbers[name]
-            uses = (texts, planner.text_uses, planner.number_columns)
+            uses = (texts, planner.text_uses, planner.number_columns, self._division)
             key = (f"{name}, selected" if name in self.needed else name, uses)
             with naming_input(name):
                 self.plans[name], self._typing[name] = self._cache.get(

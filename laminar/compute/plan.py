@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import Final
 
 from laminar.batch.request.spec import JobSpec
+from laminar.compute.batches.slices import Slice
 from laminar.compute.map_sql.plan import QueryPlan
-from laminar.io.read.plan import Plan
+from laminar.io.read.plan import Division, Plan, Split
 from laminar.partition.hash_names import HashName
+
+PLANNING: Final = 0
+"""The number of the first stage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +31,10 @@ class InputPlan:
     unshared_categories: tuple[str, ...] = ()
     """The categorical columns that are shuffled as plain values."""
 
+    def without_splits(self) -> InputPlan:
+        """A small copy, for a stage whose tasks get their splits as arguments."""
+        return replace(self, plan=replace(self.plan, splits=()))
+
 
 @dataclass(frozen=True, slots=True)
 class ComputePlan:
@@ -35,6 +45,8 @@ class ComputePlan:
     inputs: tuple[InputPlan, ...]
     notes: tuple[str, ...]
     query: QueryPlan | None = None
+    slices: tuple[Slice, ...] = ()
+    """For ``map_batches``: the input rows of each partition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +57,17 @@ class EarlierPlan:
     partitions: int
     in_place: frozenset[str]
     """The inputs that were not shuffled. Only their finished partitions have been verified."""
+    division: Division = ()
+    slices: tuple[Slice, ...] = ()
+    """For ``map_batches``: the splits of the input, and the slices that refer to them."""
+
+
+def describe_files(splits: Sequence[Split]) -> str:
+    """The files of a task, for messages."""
+    files = list(dict.fromkeys(split.source for split in splits))
+    if len(files) > 1:
+        return f"one of {len(files):,} files, {files[0]} to {files[-1]}"
+    return "".join(files)
 
 
 def with_select(spec: JobSpec, columns: tuple[str, ...] | None) -> JobSpec:

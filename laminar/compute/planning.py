@@ -13,7 +13,8 @@ from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.batch.request.spec import JobSpec
-from laminar.compute.function import PackedFunction, Query
+from laminar.compute.batches.planning import plan_slices
+from laminar.compute.function import BatchFunction, PackedFunction, Query
 from laminar.compute.input_plans import InputPlans
 from laminar.compute.key_types import aligned
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
@@ -21,7 +22,7 @@ from laminar.compute.unshared_categories import Categories, sample_categories
 from laminar.errors import UnsupportedKeyError
 from laminar.io.memory_budget import MIB
 from laminar.io.read.plan import Plan, estimated_bytes
-from laminar.io.schema import pack_schema, selected
+from laminar.io.schema import selected
 
 PARTITIONS_IN_MEMORY: Final = 8
 """This many partitions must fit the memory limit: an engine needs a multiple of its input."""
@@ -44,9 +45,12 @@ def plan_compute(
 
     Raises what :func:`~laminar.batch.planner.planning.make_plan` raises.
     """
-    reading = InputPlans(spec, cache, cautious=cautious)
+    division = earlier.division if earlier else ()
+    reading = InputPlans(spec, cache, cautious=cautious, division=division)
     keys = reading.keys
     function = packed.load()  # fail before the shuffle if it does not load
+    if isinstance(function, BatchFunction):
+        return plan_slices(spec, reading, function.batch_rows, earlier)
     if isinstance(function, Query):
         from laminar.compute import query_plan  # DuckDB is slow to import
 
@@ -85,7 +89,7 @@ def plan_compute(
     for name, plan in plans.items():
         in_place = existing.get(name) == chosen
         shuffled = name in keys and not in_place
-        schema = pack_schema(schemas[name])
+        schema = reading.packed_for_function(name, schemas[name])
         differing, unshared = (
             sample_categories(specs[name], plan, stored[name]) if shuffled else Categories()
         )

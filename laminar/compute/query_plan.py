@@ -23,6 +23,7 @@ from laminar.compute.map_sql.syntax import Parser
 from laminar.compute.map_sql.text_uses import text_uses
 from laminar.compute.map_sql.used_columns import used_columns
 from laminar.errors import ConfigError, JobError
+from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.nested import map_fields, with_tag
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.row_filter import time_zone
@@ -144,13 +145,18 @@ def _with_types(
     plain: pa.Schema,
     origins: Sequence[Origin | None],
 ) -> QueryPlan:
-    """Give the result columns that come from an input its types, and check them."""
+    """Give the result columns that come from an input its types and features, and check them."""
     fields = list(plain)
+    input_features = {name: features_of(schema) for name, schema in schemas.items()}
+    features = {}
     for index, origin in enumerate(origins):
         if origin is not None:
-            field = schemas[origin.input].field(origin.position).with_name(fields[index].name)
+            field = schemas[origin.input].field(origin.position)
+            if origin.is_only_source and field.name in input_features[origin.input]:
+                features[fields[index].name] = input_features[origin.input][field.name]
+            field = field.with_name(fields[index].name)
             fields[index] = with_tag(field, b"PARQUET:field_id", None).with_nullable(True)
-    schema = pa.schema(fields)
+    schema = with_features(pa.schema(fields), features)
     try:
         result_layout(spec, empty_batch(schema))
     except JobError:

@@ -13,19 +13,19 @@ import pyarrow as pa
 from xxhash import xxh3_128_digest
 
 from laminar.arrow.codec import size_of
-from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import Output
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.worker.attempt import Attempt, Flush
-from laminar.batch.worker.results import durable_output, write_files
+from laminar.batch.worker.results import durable_output
 from laminar.compute.function import PackedFunction, Query
 from laminar.compute.function_input import Argument, FunctionInput, Share
-from laminar.compute.function_results import result_batches
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
+from laminar.compute.results.metadata import ResultMetadata
+from laminar.compute.results.returned import call_function, has_parts, result_batches
+from laminar.compute.results.writing import ResultSink
 from laminar.errors import SpillError
-from laminar.io.memory_budget import divide
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
 from laminar.partition.hash_names import HashName
@@ -131,7 +131,7 @@ class CallWork:
     spec: JobSpec
     function: PackedFunction
     plan: ComputePlan
-    destination: Destination
+    sink: ResultSink
     _prepared: tuple[object, Call, list[FunctionInput]] | None = field(default=None, init=False)
 
     def run(self, attempt: Attempt, calls: Calls) -> Flush:
@@ -170,8 +170,13 @@ class CallWork:
         readers = {function_input.name: function_input.reader() for function_input in opened}
         attempt.check()
         try:
-            batches = result_batches(function, partial(call, readers), partition)
-            return write_files(attempt, self.destination, divide(limit, 1), partition, batches)
+            result = call_function(function, partial(call, readers), partition)
+            batches = result_batches(function, result, partition)
+            if isinstance(function, Query):
+                return self.sink.write(attempt, partition, batches, may_differ=False)
+            metadata = ResultMetadata(argument.schema for argument in opened)
+            batches = map(metadata.applied, batches)
+            return self.sink.write(attempt, partition, batches, may_differ=has_parts(result))
         finally:
             for function_input in opened:
                 function_input.close()

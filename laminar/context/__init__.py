@@ -1,4 +1,4 @@
-"""The Python API of batch jobs: ``Context``, ``sql`` and ``map_partitions``.
+"""The Python API of batch jobs: ``Context``, ``sql``, ``map_partitions`` and ``map_batches``.
 
 Like a ``SparkSession``, a context keeps its workers and a catalog of tables between calls. This
 package validates a call's arguments and prepares its inputs. ``laminar.query`` or
@@ -6,13 +6,14 @@ package validates a call's arguments and prepares its inputs. ``laminar.query`` 
 
 The modules, from the API down::
 
-    functions         ``laminar.sql`` and ``laminar.map_partitions``: a context for one call
+    functions         ``laminar.sql`` and the two functions: a context for one call
     context           ``laminar.Context``: the public methods, and the context's lifetime
+    function_methods  the methods of a context that call a function
     keywords          the types and documentation of all keyword arguments
 
     sql_call          one call of ``Context.sql``, from its arguments to its result
     statement_runner  runs each statement: CREATE, DROP, SHOW TABLES or a query
-    function_call     one call of ``Context.map_partitions``, from its arguments to its result
+    function_call     one call of such a method, from its arguments to its result
     function_inputs   decides which tables and other data the function receives
 
     state             the catalog, storage and job runner that all calls share

@@ -1,7 +1,7 @@
 """``laminar.Context``: workers, inputs, tables and views that last from one call to the next.
 
-This module has the public methods, and the context's lock and lifetime. ``sql_call`` and
-``function_call`` do the work of a call.
+This module has the context's lock and lifetime, and the public methods that are not in
+``function_methods``. ``sql_call`` and ``function_call`` do the work of a call.
 """
 
 from __future__ import annotations
@@ -26,9 +26,7 @@ from laminar.batch.request.inputs import (
 )
 from laminar.batch.request.options import (
     CallOptions,
-    Columns,
     Name,
-    PerInput,
     ReadOptions,
     ReportOptions,
     WorkerOptions,
@@ -40,10 +38,9 @@ from laminar.batch.request.options import (
 )
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import OnProgress, Summary
-from laminar.compute.function import name_of
 from laminar.context import keywords
 from laminar.context.engine_threads import check_engine_threads
-from laminar.context.function_call import FunctionCall
+from laminar.context.function_methods import FunctionMethods
 from laminar.context.state import ContextState
 from laminar.errors import ClosedError, ConfigError, JobCancelledError
 from laminar.query.script import Parameters
@@ -59,7 +56,7 @@ _T = TypeVar("_T")
 
 
 @keywords.append_option_docs(keywords.WorkerKeywords, keywords.ReadKeywords)
-class Context:
+class Context(FunctionMethods):
     """A session that keeps its workers, inputs, tables and views for several queries and functions.
 
     ::
@@ -328,125 +325,6 @@ class Context:
                 return call.run(result_cleanup)
 
         return self._call(run, publishes=out is not None or write_options.table is not None)
-
-    @overload
-    def map_partitions(
-        self,
-        function: Callable[..., object],
-        inputs: Mapping[str, Data] | Sequence[str] | None = None,
-        *,
-        by: PerInput[Columns],
-        out: Name,
-        table: str | None = None,
-        **options: Unpack[keywords.FunctionKeywords],
-    ) -> Summary: ...
-    @overload
-    def map_partitions(
-        self,
-        function: Callable[..., object],
-        inputs: Mapping[str, Data] | Sequence[str] | None = None,
-        *,
-        by: PerInput[Columns],
-        into: str,
-        table: None = None,
-        **options: Unpack[keywords.FunctionKeywords],
-    ) -> Summary: ...
-    @overload
-    def map_partitions(
-        self,
-        function: Callable[..., object],
-        inputs: Mapping[str, Data] | Sequence[str] | None = None,
-        *,
-        by: PerInput[Columns],
-        out: None = None,
-        table: str,
-        **options: Unpack[keywords.FunctionKeywords],
-    ) -> Summary: ...
-    @overload
-    def map_partitions(
-        self,
-        function: Callable[..., object],
-        inputs: Mapping[str, Data] | Sequence[str] | None = None,
-        *,
-        by: PerInput[Columns],
-        out: None = None,
-        table: None = None,
-        **options: Unpack[keywords.FunctionKeywords],
-    ) -> pa.RecordBatchReader: ...
-    @keywords.append_option_docs(
-        keywords.FunctionKeywords,
-        keywords.JobKeywords,
-        keywords.ReadKeywords,
-        keywords.WriteKeywords,
-    )
-    @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
-    @passes_interrupts
-    def map_partitions(
-        self,
-        function: Callable[..., object],
-        inputs: Mapping[str, Data] | Sequence[str] | None = None,
-        *,
-        by: PerInput[Columns],
-        out: Name | None = None,
-        into: str | None = None,
-        broadcast: Columns | Mapping[str, Data] = (),
-        partitions: int | None = None,
-        resume: bool | str = False,
-        on_progress: OnProgress | None = None,
-        **options: Unpack[keywords.DataKeywords],
-    ) -> Summary | pa.RecordBatchReader:
-        """Partition inputs by key, and call ``function`` per partition on the context's workers.
-
-        ::
-
-            def count(orders):
-                return orders.read_all().group_by("customer").aggregate([([], "count_all")])
-
-            context.map_partitions(count, ["orders"], by="customer", into="counts")
-
-        Pass ``inputs=["orders"]`` for an input, table or view of the context, or
-        ``inputs={"orders": path}`` for other data. By default, the function receives the tables
-        named in ``by`` and ``broadcast``, or all inputs of the context if ``by`` is not a mapping.
-
-        ``into`` stores the results as a new table of the context, and cannot be combined with
-        ``out``. Pass ``overwrite=True`` to replace an existing table.
-
-        Returns a :class:`~laminar.repartition.summary.Summary` with ``out``, ``table`` or ``into``,
-        and otherwise a ``pyarrow.RecordBatchReader``.
-
-        :func:`laminar.map_partitions` describes the function's arguments and results, and
-        the errors.
-        """
-        remaining = dict[str, Any](options)
-        call_options = pop_options(CallOptions, remaining)
-        title = name_of(function)
-        monitor = Monitor(
-            title, pop_options(ReportOptions, remaining), on_progress, self._dashboard
-        )
-        read_options, write_options = split_options(
-            "map_partitions", remaining, ReadOptions, WriteOptions
-        )
-        call = FunctionCall(
-            state=self._state,
-            monitor=monitor,
-            function=function,
-            inputs=inputs,
-            by=by,
-            out=out,
-            into=into,
-            broadcast=broadcast,
-            partitions=partitions,
-            resume=resume,
-            call_options=call_options,
-            read_options=read_options,
-            write_options=write_options,
-        )
-
-        def run(result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader:
-            with monitor:
-                return call.run(result_cleanup)
-
-        return self._call(run, publishes=call.publishes)
 
     def _call(self, work: Callable[[ExitStack], _T], *, publishes: bool = False) -> _T:
         """Run one call in a thread of its own, out of the reach of signal handlers, and wait.

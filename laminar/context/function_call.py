@@ -1,4 +1,4 @@
-"""One call of ``Context.map_partitions``, from its arguments to its result.
+"""One call of ``Context.map_partitions`` or ``map_batches``, from its arguments to its result.
 
 Every call is a job that writes files. They go to the user's ``out``, to a new table of the context
 (``into``), or to a temporary folder that the returned reader reads.
@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Any
 
 import pyarrow as pa
 
@@ -31,10 +32,10 @@ from laminar.batch.request.options import (
 )
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
-from laminar.compute.function import PackedFunction, identity_of, name_of
+from laminar.compute.function import BatchFunction, PackedFunction, identity_of, name_of
 from laminar.compute.keys import with_keys
 from laminar.context.catalog import CatalogEntry
-from laminar.context.function_inputs import resolve_function_inputs
+from laminar.context.function_inputs import resolve_function_inputs, resolve_single_input
 from laminar.context.state import ContextState
 from laminar.errors import ConfigError
 from laminar.io.write.temporary_folder import temporary_folder
@@ -43,19 +44,20 @@ from laminar.query.statements import select_all
 
 @dataclass(slots=True, kw_only=True)
 class FunctionCall:
-    """The arguments of :meth:`laminar.Context.map_partitions`, and the context on which they run.
+    """The arguments of a method that calls a function, and the context on which they run.
 
     Raises ``ConfigError`` if the options of the output conflict.
     """
 
     state: ContextState
     monitor: Monitor
-    function: Callable[..., object]
-    inputs: Mapping[str, Data] | Sequence[str] | None
-    by: PerInput[Columns]
+    function: Callable[..., object] | BatchFunction
+    inputs: Any
+    """The ``inputs`` of ``map_partitions``, or the ``data`` of ``map_batches``."""
+    by: PerInput[Columns] = ()
     out: Name | None
     into: str | None
-    broadcast: Columns | Mapping[str, Data]
+    broadcast: Columns | Mapping[str, Data] = ()
     partitions: int | None
     resume: bool | str
     call_options: CallOptions
@@ -85,10 +87,7 @@ class FunctionCall:
         if self.into is not None:
             replaceable = ("input", "table") if self.write_options.overwrite else ()
             state.catalog.check_available(self.into, replaceable, "drop it, or pass overwrite=True")
-        resolved = resolve_function_inputs(state.catalog, self.inputs, self.by, self.broadcast)
-        inputs = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
-        inputs = with_options(inputs, self.read_options.given)
-        inputs = with_keys(inputs, self.by, resolved.broadcast_names)
+        inputs, data = self._named_inputs()
         if self.publishes:
             writing = self.write_options.output_options()
             self.out = out_or_default(
@@ -98,7 +97,7 @@ class FunctionCall:
             raise ConfigError("resume requires out, and inputs that are files: write them first")
         pack = partial(PackedFunction.of, self.function, [named.name for named in inputs])
         function = state.job_runner.pools.caller.run(pack)  # it may refer to thread-local proxies
-        run_into = partial(self._run_job, function, inputs, resolved.data)
+        run_into = partial(self._run_job, function, inputs, data)
 
         if self.out is not None:
             return run_into(self.out)
@@ -110,6 +109,19 @@ class FunctionCall:
         folder = result_cleanup.enter_context(temporary_folder())
         run_into(folder)
         return read_result(folder, result_cleanup)
+
+    def _named_inputs(self) -> tuple[tuple[NamedInput, ...], Mapping[str, Data]]:
+        """The inputs with their options and keys, and the data that was passed to this call."""
+        state, options = self.state, self.read_options.given
+        if isinstance(self.function, BatchFunction):
+            resolved = resolve_single_input(state.catalog, self.inputs)
+            (only,) = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
+            options = {option: {only.name: value} for option, value in options.items()}
+            return with_options([only], options), resolved.data
+        resolved = resolve_function_inputs(state.catalog, self.inputs, self.by, self.broadcast)
+        inputs = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
+        inputs = with_keys(with_options(inputs, options), self.by, resolved.broadcast_names)
+        return inputs, resolved.data
 
     def _is_resumable(self, inputs: Sequence[NamedInput]) -> bool:
         if self.out is None:

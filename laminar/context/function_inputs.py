@@ -62,6 +62,16 @@ def resolve_function_inputs(
     return FunctionInputs(from_catalog, data, broadcast_names)
 
 
+def resolve_single_input(catalog: Catalog, data: Data) -> FunctionInputs:
+    """Resolve the ``data`` of ``map_batches``. A name in ``catalog`` hides a path of that name."""
+    if isinstance(data, Mapping):
+        raise ConfigError("map_batches takes one input: pass its data or its name, not a mapping")
+    name = data[0] if isinstance(data, list | tuple) and len(data) == 1 else data
+    if isinstance(name, str) and name in catalog.kinds:
+        return FunctionInputs([_input_from_catalog(catalog, name)], {}, [])
+    return FunctionInputs([], {"data": data}, [])
+
+
 def _default_input_names(kinds: Mapping[str, str], by: PerInput[Columns]) -> list[str]:
     if isinstance(by, Mapping):
         return list(by)

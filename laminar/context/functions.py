@@ -1,4 +1,4 @@
-"""``laminar.sql`` and ``laminar.map_partitions``, which each create a context for a single call."""
+"""``laminar.sql``, ``map_partitions`` and ``map_batches``: each has a context for a single call."""
 
 from __future__ import annotations
 
@@ -24,8 +24,10 @@ from laminar.batch.request.options import (
 from laminar.batch.summary import OnProgress, Summary
 from laminar.context.context import Context
 from laminar.context.keywords import (
+    BatchKeywords,
     FunctionKeywords,
     JobKeywords,
+    MapBatchesKeywords,
     MapKeywords,
     QueryKeywords,
     ReadKeywords,
@@ -228,3 +230,76 @@ def map_partitions(
     with _SingleCallContext(**asdict(worker_options)) as context:
         data = checked_data(inputs)
         return context.map_partitions(function, data, **arguments)  # type: ignore[no-any-return]
+
+
+@overload
+def map_batches(
+    function: Callable[..., object],
+    data: Data,
+    *,
+    out: Name,
+    table: str | None = None,
+    **options: Unpack[MapBatchesKeywords],
+) -> Summary: ...
+@overload
+def map_batches(
+    function: Callable[..., object],
+    data: Data,
+    *,
+    out: None = None,
+    table: str,
+    **options: Unpack[MapBatchesKeywords],
+) -> Summary: ...
+@overload
+def map_batches(
+    function: Callable[..., object],
+    data: Data,
+    *,
+    out: None = None,
+    table: None = None,
+    **options: Unpack[MapBatchesKeywords],
+) -> pa.RecordBatchReader: ...
+@append_option_docs(BatchKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
+def map_batches(
+    function: Callable[..., object],
+    data: Data,
+    *,
+    out: Name | None = None,
+    batch_rows: int | None = None,
+    partitions: int | None = None,
+    resume: bool | str = False,
+    on_progress: OnProgress | None = None,
+    **options: Any,
+) -> Summary | pa.RecordBatchReader:
+    """Call ``function`` on each batch of ``data``, in worker processes, without a shuffle.
+
+    ::
+
+        class Scorer:
+            def __init__(self):
+                self.model = load_model()
+
+            def __call__(self, batch):
+                return batch.append_column("score", self.model.predict(batch["text"]))
+
+        laminar.map_batches(Scorer, "docs/", batch_rows=256, out="scored/")
+
+    ``data`` is one input, of the kinds that :func:`laminar.sql` takes. The function receives a
+    ``pyarrow.RecordBatch``, which is never empty, and returns Arrow data with any number of rows,
+    an iterator of such data, or ``None``. A class is constructed once per worker, and its instance
+    is called; ``functools.partial`` gives the constructor its arguments.
+
+    The results keep the order of the input, and the names of their files sort in that order.
+    Workers, return values and errors are as for :func:`laminar.map_partitions`.
+    """
+    worker_options = pop_options(WorkerOptions, options)
+    options.update(
+        out=out,
+        batch_rows=batch_rows,
+        partitions=partitions,
+        resume=resume,
+        on_progress=on_progress,
+    )
+    with _SingleCallContext(**asdict(worker_options)) as context:
+        return context.map_batches(function, data, **options)  # type: ignore[no-any-return]

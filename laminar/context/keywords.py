@@ -30,6 +30,7 @@ class WorkerKeywords(TypedDict, total=False):
     - ``spill_dir``: a local folder for spilled rows, or a list of folders.
     - ``on``: ``"ray"``, ``"dask"`` or ``"kubernetes"``. By default, workers run on this machine.
     - ``scheduler``: the address of the cluster.
+    - ``resources``: what each worker reserves on Ray or Dask, such as ``{"GPU": 1}``.
     - ``capacity_timeout_s``: the seconds to wait for free capacity on the cluster.
     - ``advertise``: the address at which workers reach this process.
     - ``ports``: the range of ports to listen on, such as ``"7000-7100"``.
@@ -44,6 +45,7 @@ class WorkerKeywords(TypedDict, total=False):
     spill_dir: Name | Sequence[Name] | None
     on: str | None
     scheduler: str | None
+    resources: Mapping[str, float] | None
     capacity_timeout_s: float
     advertise: str | None
     ports: str | None
@@ -195,6 +197,30 @@ class FunctionKeywords(CommonKeywords, total=False):
     resume: bool | str
     partitions: int | None
     on_progress: OnProgress | None
+
+
+class BatchKeywords(RegisterKeywords, WriteKeywords, JobKeywords, total=False):
+    """Function options. There is one input, so no input option is a mapping by input name.
+
+    - ``batch_rows``: the most rows in a batch. Wide rows come in shorter batches, which fit the
+      memory limit. By default a batch has some megabytes.
+    - ``out``: a folder or URI to write the result to, instead of returning its rows.
+    - ``resume``: keep the partitions that an interrupted run into ``out`` has finished, and skip
+      their input. Pass a name for the run, or True to require an unchanged program.
+    - ``partitions``: the number of equal slices of the input, each of which gives one file. By
+      default, each worker gets several.
+    - ``on_progress``: a callback that periodically receives a
+      :class:`~laminar.repartition.summary.Snapshot` of the job.
+    """
+
+    batch_rows: int | None
+    resume: bool | str
+    partitions: int | None
+    on_progress: OnProgress | None
+
+
+class MapBatchesKeywords(BatchKeywords, WorkerKeywords):
+    """All options of ``laminar.map_batches``."""
 
 
 class SqlKeywords(QueryKeywords, WorkerKeywords):

@@ -69,6 +69,11 @@ def part_name(
     return f"part-{partition:05d}-{run_id}{suffix}.{EXTENSION[output_format]}"
 
 
+def with_writer_id(name: str, writer_id: str) -> str:
+    """The name or path of an output file, with the id of another run or attempt."""
+    return re.sub(r"(part-\d{5}-)[0-9a-f]+(?=[^/]*$)", rf"\g<1>{writer_id}", name)
+
+
 def hash_of(name: str) -> HashName:
     """The hash that partitioned the output file with this name or path."""
     match = _PART.fullmatch(name.rpartition("/")[2])

@@ -20,6 +20,7 @@ from laminar.batch.output.resume_checks import (
     changed_files,
     check_same,
     checked_json,
+    division_of,
     fingerprints_of,
     option_values,
     stored_values,
@@ -92,7 +93,7 @@ class Manifest:
                 options=option_values(request.spec, OPTIONS),
                 whole_csv=request.whole_csv,
                 fingerprints=fingerprints_of(plan),
-                division=_division(plan),
+                division=division_of(plan),
                 schema=plan.layout.schema,
                 spread=plan.layout.spread,
                 files=[stored_values(file, FILE_FIELDS) for file in request.files],
@@ -199,17 +200,11 @@ class Manifest:
             raise ResumeError(changed)
 
 
-def _division(plan: Plan) -> Division:
-    return tuple(
-        (without_secrets(split.source), split.pieces, split.size_bytes) for split in plan.splits
-    )
-
-
 def _changes(before: _Stored, now: Plan) -> Iterator[str]:
     yield from changed_files(before.fingerprints, fingerprints_of(now))
     if before.schema != now.layout.schema:
         yield "the schema differs from that of the finished files"
-    if (before.division, before.spread) != (_division(now), now.layout.spread):
+    if (before.division, before.spread) != (division_of(now), now.layout.spread):
         yield "the input splits have changed"
 
 

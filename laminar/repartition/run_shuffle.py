@@ -87,6 +87,7 @@ def run_shuffle(
     ports: str | None = ...,
     interface: str | None = ...,
     encryption: bool = ...,
+    resources: None = ...,
     staging: Name | None = ...,
     on_progress: OnProgress | None = ...,
     report: Name | None = ...,
@@ -146,6 +147,8 @@ def run_shuffle(
     writing, placing = pop_options(WriteOptions, options), pop_options(WorkerOptions, options)
     monitor = Monitor("shuffle", pop_options(ReportOptions, options), on_progress)
     check_all_taken("run_shuffle", options)
+    if placing.resources:
+        raise ConfigError("resources are for jobs that call a function: a shuffle needs none")
     on, scheduler = placing.on, placing.scheduler
     if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
         raise ConfigError("a cluster requires input files on shared storage, but this is a stream")

@@ -51,3 +51,10 @@ def compute(tmp_path, monkeypatch):
         )
 
     return run
+
+
+@pytest.fixture
+def on_threads(monkeypatch):
+    """Makes the workers of the public functions threads of this process."""
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setattr("laminar.context.workers.LocalHost", lambda count, _: ThreadHost(count))

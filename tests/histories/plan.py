@@ -150,6 +150,8 @@ class BatchPlanner(Planner):
         job, kind = self._job, BATCH_KINDS[self._job.kind]
         if not kind.can_resume:
             job = replace(job, resume=False)
+        if job.mode == "append" and not (kind.takes_any_layout or self.target.is_table):
+            job = replace(job, mode="overwrite")
         if not kind.has_code:
             job = replace(job, version=0)
         if isinstance(job.resume, str):
@@ -184,7 +186,12 @@ class BatchPlanner(Planner):
         return ()
 
     def _draw_kind(self):
-        return self.weighted({name: kind.weight for name, kind in BATCH_KINDS.items()})
+        weights = {}
+        for name, kind in BATCH_KINDS.items():
+            fits_target = kind.takes_any_layout or not self.target.is_partitioned
+            if fits_target and (kind.is_basic or not self.basic_api):
+                weights[name] = kind.weight
+        return self.weighted(weights)
 
     def _draw_resume(self):
         resume = self.weighted({False: 2, True: 5, "a": 2, "b": 2})

@@ -21,7 +21,7 @@ CALL_EVENT = "histories.call"
 BATCH_FUNCTION = """
 def function(events):
     sys.audit({event!r})
-    rows = events.read_all()
+    rows = events.read_all() if hasattr(events, "read_all") else events
     rows = rows.filter(pc.equal(rows["day"], {day}))
     return rows.set_column(2, "version", pc.add(rows["version"], {version}))
 """
@@ -67,6 +67,14 @@ def _map(job, source, options):
     laminar.map_partitions(batch_function(job), {"events": source}, by="id", **options)
 
 
+def _random_shuffle(job, source, options):
+    laminar.run_shuffle(source, seed=7, where=f"day = '{job.day}'", save_every_s=0.001, **options)
+
+
+def _map_batches(job, source, options):
+    laminar.map_batches(batch_function(job), source, **options)
+
+
 def _sql(job, source, options):
     columns = f"id, sum(amount) as amount, max(version) + {job.version} as version, day"
     query = f"select {columns} from events where day = '{job.day}' group by id, day"
@@ -82,12 +90,25 @@ class BatchKind(NamedTuple):
     """Whether it raises ``CALL_EVENT``, and heeds ``job.day_from``."""
     weight: int = 1
     """Its relative frequency in generated histories."""
+    is_basic: bool = True
+    """Whether earlier releases have it."""
+    takes_any_layout: bool = True
+    """False if it refuses partition folders, and adding files to a folder."""
 
 
 BATCH_KINDS = {
     "shuffle": BatchKind(_shuffle, has_code=False, has_function=False),
     "map": BatchKind(_map, weight=2),
     "sql": BatchKind(_sql, can_resume=False, has_function=False),
+    "random shuffle": BatchKind(
+        _random_shuffle,
+        has_code=False,
+        has_function=False,
+        weight=3,
+        is_basic=False,
+        takes_any_layout=False,
+    ),
+    "map batches": BatchKind(_map_batches, weight=2, is_basic=False),
 }
 
 

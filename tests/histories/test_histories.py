@@ -63,6 +63,15 @@ def test_overlapping_tries_keep_the_published_files(check, target):
     assert "overlap" in check(History(target, [*steps, FinishAll(), Start(MAP)]))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["random shuffle", "map batches"])
+def test_a_job_without_a_key_is_killed_and_resumed(check, kind):
+    job = BatchJob(kind, "overwrite", resume=True)
+    killed = Start(job, Fault("kill", "saved", 1))
+    steps = [killed, Start(job), killed, Change("change_input", 2), Start(job)]
+    assert "kill at saved" in check(History(Target(), steps))
+
+
 def test_tuesday_does_not_resume_the_failed_rerun_of_monday(check):
     monday = replace(MAP, mode="replace written", day_from="argv")
     tuesday = replace(monday, day="tue")

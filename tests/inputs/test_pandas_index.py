@@ -16,7 +16,7 @@ from laminar.arrow import pandas_index
 from laminar.arrow.codec import single_batch
 from laminar.batch.request.distributed_input import _stage_partition
 from laminar.batch.request.inputs import staged_stream
-from laminar.compute.function_results import result_batches
+from laminar.compute.results.returned import result_batches
 from laminar.flow.testing import JobTester
 from laminar.state.keyed_state import KeyedState
 from tests.shuffle.endpoints import cluster
@@ -130,7 +130,7 @@ def test_the_inputs_and_results_of_batch_jobs(frame):
     with staged_stream(frame, ["k"], None) as folder:
         (file,) = folder.iterdir()
         check(pa.ipc.open_stream(file.read_bytes()).read_all(), frame)
-    check(pa.Table.from_batches(result_batches(len, lambda: frame, 0)), frame)
+    check(pa.Table.from_batches(result_batches(len, frame, 0)), frame)
 
 
 def test_a_dask_partition():

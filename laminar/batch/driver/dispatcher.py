@@ -112,7 +112,7 @@ class Dispatcher:
             case protocol.Flushing(attempt) if job:
                 self.scheduler.attempt_flushing(attempt)
                 job.flushing.add(attempt)
-            case protocol.Calling() | protocol.CallsFinished():
+            case protocol.Calling() | protocol.CallsFinished() | protocol.Retrying():
                 self._handle_call_report(member, message)
                 return
             case protocol.Finished():
@@ -190,12 +190,19 @@ class Dispatcher:
 
     # -- calls of the user's functions -------------------------------------------------------
 
-    def _handle_call_report(self, member: Member, message: Calling | CallsFinished) -> None:
+    def _handle_call_report(
+        self, member: Member, message: Calling | CallsFinished | protocol.Retrying
+    ) -> None:
         job = self.job
         task = self._task_of(message.attempt)
         if isinstance(message, CallsFinished):
             if job and task:
                 job.calls_finished(task, message.results)
+            return
+        if isinstance(message, protocol.Retrying):
+            if job and task:
+                job.progress.retries += 1
+                job.announce_retry(task, message.failures, message.backoff_s, message.error)
             return
         call = message.call
         if call is None:  # the call has returned

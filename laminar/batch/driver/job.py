@@ -205,10 +205,14 @@ class Job:
                 error = type(error)(f"after {failures} attempts, {error}")
             self.fail(error)
             return None
+        self.announce_retry(task, failures, backoff_s, str(error))
+        return backoff_s
+
+    def announce_retry(self, task: TaskId, failures: int, backoff_s: float, error: str) -> None:
+        """Report that a failed call is repeated after ``backoff_s``."""
         self.progress.backoff_started(task.stage, backoff_s)
         retries = self.call_policy.retries
         self.announce(f"retry {failures} of {retries} in {duration(backoff_s)}: {error}")
-        return backoff_s
 
     def stage_completed(self, order: Complete[Output]) -> None:
         """Hand a stage that has all its outputs to :meth:`next_completed`."""

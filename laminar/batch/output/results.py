@@ -30,11 +30,20 @@ class TaskFiles:
     columns: tuple[str, ...] = ()
     """The name and type of each column."""
     notes: tuple[str, ...] = ()
+    returned: str = ""
+    """For a function: the packed schema of its result, before the output has converted that."""
+    valueless: tuple[int, ...] = ()
+    """The fields of ``returned`` that have no values; see ``compute.results.result_type``."""
 
     @property
     def rows(self) -> int:
         """The total number of rows in the files."""
         return sum(file.rows for file in self.files)
+
+
+def describe_columns(schema: pa.Schema) -> tuple[str, ...]:
+    """The value of :attr:`TaskFiles.columns`."""
+    return tuple(f"{field.name!r} ({field.type})" for field in schema)
 
 
 def check_stored_alike(results: Iterable[TaskFiles], writing: OutputOptions) -> None:

@@ -17,7 +17,7 @@ import msgspec
 
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import NewerFormatError, ResumeError
-from laminar.io.read.plan import Plan
+from laminar.io.read.plan import Division, Plan
 from laminar.support.redaction import without_secrets
 
 OPTIONS: Final = {
@@ -144,6 +144,13 @@ def starting_over(error: ResumeError) -> str:
 def fingerprints_of(plan: Plan) -> dict[str, str]:
     """The fingerprint of each file that has rows to read."""
     return {without_secrets(split.source): split.fingerprint for split in plan.splits}
+
+
+def division_of(plan: Plan) -> Division:
+    """The splits of a plan, as a manifest stores them."""
+    return tuple(
+        (without_secrets(split.source), split.pieces, split.size_bytes) for split in plan.splits
+    )
 
 
 def changed_files(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[str]:

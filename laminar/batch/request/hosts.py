@@ -57,4 +57,5 @@ def open_cluster(
         advertise=options.advertise,
         options=options.network,
         patience=patience,
+        resources=options.resources or {},
     )

@@ -24,6 +24,7 @@ from numbers import Integral, Real
 from typing import Any, Final, TypeAlias, TypeVar
 
 from laminar.errors import ConfigError
+from laminar.hosting.clusters.resources import checked_resources
 from laminar.hosting.links.network import JobCompression, NetworkOptions
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
@@ -61,6 +62,7 @@ class WorkerOptions:
     interface: str | None = None
     encryption: bool = True
     spill_dir: Name | Sequence[Name] | None = None
+    resources: Mapping[str, float] | None = None
 
     def __post_init__(self) -> None:
         timeout_s: object = self.capacity_timeout_s
@@ -69,6 +71,8 @@ class WorkerOptions:
         self.network  # noqa: B018 - NetworkOptions validates its arguments
         if self.spill_dir is not None:  # the working directory may change before a job runs
             object.__setattr__(self, "spill_dir", self.spill_dirs)
+        if self.resources is not None:
+            object.__setattr__(self, "resources", checked_resources(self.resources, self.on))
 
     @property
     def spill_dirs(self) -> tuple[str, ...]:

@@ -16,11 +16,11 @@ import pyarrow as pa
 
 from laminar.arrow.codec import size_of
 from laminar.arrow.unifying import combine_chunks
-from laminar.batch.output.results import TaskFiles
+from laminar.batch.output.results import TaskFiles, describe_columns
 from laminar.batch.planner.output.replacing import replaced_partition
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.spec import JobSpec
-from laminar.errors import FunctionError, JobError, OutputError
+from laminar.errors import JobError, OutputError
 from laminar.io.hive import file_schema
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
@@ -53,8 +53,8 @@ class ResultWriter:
         self._files = files
         self._budget = budget
         self._row_group_bytes = min(ROW_GROUP_BYTES_MAX, budget.holding_bytes // 4)
-        self._layouts: dict[tuple[str, ...], tuple[Layout, tuple[str, ...]]] = {}
-        """By the names and types of a result's columns: its layout, and the notes for the user."""
+        self._layouts: dict[object, tuple[Layout, tuple[str, ...]]] = {}
+        """By the columns and the metadata of a result: its layout, and the notes for the user."""
         self._physical_schemas = cache(_physical_schemas)
         self._encodings: dict[str, tuple[int, Encoding]] = {}
         """By packed schema: the rows of the sample that chose the encoding, and that encoding."""
@@ -62,28 +62,27 @@ class ResultWriter:
     def write(
         self, partition: int, attempt_id: str, batches: Iterator[pa.RecordBatch]
     ) -> Callable[[], TaskFiles]:
-        """Write the batches of one partition to files that have ``attempt_id`` in their names.
+        """Write batches of one schema to files that have ``attempt_id`` in their names.
 
         Returns a function that waits until the files are durable, and then describes them.
         """
         first_batch = next((batch for batch in batches if batch.num_columns), None)
         if first_batch is None:
             return TaskFiles  # called without arguments, it describes no files
-        columns = _describe_columns(first_batch.schema)
-        if columns not in self._layouts:
+        columns = describe_columns(first_batch.schema)
+        key = (columns, *(first_batch.schema.metadata or {}).items())
+        if key not in self._layouts:
             try:
-                self._layouts[columns] = result_layout(self._spec, first_batch)
+                self._layouts[key] = result_layout(self._spec, first_batch)
             except JobError as error:
                 if first_batch.num_rows:
                     raise
                 # The types of an empty result may be guesses, so they do not fail the job. The
                 # note is shown if no other result is written.
                 return partial(TaskFiles, notes=(f"an empty result was not written: {error}",))
-        layout, notes = self._layouts[columns]
+        layout, notes = self._layouts[key]
 
-        row_groups = self._collect_row_groups(
-            partition, chain([first_batch], batches), first_batch.schema, layout
-        )
+        row_groups = self._collect_row_groups(partition, chain([first_batch], batches), layout)
         del first_batch
         file_name = part_name(partition, attempt_id, self._spec.output_format)
         written_files = self._write_row_groups(file_name, row_groups, layout)
@@ -134,7 +133,6 @@ class ResultWriter:
         self,
         partition: int,
         batches: Iterator[pa.RecordBatch],
-        first_schema: pa.Schema,
         layout: Layout,
     ) -> Iterator[pa.Table]:
         """Convert ``batches`` to the output's types, and yield them as row groups.
@@ -147,12 +145,6 @@ class ResultWriter:
         pending: list[pa.RecordBatch] = []
         pending_bytes = 0
         for batch in filter(len, batches):
-            if not _has_same_columns(batch.schema, first_schema):
-                raise FunctionError(
-                    f"the result of partition {partition} has different schemas: "
-                    f"first {', '.join(_describe_columns(first_schema))}, "
-                    f"then {', '.join(_describe_columns(batch.schema))}"
-                )
             try:
                 pending.append(derive(conform(batch, schema_without_derived), derived, schema))
             except pa.ArrowException as error:
@@ -176,11 +168,6 @@ def _physical_schemas(packed: str, derived: tuple[str, ...]) -> tuple[pa.Schema,
     """The physical schema of a result, with and without its ``derived`` columns."""
     physical = physical_schema(unpack_schema(packed), ())
     return physical, without(physical, derived)
-
-
-def _has_same_columns(schema: pa.Schema, other: pa.Schema) -> bool:
-    """Whether two schemas have the same names and types; nullability may differ."""
-    return schema.equals(other) or (schema.names, schema.types) == (other.names, other.types)
 
 
 def encoding_of(spec: JobSpec, layout: Layout) -> Encoding:
@@ -211,7 +198,3 @@ def durable_files(files: PartFiles, written: Mapping[int, Sequence[Written]]) ->
         for name, rows, size_bytes in partition_files:
             durable.append(File(name, partition, rows, size_bytes, receipts[name]))
     return tuple(durable)
-
-
-def _describe_columns(schema: pa.Schema) -> tuple[str, ...]:
-    return tuple(f"{field.name!r} ({field.type})" for field in schema)

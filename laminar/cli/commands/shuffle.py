@@ -62,7 +62,8 @@ def prepare_process() -> None:
 def worker_options(arguments: argparse.Namespace) -> WorkerOptions:
     """Parse the workers' options. Raises :class:`~laminar.errors.ConfigError`."""
     renamed = {"memory_limit_bytes": "memory_limit", "capacity_timeout_s": "capacity_timeout"}
-    names = (field.name for field in dataclasses.fields(WorkerOptions))
+    # Resources are for Python functions, which no command calls.
+    names = {field.name for field in dataclasses.fields(WorkerOptions)} - {"resources"}
     return WorkerOptions(**{name: getattr(arguments, renamed.get(name, name)) for name in names})
 
 

@@ -41,6 +41,8 @@ class Origin(NamedTuple):
     input: str
     position: int
     kind: Any
+    is_only_source: bool = True
+    """False if some values are those of another column of the same type."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -236,8 +238,10 @@ def common_origin(one: Column, other: Column) -> Origin | None:
     """The origin of a column that has values of both."""
     if one.origin is None or other.origin is None or one.origin.kind != other.origin.kind:
         return None
+    if one.origin == other.origin:
+        return one.origin
     has_categories = getattr(one.origin.kind, "ordered", False)
-    return None if has_categories and one.origin != other.origin else one.origin
+    return None if has_categories else one.origin._replace(is_only_source=False)
 
 
 def comparable(one: Column, other: Column) -> bool:

@@ -8,13 +8,14 @@ from functools import partial
 from typing import Final
 
 import anyio.to_thread
+import pyarrow as pa
 
 from laminar.batch.driver.job import Job
 from laminar.batch.output.publisher import TaskOutput
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.plan import ComputePlan
-from laminar.compute.results import Agreement
+from laminar.compute.results.agreement import Agreement
 from laminar.compute.resume.identity import Identity
 from laminar.compute.resume.manifest import MapManifest
 from laminar.compute.resume.saver import Saver
@@ -22,6 +23,7 @@ from laminar.errors import FunctionError, ResumeError
 from laminar.io.commit.outputs import STARTS_OVER
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
+from laminar.io.schema import unpack_schema
 from laminar.support.units import plural
 
 FLUSH_WAIT_S: Final = 5.0
@@ -43,6 +45,8 @@ class FinishedPartitions:
         self._job, self._output, self._spec, self._identity = job, output, spec, identity
         self._mismatch: ResumeError | None = None
         self._agreement = Agreement()
+        self._stored_schemas: dict[tuple[str, ...], pa.Schema] = {}
+        """By the columns that the function has returned: those that a table has made of them."""
         self._saver: Saver | None = None
 
     @property
@@ -111,9 +115,11 @@ class FinishedPartitions:
             if not any(resumed.rows for resumed in self.resumed.values()):
                 raise
             raise ResumeError("the function now returns other columns or types") from error
-        is_stored_alike = not result.rows or result.schema == self._agreement.reference.schema
-        if self.resumed and self._spec.writing.table and not is_stored_alike:
-            raise ResumeError("the columns of the table have changed")
+        if self.resumed and self._spec.writing.table and result.rows:
+            stored = unpack_schema(result.schema).remove_metadata()
+            before = self._stored_schemas.setdefault(result.columns, stored)
+            if not stored.equals(before, check_metadata=True):
+                raise ResumeError("the columns of the table have changed")
         self.numbers.add(partition)
         if self._saver is not None:
             self._saver.add(partition, result)

@@ -47,11 +47,12 @@ class Identity(msgspec.Struct, frozen=True):
         return cls(digest_of(sql))
 
     @classmethod
-    def deferred(cls, function: object) -> Callable[[], Identity]:
+    def deferred(cls, function: object, *settings: object) -> Callable[[], Identity]:
         """Inspect a picklable function now. The result reads the user's modules, in any thread."""
         from laminar.compute.resume.pickle_digest import inspect_pickle  # loads cloudpickle
 
         values = list(values_of(function))  # an importable function is sent by its name alone
+        values += settings
         return cache(partial(cls._with_modules, inspect_pickle(function), values))
 
     @classmethod

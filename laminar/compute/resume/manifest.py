@@ -14,10 +14,12 @@ import msgspec
 from laminar.batch.output import resume_checks
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.request.spec import JobSpec
+from laminar.compute.batches.slices import Slice
 from laminar.compute.plan import ComputePlan, EarlierPlan
 from laminar.compute.resume.identity import Identity
 from laminar.errors import ResumeError
 from laminar.io.naming import MAP_MANIFEST_START
+from laminar.io.read.plan import Division
 from laminar.io.schema import selected, unpack_schema
 from laminar.io.target import File
 from laminar.partition.hash_names import HashName
@@ -50,6 +52,8 @@ class _Layout(msgspec.Struct, frozen=True):
     schema: str
     columns: tuple[str, ...]
     notes: tuple[str, ...]
+    returned: str = ""
+    """Version 1 lacks it."""
 
 
 class MapManifest(msgspec.Struct):
@@ -67,6 +71,11 @@ class MapManifest(msgspec.Struct):
     layouts: list[_Layout] = []
     finished: dict[int, tuple[int, list[tuple[str, int, int, str]]]] = {}
     """By partition: its position in ``layouts``; each file's name, rows, bytes and receipt."""
+    valueless: dict[int, tuple[int, ...]] = {}
+    """By partition: ``TaskFiles.valueless``, unless that is empty."""
+    division: Division = ()
+    slices: tuple[Slice, ...] = ()
+    """For ``map_batches``: the splits of the input, and the rows of each partition among them."""
 
     @classmethod
     def of(
@@ -85,7 +94,11 @@ class MapManifest(msgspec.Struct):
             for given in plan.inputs
         }
         options = resume_checks.option_values(spec, _OUTPUT_OPTIONS)
-        return cls(options, inputs, plan.hash, plan.partitions, cautious, identity)
+        manifest = cls(options, inputs, plan.hash, plan.partitions, cautious, identity)
+        if plan.slices:
+            manifest.division = resume_checks.division_of(plan.inputs[0].plan)
+            manifest.slices = plan.slices
+        return manifest
 
     @classmethod
     def decode(cls, text: bytes, path: str) -> MapManifest:
@@ -100,13 +113,17 @@ class MapManifest(msgspec.Struct):
         finished = {
             partition: (
                 layouts.setdefault(
-                    _Layout(result.schema, result.columns, result.notes), len(layouts)
+                    _Layout(result.schema, result.columns, result.notes, result.returned),
+                    len(layouts),
                 ),
                 [(file.name, file.rows, file.size_bytes, file.receipt) for file in result.files],
             )
             for partition, result in results.items()
         }
-        whole = msgspec.structs.replace(self, layouts=list(layouts), finished=finished)
+        valueless = {key: result.valueless for key, result in results.items() if result.valueless}
+        whole = msgspec.structs.replace(
+            self, layouts=list(layouts), finished=finished, valueless=valueless
+        )
         return b"%b%d\n%b" % (MAP_MANIFEST_START, FORMAT, resume_checks.with_checksum(whole))
 
     @property
@@ -118,7 +135,8 @@ class MapManifest(msgspec.Struct):
                     File(name, partition, rows, size, receipt)
                     for name, rows, size, receipt in files
                 ),
-                *msgspec.structs.astuple(self.layouts[layout]),
+                **msgspec.structs.asdict(self.layouts[layout]),
+                valueless=self.valueless.get(partition, ()),
             )
             for partition, (layout, files) in self.finished.items()
         }
@@ -127,7 +145,7 @@ class MapManifest(msgspec.Struct):
     def plan(self) -> EarlierPlan:
         """What makes a partition have the same rows again."""
         in_place = frozenset(name for name, given in self.inputs.items() if not given.shuffled)
-        return EarlierPlan(self.hash, self.partitions, in_place)
+        return EarlierPlan(self.hash, self.partitions, in_place, self.division, self.slices)
 
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
@@ -167,3 +185,5 @@ class MapManifest(msgspec.Struct):
             )
             if is_same_function and before.columns not in (None, now.inputs[name].columns):
                 yield f"the columns of input {name!r} have changed"
+        if self.division != now.division:
+            yield "the input splits have changed"

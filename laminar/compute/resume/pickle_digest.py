@@ -15,8 +15,9 @@ from dataclasses import dataclass, field
 from types import CodeType, SimpleNamespace
 from typing import Any, Final, TypeVar
 
-import cloudpickle
 import xxhash
+
+from laminar.compute.pickling import FunctionPickler
 
 LOOKUP_ITEMS_MIN: Final = 1000
 """A plain collection of this size is digested whole, which spares a call for each item."""
@@ -56,7 +57,7 @@ def inspect_pickle(function: object) -> PickleContents:
     return contents
 
 
-class _StablePickler(cloudpickle.Pickler):  # type: ignore[misc]
+class _StablePickler(FunctionPickler):
     def __init__(self, file: object, contents: PickleContents) -> None:
         super().__init__(file)
         self._contents = contents

@@ -7,7 +7,7 @@ import math
 import re
 import secrets
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -21,6 +21,13 @@ from laminar.errors import ConfigError, WorkerError
 from laminar.hosting.agents.agent import Ticket
 from laminar.hosting.agents.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
 from laminar.hosting.clusters import dask_agent
+from laminar.hosting.clusters.resources import (
+    NO_RESOURCES,
+    Resources,
+    describe,
+    size_within,
+    workers_that_fit,
+)
 from laminar.hosting.cores import Sizer
 
 CONNECT_S: Final = 10.0
@@ -88,13 +95,15 @@ class _Load:
     booked: int = 0
     other_tasks: int = 0
     serves_program: bool = False
+    agents_max: float = math.inf
+    """How many more agents of this job the resources of the Dask worker allow."""
 
     @classmethod
-    def of(cls, threads: int, keys: Collection[str]) -> _Load:
+    def of(cls, threads: int, keys: Collection[str], agents_max: float = math.inf) -> _Load:
         agents = list(filter(None, map(_AGENT_KEY.fullmatch, keys)))
         booked = sum(int(key["threads"]) for key in agents)
         is_own = any(key["program"] == _PROGRAM for key in agents)
-        return cls(threads, booked, len(keys) - len(agents), is_own)
+        return cls(threads, booked, len(keys) - len(agents), is_own, agents_max)
 
     @property
     def free(self) -> int:
@@ -107,14 +116,20 @@ class DaskCluster:
 
     start_max_s = 20.0
 
-    def __init__(self, address: str | None, sizer: Sizer, patience: Patience = IMPATIENT) -> None:
+    def __init__(
+        self,
+        address: str | None,
+        sizer: Sizer,
+        patience: Patience = IMPATIENT,
+        resources: Resources = NO_RESOURCES,
+    ) -> None:
         """``sizer`` is given the free threads of each Dask worker, which may have its own CPUs.
 
         Raises :class:`~laminar.errors.ConfigError` if there is no scheduler, and
         :class:`~laminar.errors.WorkerError` if the cluster lacks capacity.
         """
         self._client = _connect(address)
-        self._sizer, self._patience = sizer, patience
+        self._sizer, self._patience, self._resources = sizer, patience, resources
         self._answer_s = max(CONNECT_S, patience.timeout_s) if patience.timeout_s else None
         self.address: str = self._client.scheduler.address.rpartition("://")[2]
         self._tasks: dict[str, tuple[str, Future]] = {}
@@ -145,13 +160,15 @@ class DaskCluster:
     def _choose_size(self) -> str:
         """Size the job for the cluster as it is now; returns what that lacks."""
         usable = self._usable(self._workers())
-        cores = [max(0, load.free) for load in self._loads(usable).values()]
+        loads = self._loads(usable).values()
+        cores = [max(0, load.free) for load in loads]
         limits = (
             worker["memory_limit"] / worker["nthreads"]
             for worker in usable.values()
             if worker["memory_limit"]
         )
-        size = self._sizer(cores if any(cores) else [1], min(limits, default=math.inf))
+        agents_max = [load.agents_max for load in loads]
+        size = size_within(self._sizer, cores, min(limits, default=math.inf), agents_max)
         self.size = workers, threads, _ = size
         if sum(cores) >= workers * threads > 0:
             return ""
@@ -160,6 +177,11 @@ class DaskCluster:
         return self._shortage(workers, sum(cores))
 
     def _shortage(self, workers: int, free: int) -> str:
+        if self._resources:
+            return (
+                f"no Dask worker has free threads and {describe(self._resources)} for another "
+                "worker. Start Dask workers with --resources, or lower workers or resources"
+            )
         threads_note = f" of {self.size.threads} threads" if self.size.threads > 1 else ""
         lower = f", or lower --workers{' or --threads' if threads_note else ''}" if free else ""
         return (
@@ -213,10 +235,14 @@ class DaskCluster:
         tasks = {name: set(map(str, keys)) for name, keys in self._ask("processing").items()}
         for place, task in self._tasks.values():  # the scheduler may not know them yet
             tasks.setdefault(place, set()).add(task.key)
-        return {
-            name: _Load.of(worker["nthreads"], tasks.get(name, ()))
-            for name, worker in usable.items()
-        }
+        own_agents = Counter(place for place, _ in self._tasks.values())
+        loads = {}
+        for name, worker in usable.items():
+            room = (
+                workers_that_fit(worker.get("resources") or {}, self._resources) - own_agents[name]
+            )
+            loads[name] = _Load.of(worker["nthreads"], tasks.get(name, ()), room)
+        return loads
 
     @contextmanager
     def _connected(self) -> Iterator[None]:
@@ -238,15 +264,17 @@ class DaskCluster:
     def _place(self, loads: Mapping[str, _Load]) -> None:
         """An agent that fits nowhere waits, unless the job cannot run without it."""
         threads = self.size.threads
-        while self._unplaced and loads:
+        while self._unplaced:
+            loads = {name: load for name, load in loads.items() if load.agents_max > 0}
             fitting = [name for name, load in loads.items() if self._fits(load)]
             # Another job of this program may be a context, which would never make room.
             is_blocked = not self._tasks and any(load.serves_program for load in loads.values())
             may_overbook = not self._patience.is_elastic or (is_blocked and not fitting)
-            if not (fitting or may_overbook):
+            if not (fitting or (may_overbook and loads)):
                 break
             place = max(fitting or loads, key=lambda name: loads[name].free)
             loads[place].booked += threads
+            loads[place].agents_max -= 1
             ticket = self._unplaced.popleft()
             task = self._client.submit(
                 dask_agent.run,
@@ -257,6 +285,7 @@ class DaskCluster:
                 workers=[place],
                 allow_other_workers=False,
                 pure=False,
+                resources=dict(self._resources) or None,
             )
             self._tasks[ticket.agent] = place, task
 
@@ -281,9 +310,8 @@ class DaskCluster:
         self._check_any_usable(usable)
         cores = [max(0, load.free) for load in loads.values()]
         shortage = self._shortage(wanted, sum(cores)) if self._unplaced else ""
-        return Review(
-            shortage, withdrawn, sum(core_count // self.size.threads for core_count in cores)
-        )
+        spare = (min(load.free // self.size.threads, load.agents_max) for load in loads.values())
+        return Review(shortage, withdrawn, sum(max(0, int(count)) for count in spare))
 
     def _check_any_usable(self, usable: Collection[str]) -> None:
         """For a job that has no timeout of its own."""

@@ -7,6 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
 from laminar.hosting.agents.capacity import IMPATIENT, Patience
+from laminar.hosting.clusters.resources import (
+    NO_RESOURCES,
+    Resources,
+)
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions
 from laminar.support.extras import missing_extra
 
@@ -54,12 +58,13 @@ def cluster_host(
     advertise: str | None = None,
     options: NetworkOptions = DEFAULT_OPTIONS,
     patience: Patience = IMPATIENT,
+    resources: Resources = NO_RESOURCES,
 ) -> RemoteHost:
     """Run workers on a cluster of ``ray``, ``dask`` or ``kubernetes``.
 
     ``sizer`` is given the cluster's free cores. ``scheduler`` is the cluster's address, and
     ``advertise`` is the ``host:port`` at which its machines reach this process; both are detected
-    where possible.
+    where possible. Each worker of an elastic job also reserves ``resources``.
 
     Raises :class:`~laminar.errors.ConfigError` if there is no such cluster, and
     :class:`~laminar.errors.WorkerError` if it lacks capacity.
@@ -71,11 +76,11 @@ def cluster_host(
         if on == "ray":
             from laminar.hosting.clusters.ray_cluster import RayCluster
 
-            cluster = RayCluster(scheduler, sizer, patience)
+            cluster = RayCluster(scheduler, sizer, patience, resources)
         elif on == "dask":
             from laminar.hosting.clusters.dask_cluster import DaskCluster
 
-            cluster = DaskCluster(scheduler, sizer, patience)
+            cluster = DaskCluster(scheduler, sizer, patience, resources)
         elif on == "kubernetes":
             from laminar.hosting.clusters.kubernetes import KubernetesCluster
 

@@ -22,6 +22,13 @@ from laminar.errors import ConfigError, StreamBrokenError
 from laminar.hosting.agents import agent
 from laminar.hosting.agents.agent import Ticket
 from laminar.hosting.agents.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
+from laminar.hosting.clusters.resources import (
+    NO_RESOURCES,
+    Resources,
+    describe,
+    size_within,
+    workers_that_fit,
+)
 from laminar.hosting.cores import Sizer, WorkerSize
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
@@ -54,8 +61,14 @@ class RayCluster:
 
     start_max_s = 60.0
 
-    def __init__(self, address: str | None, sizer: Sizer, patience: Patience = IMPATIENT) -> None:
-        """Reserve CPUs and memory for the workers that ``sizer`` asks for.
+    def __init__(
+        self,
+        address: str | None,
+        sizer: Sizer,
+        patience: Patience = IMPATIENT,
+        resources: Resources = NO_RESOURCES,
+    ) -> None:
+        """Reserve CPUs, memory and ``resources`` for the workers that ``sizer`` asks for.
 
         An elastic job reserves each on its own, at its launch. Ray's autoscaler responds to both.
 
@@ -86,7 +99,8 @@ class RayCluster:
         )
         self._actors: dict[str, tuple[Any, Any]] = {}
         """The actor and the result reference of each agent."""
-        self.size = workers, _, limit_bytes = _size(sizer)
+        self._resources = resources
+        self.size = workers, _, limit_bytes = _size(sizer, resources)
         self._memory_bytes = limit_bytes and limit_bytes + FIXED_PART_BYTES
         self._patience, self._group = patience, None
         self._own_groups: dict[str, Any] = {}
@@ -106,10 +120,16 @@ class RayCluster:
 
     def _reserve(self, workers: int) -> Any:
         memory = {"memory": float(self._memory_bytes)} if self._memory_bytes else {}
-        return placement_group([{"CPU": float(self.size.threads), **memory}] * workers, "SPREAD")
+        bundle = {"CPU": float(self.size.threads), **memory, **self._resources}
+        return placement_group([bundle] * workers, "SPREAD")
 
     def _shortage(self, workers: int) -> str:
         free = ray.available_resources()
+        if not workers_that_fit(free, self._resources):
+            return (
+                f"the Ray cluster has no free {describe(self._resources)} for another worker. "
+                "Add nodes with these resources, or lower workers or resources"
+            )
         return (
             f"the Ray cluster has no capacity for {workers} worker{'s' * (workers != 1)} with "
             f"{self.size.threads} CPUs and {self._memory_bytes >> 20:,} MiB each: "
@@ -126,7 +146,8 @@ class RayCluster:
     def _spare_workers(self) -> int:
         def room(resources: Mapping[str, float]) -> int:
             by_memory = resources.get("memory", 0) / max(1, self._memory_bytes)
-            return int(min(resources.get("CPU", 0) / self.size.threads, by_memory))
+            by_cores = resources.get("CPU", 0) / self.size.threads
+            return int(min(by_cores, by_memory, workers_that_fit(resources, self._resources)))
 
         # Free cores may be scattered, and an actor that fits no node would make the cluster grow.
         fitting = sum(map(room, _nodes())) - len(self._actors)
@@ -134,6 +155,10 @@ class RayCluster:
 
     def launch(self, ticket: Ticket) -> None:
         options: dict[str, Any] = {"num_cpus": self.size.threads, "scheduling_strategy": "SPREAD"}
+        if self._resources:
+            # Ray then sets CUDA_VISIBLE_DEVICES in the actor, whose worker inherits it.
+            custom = dict(self._resources)
+            options.update(num_gpus=custom.pop("GPU", 0), resources=custom)
         if self._group is None:
             group = self._own_groups[ticket.agent] = self._reserve(1)
             options["scheduling_strategy"] = PlacementGroupSchedulingStrategy(group)
@@ -180,12 +205,20 @@ def _nodes() -> list[Mapping[str, float]]:
     return [node["Resources"] for node in ray.nodes() if node["Alive"]]
 
 
-def _size(sizer: Sizer) -> WorkerSize:
+def _size(sizer: Sizer, resources: Resources) -> WorkerSize:
     """Ray tells the CPUs of each node, but of the free ones only the total."""
-    nodes = [node for node in _nodes() if node.get("CPU")]
+    nodes = [node for node in _nodes() if node.get("CPU") and workers_that_fit(node, resources)]
     cores = [int(node["CPU"]) for node in nodes]
     core_bytes = min((node.get("memory", 0) / node["CPU"] for node in nodes), default=math.inf)
-    free = max(1, int(ray.available_resources().get("CPU", 0)))
+    available = ray.available_resources()
+    free = max(1, int(available.get("CPU", 0)))
+    if resources:
+        fitting = [workers_that_fit(node, resources) for node in nodes]
+        room = workers_that_fit(available, resources)
+        if free < sum(cores) or room < sum(fitting):  # other jobs have some, on unknown nodes
+            cores = [1] * int(min(free, room, sum(map(min, cores, fitting))))
+            fitting = [1] * len(cores)
+        return size_within(sizer, cores, core_bytes, fitting)
     if free == sum(cores):
         return sizer(cores, core_bytes)
     scattered = sizer([1] * free, core_bytes)

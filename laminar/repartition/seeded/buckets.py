@@ -56,6 +56,10 @@ class Buckets:
         batches = chain.from_iterable(buffer.reader(bucket) for buffer in self._buffers)
         return self._in_order(batches, positions)
 
+    def close(self) -> None:
+        """Free the memory and the disk space."""
+        self._pool.close()
+
     def _in_order(
         self, batches: Iterable[pa.RecordBatch], positions: range
     ) -> Iterator[pa.RecordBatch]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
 from pathlib import Path
@@ -19,7 +20,9 @@ import anyio.to_thread
 import pyarrow as pa
 from anyio.abc import TaskGroup
 
+from laminar.arrow.buffer.partition_buffer import PartitionBuffer
 from laminar.batch.worker.result_writer import ROW_GROUP_BYTES_MAX, durable_files, encoding_of
+from laminar.errors import ClosedError
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
 from laminar.io.target import File
@@ -106,7 +109,11 @@ class ShardSink:
             while self._arrived:
                 full = await anyio.to_thread.run_sync(self._buckets.add, *self._arrived.pop())
                 if full is not None:
-                    self._tasks.start_soon(anyio.to_thread.run_sync, full.spill)
+                    self._tasks.start_soon(self._spill, full)
+
+    async def _spill(self, buffer: PartitionBuffer) -> None:
+        with suppress(ClosedError):  # all shards are written
+            await anyio.to_thread.run_sync(buffer.spill)
 
     async def finish(self) -> tuple[File, ...]:
         """Write all shards that are not finished. Their files go to ``on_finished``."""
@@ -125,6 +132,7 @@ class ShardSink:
         async with anyio.create_task_group() as tasks:
             for _ in range(self._job.spec.threads):
                 tasks.start_soon(write_shards)
+        await anyio.to_thread.run_sync(self._buckets.close)  # a replacement may need the disk
         return ()
 
     @property

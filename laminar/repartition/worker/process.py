@@ -153,10 +153,11 @@ async def work(
                 counting.start_soon(counter.report)
             elif isinstance(message, Count):
                 counting.start_soon(counter.count, message)
+        job = message
         counting.cancel_scope.cancel()
-    if isinstance(message.place, Path):
-        check_shared(message.place)
-    await ShuffleWorker(number, message, send).run(sender, receiver, messages)
+    if isinstance(job.place, Path):
+        check_shared(job.place)
+    await ShuffleWorker(number, job, send).run(sender, receiver, messages)
 
 
 def plan_for(request: PlanRequest) -> Plan:

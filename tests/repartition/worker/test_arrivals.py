@@ -43,13 +43,13 @@ def test_reads_for_the_previous_incarnation_are_rejected():
     assert arrivals.take_ended() == {5: 9}
 
 
-def test_totals_include_finished_files_and_all_reads():
-    arrivals = Arrivals(rows={1: 100, 2: 0})
+def test_totals_include_all_reads():
+    arrivals = Arrivals()
     for sender in range(3):
         arrivals.add(sender, rows(sender, (1, 0, 2), (2, 2, 7)))
     arrivals.end(0, ReadEnd(0, 9, 7))
     arrivals.forget(1, reads=9)
-    assert arrivals.rows == {1: 106, 2: 15}
+    assert arrivals.rows == {1: 6, 2: 15}
 
 
 def test_a_read_with_missing_rows_is_an_error():

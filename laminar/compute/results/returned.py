@@ -17,15 +17,25 @@ RESULT_BATCH_ROWS: Final = 16_384
 """DuckDB's default batches are so large that each is allocated from fresh pages."""
 
 
-def result_batches(
-    function: object, call: Callable[[], object], partition: int
-) -> Iterator[pa.RecordBatch]:
-    """Yield the rows that ``call`` gets from ``function``, then an empty batch with the schema."""
+def call_function(function: object, call: Callable[[], object], partition: int) -> object:
+    """What ``call`` gets from ``function``. Raises ``FunctionError``."""
     with user_code(f"the function failed on partition {partition}", function):
-        result: Any = call()
-        is_single = hasattr(result, "__arrow_c_stream__") or not isinstance(result, Iterator | list)
+        return call()
+
+
+def has_parts(result: object) -> bool:
+    """Whether a result is a list or an iterator of data, whose schemas may differ."""
+    return isinstance(result, Iterator | list) and not hasattr(result, "__arrow_c_stream__")
+
+
+def result_batches(function: object, result: Any, partition: int) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of a result. Without rows, an empty batch has its schema."""
+    if isinstance(result, pa.RecordBatch):
+        yield result
+        return
+    with user_code(f"the function failed on partition {partition}", function):
         empty: list[pa.RecordBatch] = []
-        for part in [result] if is_single else result:
+        for part in result if has_parts(result) else [result]:
             if part is not None:
                 reader = _as_reader(part, partition)
                 empty = [empty_batch(reader.schema)]

@@ -1,0 +1,37 @@
+"""Planning of ``map_batches``, on a worker."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from laminar.batch.planner.output.replacing import replacement_notes
+from laminar.batch.planner.row_count import count_rows
+from laminar.batch.request.spec import JobSpec
+from laminar.compute.batches.slices import default_slices, equal_slices
+from laminar.compute.input_plans import InputPlans
+from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
+from laminar.io.read.plan import estimated_bytes
+
+
+def plan_slices(
+    spec: JobSpec, reading: InputPlans, batch_rows: int | None, earlier: EarlierPlan | None
+) -> ComputePlan:
+    """Slice the only input. A resumed run keeps the slices of the ``earlier`` one."""
+    ((name, plan),) = reading.plans.items()
+    # The function gets plain text, so the size of dictionary indices would say nothing.
+    plan = replace(plan, layout=replace(plan.layout, dictionary_columns=()))
+
+    def rows_of(number: int) -> int:
+        return count_rows(reading.specs[name], plan.layout, [plan.splits[number]])
+
+    if earlier is not None:
+        slices = list(earlier.slices)
+    elif spec.compute and not spec.compute.choose_partitions:
+        slices = equal_slices(list(map(rows_of, range(len(plan.splits)))), spec.partitions)
+    else:
+        sizes = [estimated_bytes([split], plan.layout) for split in plan.splits]
+        slices = default_slices(sizes, rows_of, spec.workers, batch_rows or 1)
+    schema = reading.packed_for_function(name, reading.schemas()[name])
+    notes = (*plan.notes, *replacement_notes(spec, (file.name for file in reading.files[name])))
+    source = InputPlan(name, plan, schema, shuffled=False)
+    return ComputePlan("laminar", len(slices), (source,), notes, slices=tuple(slices))

@@ -1,0 +1,171 @@
+"""The common type of results, some of which have no values in a column. Pure.
+
+Libraries guess the type of a column that has only nulls or empty lists: Arrow's null type, a float
+in pandas, an integer in DuckDB. Such a guess gives way to the type of a result that has values.
+
+Invariant: only nulls change their type. Two different types that both have values are a conflict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Set
+from dataclasses import dataclass
+from itertools import zip_longest
+from typing import Any
+
+import pyarrow as pa
+
+from laminar.io.conversion.cast import cast
+from laminar.io.dialects.hugging_face import features_of, with_features
+from laminar.io.nested import (
+    Field,
+    FieldPath,
+    child_arrays,
+    children,
+    leaves,
+    map_child_arrays,
+    map_children,
+    paths_of,
+    walk,
+)
+
+
+class TypeConflictError(Exception):
+    """Two results cannot share the column at ``position``."""
+
+    def __init__(self, position: int) -> None:
+        super().__init__(position)
+        self.position = position
+
+
+@dataclass(frozen=True, slots=True)
+class ResultType:
+    """A schema, and those of its fields, at any depth, that have had no value."""
+
+    schema: pa.Schema
+    valueless: frozenset[FieldPath] = frozenset()
+
+    @classmethod
+    def of(cls, batch: pa.RecordBatch) -> ResultType:
+        """Inspect the rows of a result."""
+        valueless: set[FieldPath] = set()
+        for name, column in zip(batch.schema.names, batch.columns, strict=True):
+            valueless.update(_valueless_paths((name,), column))
+        return cls(batch.schema, frozenset(valueless))
+
+    @classmethod
+    def from_numbers(cls, schema: pa.Schema, numbers: tuple[int, ...]) -> ResultType:
+        """The inverse of :attr:`valueless_numbers`."""
+        paths = [path for path, _ in walk(schema)]
+        return cls(schema, frozenset(paths[number] for number in numbers))
+
+    @property
+    def valueless_numbers(self) -> tuple[int, ...]:
+        """The stored form of ``valueless``: positions among all fields, parents first."""
+        if not self.valueless:
+            return ()
+        paths = (path for path, _ in walk(self.schema))
+        return tuple(number for number, path in enumerate(paths) if path in self.valueless)
+
+    def common(self, other: ResultType) -> ResultType:
+        """The type that fits both results. Raises :class:`TypeConflictError`."""
+        if self.schema.equals(other.schema):
+            return ResultType(self.schema, self.valueless & other.valueless)
+        merger = _Merger(self.valueless, other.valueless)
+        fields = []
+        for position, (ours, theirs) in enumerate(zip_longest(self.schema, other.schema)):
+            field = None
+            if ours is not None and theirs is not None and ours.name == theirs.name:
+                field = merger.merge((ours.name,), ours, theirs)
+            if field is None:
+                raise TypeConflictError(position)
+            fields.append(field)
+        schema = with_common_metadata(pa.schema(fields), self.schema, other.schema)
+        filled = (paths_of(self.schema) - self.valueless) | (
+            paths_of(other.schema) - other.valueless
+        )
+        return ResultType(schema, frozenset(paths_of(schema) - filled))
+
+
+def with_common_metadata(schema: pa.Schema, own: pa.Schema, other: pa.Schema) -> pa.Schema:
+    """Give ``schema`` the metadata of ``own``, which has no features for its untyped columns."""
+    schema = schema.with_metadata(own.metadata or {})
+    return with_features(schema, features_of(other) | features_of(own))
+
+
+def has_null_type(fields: pa.Schema | list[Field]) -> bool:
+    """Whether any of the fields, at any depth, has Arrow's null type."""
+    return any(pa.types.is_null(leaf.type) for leaf in leaves(fields))
+
+
+@dataclass(frozen=True, slots=True)
+class _Merger:
+    our_valueless: Set[FieldPath]
+    their_valueless: Set[FieldPath]
+
+    def merge(self, path: FieldPath, ours: Field, theirs: Field) -> Field | None:
+        """The field for both, or None if they conflict."""
+        if ours.type == theirs.type:
+            field = ours
+        elif _have_same_layout(ours.type, theirs.type):
+            their_children = children(theirs.type)
+            merged: dict[str, Field] = {}
+            for name, child in children(ours.type).items():
+                common = self.merge((*path, name), child, their_children[name])
+                if common is None:
+                    return None
+                merged[name] = common
+            field = ours.with_type(map_children(ours.type, lambda name, _: merged[name]))
+        elif path in self.their_valueless:
+            field = theirs if pa.types.is_null(ours.type) else ours
+        elif path in self.our_valueless:
+            field = theirs
+        else:
+            return None
+        return field.with_nullable(ours.nullable or theirs.nullable)
+
+
+def _have_same_layout(kind: Any, other: Any) -> bool:
+    """Whether two nested types differ at most in the types of their children."""
+    names = list(children(kind))
+    if not names or kind.id != other.id or names != list(children(other)):
+        return False
+    if pa.types.is_struct(kind):
+        return bool(len(names) == kind.num_fields == other.num_fields)  # no name occurs twice
+    return getattr(kind, "list_size", 0) == getattr(other, "list_size", 0)
+
+
+def _valueless_paths(path: FieldPath, array: Any) -> Iterator[FieldPath]:
+    if array.null_count == len(array):
+        for own_path, _ in walk([pa.field(path[-1], array.type)]):
+            yield (*path[:-1], *own_path)
+    elif array.type.num_fields:
+        for name, child in zip(children(array.type), child_arrays(array), strict=False):
+            yield from _valueless_paths((*path, name), child)
+
+
+def retyped(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
+    """``batch`` in ``schema``, the common type of its own and other results."""
+    if batch.schema.equals(schema, check_metadata=True):
+        return batch
+    columns = list(map(_retyped_array, batch.columns, schema))
+    return pa.RecordBatch.from_arrays(columns, schema=schema)
+
+
+def _retyped_array(array: Any, field: Field) -> Any:
+    kind: Any = field.type
+    if array.type == kind:
+        return array
+    if array.null_count == len(array):
+        return pa.nulls(len(array), kind)
+    if not _have_same_layout(array.type, kind):
+        return cast(array, kind)  # a file has stored the values in another type
+    inner = dict(zip(children(kind).values(), child_arrays(array), strict=True))
+
+    def convert(values: Any, child: Field) -> Any:
+        """``values`` may include those of other rows, and those below a null."""
+        if values.type != child.type and inner[child].null_count == len(inner[child]):
+            return pa.nulls(len(values), child.type)
+        return _retyped_array(values, child)
+
+    return map_child_arrays(array, kind, convert)

@@ -1,0 +1,48 @@
+"""Writes what a function returns for one partition."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.batch.output.publisher import Destination
+from laminar.batch.output.results import TaskFiles
+from laminar.batch.worker.attempt import Attempt
+from laminar.batch.worker.results import write_files
+from laminar.compute.results.settling import TypeSettler
+from laminar.io.memory_budget import divide
+from laminar.io.schema import unpack_schema
+
+HELD_SHARE: Final = 8
+"""Results wait in this fraction of the memory limit while their types are uncertain."""
+
+
+@dataclass(frozen=True, slots=True)
+class ResultSink:
+    """Where the calls of a stage write."""
+
+    destination: Destination
+    schema: str = ""
+    """The packed schema that all results must take, if an earlier stage has found that."""
+
+    def write(
+        self,
+        attempt: Attempt,
+        partition: int,
+        batches: Iterator[pa.RecordBatch],
+        *,
+        may_differ: bool,
+    ) -> Callable[[], TaskFiles]:
+        """See ``write_files``. The batches ``may_differ`` unless they are from one stream."""
+        limit = self.destination.spec.memory_limit_bytes
+        known = unpack_schema(self.schema) if self.schema else None
+        settler = TypeSettler(
+            partition, limit // HELD_SHARE, attempt.job.buffers().spill_dir, known
+        )
+        settled = settler.settled(batches, may_differ=may_differ)
+        flush = write_files(attempt, self.destination, divide(limit, 1), partition, settled)
+        return partial(settler.describe, flush)
