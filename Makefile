@@ -322,9 +322,10 @@ docs: $(VENV)/dev/.ready
 # --- bench -------------------------------------------------------------------------------
 
 # Peers that need other versions of pyarrow, DuckDB or pyspark have environments of their own.
-bench: $(VENV)/bench/.ready $(patsubst %,$(VENV)/%/.installed,flink duckdb-s3 tpc sail)
+bench: $(VENV)/bench/.ready $(patsubst %,$(VENV)/%/.installed,flink duckdb-s3 tpc sail daft)
 	FLINK_PYTHON=$(VENV)/flink/bin/python DUCKDB_S3_PYTHON=$(VENV)/duckdb-s3/bin/python \
 	    TPC_PYTHON=$(VENV)/tpc/bin/python PYSAIL_PYTHON=$(VENV)/sail/bin/python \
+	    DAFT_PYTHON=$(VENV)/daft/bin/python \
 	    $(BENCH)/python -m benchmarks $(BENCH_ARGS)
 
 # --- fuzz --------------------------------------------------------------------------------
@@ -346,7 +347,7 @@ requirements: $(VENV)/dev/.ready
 	    $(COMPILE) pyproject.toml requirements/$$name.in --constraints requirements/runtime.txt \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done
-	for name in flink duckdb-s3 tpc sail; do \
+	for name in flink duckdb-s3 tpc sail daft; do \
 	    $(filter-out --extra uvloop,$(COMPILE)) requirements/$$name.in \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done

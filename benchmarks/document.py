@@ -32,6 +32,7 @@ TOPICS = {
         "batch.parquet_sf10": "File shuffle at scale factor 10",
         "batch.network": "File shuffle on a slow network",
         "batch.cores": "File shuffle on many cores",
+        "batch.random_shuffle": "Random shuffle",
         "batch.startup": "Fixed costs",
         "buckets": "Bucketed tables",
         "objects": "Object storage",

@@ -18,6 +18,11 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
     rows = [
         ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(sections["parquet"][0])),
         (
+            "batch.random_shuffle",
+            "Shuffle 1.4 GiB of documents at random",
+            _speed(sections["batch.random_shuffle"][0], 3),
+        ),
+        (
             "fabric.join",
             "Join in Ray tasks on retained output, TPC-H SF 1",
             f"{_speed(ray)}; the join engines differ too: polars against Ray Data's own",

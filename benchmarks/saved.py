@@ -85,6 +85,7 @@ def _peer_versions(*, uses_s3: bool) -> dict[str, str]:
             versions[peer] = metadata.version(package)
     commands = {
         "Flink": [os.environ.get("FLINK_PYTHON", ""), *_PRINT_VERSION, "apache-flink"],
+        "Daft": [os.environ.get("DAFT_PYTHON", ""), *_PRINT_VERSION, "daft"],
         "Sail": [os.environ.get("PYSAIL_PYTHON", ""), *_PRINT_VERSION, "pysail"],
         "etcd": ["etcd", "--version"],
         "serf": ["serf", "version"],

@@ -104,9 +104,9 @@ LONG = (
 )
 
 
-def output_of(name: str) -> str:
+def output_of(name: str, *arguments) -> str:
     done = subprocess.run(
-        [sys.executable, "-W", "error", str(EXAMPLES / name)],
+        [sys.executable, "-W", "error", str(EXAMPLES / name), *arguments],
         capture_output=True,
         text=True,
         timeout=60,

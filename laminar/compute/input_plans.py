@@ -24,7 +24,7 @@ from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.plan import Division, Plan
 from laminar.io.read.where.text_uses import text_uses_in
-from laminar.io.schema import pack_schema, physical_schema, selected, unpack_schema
+from laminar.io.schema import physical_schema, selected, unpack_schema
 
 
 class _Typing(NamedTuple):
@@ -76,11 +76,11 @@ class InputPlans:
             for name, plan in self.plans.items()
         }
 
-    def packed_for_function(self, name: str, schema: pa.Schema) -> str:
+    def for_function(self, name: str, schema: pa.Schema) -> pa.Schema:
         """The schema in which the function gets an input, with its Hugging Face features."""
         stored = unpack_schema(self.plans[name].layout.schema)
         features = features_of(schema.with_metadata(stored.metadata or {}))
-        return pack_schema(with_features(schema, features))
+        return with_features(schema, features)
 
     def fit_function(self) -> None:
         """Let skipped files make a column text if its counterpart in another input is text."""

@@ -22,7 +22,7 @@ from laminar.compute.unshared_categories import Categories, sample_categories
 from laminar.errors import UnsupportedKeyError
 from laminar.io.memory_budget import MIB
 from laminar.io.read.plan import Plan, estimated_bytes
-from laminar.io.schema import selected
+from laminar.io.schema import pack_schema, selected
 
 PARTITIONS_IN_MEMORY: Final = 8
 """This many partitions must fit the memory limit: an engine needs a multiple of its input."""
@@ -66,6 +66,7 @@ def plan_compute(
             keys,
             [input_name for input_name in keys if _is_empty(specs[input_name], plans[input_name])],
         )
+    schemas = {name: reading.for_function(name, schema) for name, schema in schemas.items()}
     query = query_plan.plan_query(function, spec, schemas) if isinstance(function, Query) else None
 
     sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
@@ -89,7 +90,7 @@ def plan_compute(
     for name, plan in plans.items():
         in_place = existing.get(name) == chosen
         shuffled = name in keys and not in_place
-        schema = reading.packed_for_function(name, schemas[name])
+        schema = pack_schema(schemas[name])
         differing, unshared = (
             sample_categories(specs[name], plan, stored[name]) if shuffled else Categories()
         )

@@ -1,4 +1,4 @@
-"""Invariant: the function sees each row once, in bounded batches, and the results keep the order."""
+"""Invariant: the function sees each row once, in bounded batches, and results keep the order."""
 
 import random
 import subprocess

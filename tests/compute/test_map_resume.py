@@ -307,8 +307,11 @@ def test_the_stored_form_of_version_2():
             "modules": {"m": "1"},
         },
         "functions": [],
-        "layouts": [{"schema": "s", "columns": ["c"], "notes": []}],
+        "layouts": [{"schema": "s", "columns": ["c"], "notes": [], "returned": "r"}],
         "finished": {"3": [0, [["part-00003-a.parquet", 5, 600, "receipt"]]]},
+        "valueless": {"3": [0]},
+        "division": [["a", [0, 1], 900]],
+        "slices": [[0, 1, 5, None]],
     }
     text = b"laminar map 2\n" + with_checksum(stored)
     manifest = MapManifest.decode(text, "path")

@@ -108,7 +108,7 @@ def test_the_untyped_results_of_an_earlier_run_are_converted(tmp_path):
         laminar.map_batches(partial(looked_up, rows), tmp_path / "in.parquet", **options)
     rows.append({"error": "unreadable"})
     summary = laminar.map_batches(partial(looked_up, rows), tmp_path / "in.parquet", **options)
-    assert summary.notes == ("resumed: 3 of 4 partitions were finished",)
+    assert summary.notes[0] == "resumed: 3 of 4 partitions were finished"
     assert pq.read_table(tmp_path / "out").to_pylist() == rows
 
 

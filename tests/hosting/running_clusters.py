@@ -142,16 +142,22 @@ class DaskServers(_Servers):
             Client(scheduler_file=str(file), set_as_default=False)
         )
         self.address = self._client.scheduler.address
-        self.nodes = [self._node() for _ in range(2)]
+        self.nodes = [self._node(number) for number in range(2)]
         self._client.wait_for_workers(2)
         return self
 
-    def _node(self):
+    def _node(self, number):
         return self.start(
             *("-m", "distributed.cli.dask_worker", self.address, "--nthreads", str(self.cpus)),
             *("--no-dashboard", "--no-nanny", "--local-directory", str(self.folder)),
             *("--memory-limit", str(self.cpus * CPU_BYTES)),
+            *("--resources", f"GPU={2 * number}"),
         )
+
+    def free_gpus(self):
+        """Node 1 has two logical ones."""
+        free = self._client.run(lambda dask_worker: dask_worker.state.available_resources["GPU"])
+        return sum(free.values())
 
     def connect(self, sizer=None):
         """Connect as a job does."""
@@ -179,7 +185,7 @@ class DaskServers(_Servers):
         """Replace killed nodes."""
         alive = [node for node in self.nodes if node.poll() is None]
         wait_for(lambda: self.live_nodes() == len(alive))
-        self.nodes = [node if node in alive else self._node() for node in self.nodes]
+        self.nodes = [node if node in alive else self._node(n) for n, node in enumerate(self.nodes)]
         wait_for(lambda: self.live_nodes() == 2)
 
     def give_notice(self, number):
@@ -228,7 +234,7 @@ nodes = {}
 for number in sys.stdin:
     if number in nodes:
         cluster.remove_node(nodes[number], allow_graceful=False)
-    nodes[number] = cluster.add_node(num_cpus=cpus, memory=memory)
+    nodes[number] = cluster.add_node(num_cpus=cpus, num_gpus=2 * int(number), memory=memory)
     raylet = nodes[number].all_processes["raylet"][0].process.pid
     head = cluster.head_node
     print("node", raylet, cluster.address, head.webui_url, head.get_logs_dir_path(), flush=True)
@@ -304,6 +310,11 @@ class RayServers(_Servers):
         [node] = (word[10:] for word in self.nodes[number].cmdline() if word[:10] == "--node_id=")
         deadline_ms = int(time.time() + 600) * 1000
         GcsClient(self.address).drain_node(node, DRAIN_NODE_REASON_PREEMPTION, "spot", deadline_ms)
+
+    def free_gpus(self):
+        """Node 1 has two logical ones."""
+        usages = self._autoscalers_view().cluster_resource_usage
+        return sum(usage.total - usage.used for usage in usages if usage.resource_name == "GPU")
 
     def _autoscalers_view(self):
         from ray.autoscaler.v2.sdk import get_cluster_status

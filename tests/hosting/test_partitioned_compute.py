@@ -16,6 +16,7 @@ from laminar.errors import ConfigError, InputError
 from tests.compute.queries import ALL, KEYS, expected, found, write_inputs
 from tests.hosting.clusters.test_clusters import laminar as run_command
 from tests.hosting.running_clusters import missing
+from tests.partition.permutation_reference import reference_shards
 
 # Ray Data triggers its own deprecation warnings.
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning:ray.data.context")
@@ -196,3 +197,11 @@ def test_empty_data_keeps_its_schema(on, distributed, blocks, tmp_path):
     with staged_blocks(distributed(blocks[:1]), "rows", out="o", staging=tmp_path, **on) as files:
         (table,) = (pa.ipc.open_stream(file).read_all() for file in files)
     assert table.to_pydict() == {"order_id": [], "price": [], "note": []}
+
+
+def test_a_random_shuffle_numbers_distributed_blocks_in_their_order(distributed, on, tmp_path):
+    paths = [tmp_path / f"{number}.parquet" for number in range(6)]
+    for number, path in enumerate(paths):
+        pq.write_table(pa.table({"id": range(10 * number, 10 * number + 10)}), path)
+    laminar.run_shuffle(distributed(paths), seed=7, partitions=2, out=tmp_path / "out", **on)
+    assert [pq.read_table(tmp_path / "out")["id"].to_pylist()] == reference_shards(range(60), 7, 1)

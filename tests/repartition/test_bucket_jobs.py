@@ -22,6 +22,7 @@ from laminar.io.read.sources import locate
 from laminar.repartition.coordinator.job import run_job
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.opening import open_store
+from tests.partition.permutation_reference import reference_shards
 from tests.repartition.stopping import stop_at_first_checkpoint
 from tests.repartition.test_recovery import Killer
 from tests.storage import azurite, gcs_server, moto_server
@@ -227,6 +228,25 @@ async def test_partition_by_writes_one_folder_per_value(service, lake, orders, m
 def test_run_shuffle_writes_to_a_bucket(service, lake, orders, multiset):
     laminar.run_shuffle(orders, by="id", out=f"{lake}/out", partitions=5, workers=1)
     check(lake, orders, multiset)
+
+
+@pytest.mark.slow
+def test_a_random_shuffle_between_buckets(lake, orders):
+    laminar.run_shuffle(f"{lake}/in", seed=7, out=f"{lake}/out", partitions=3, workers=2)
+    (order,) = reference_shards(range(len(orders)), 7, 1)
+    assert ds.dataset(f"{lake}/out").to_table()["id"] == orders["id"].take(order)
+
+
+@pytest.mark.slow
+def test_uploaded_results_without_types_are_computed_again(service, lake):
+    def infer(batch):
+        return pa.table(batch.to_pydict())
+
+    rows = pa.table({"error": [None, "unreadable", None]})
+    summary = laminar.map_batches(infer, rows, out=f"{lake}/out", partitions=3, workers=1)
+    assert "computing 2 partitions again" in summary.notes[0]
+    assert ds.dataset(f"{lake}/out").to_table() == rows
+    assert not uploads(service, lake)
 
 
 @pytest.mark.slow

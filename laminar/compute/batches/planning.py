@@ -11,6 +11,7 @@ from laminar.compute.batches.slices import default_slices, equal_slices
 from laminar.compute.input_plans import InputPlans
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
 from laminar.io.read.plan import estimated_bytes
+from laminar.io.schema import pack_schema
 
 
 def plan_slices(
@@ -31,7 +32,7 @@ def plan_slices(
     else:
         sizes = [estimated_bytes([split], plan.layout) for split in plan.splits]
         slices = default_slices(sizes, rows_of, spec.workers, batch_rows or 1)
-    schema = reading.packed_for_function(name, reading.schemas()[name])
+    schema = pack_schema(reading.for_function(name, reading.schemas()[name]))
     notes = (*plan.notes, *replacement_notes(spec, (file.name for file in reading.files[name])))
     source = InputPlan(name, plan, schema, shuffled=False)
     return ComputePlan("laminar", len(slices), (source,), notes, slices=tuple(slices))
