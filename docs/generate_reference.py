@@ -57,7 +57,10 @@ def _directive(module: str, name: str) -> str:
         "class" if inspect.isclass(value) else "function" if inspect.isfunction(value) else "data"
     )
     repeated = module != "laminar" and vars(laminar).get(name) is value
-    return f".. auto{kind}:: {module}.{name}" + ("\n   :no-index:" if repeated else "")
+    options = [":no-index:"] if repeated else []
+    if value is laminar.Context:  # its base class is private
+        options.append(":inherited-members:")
+    return "\n   ".join([f".. auto{kind}:: {module}.{name}", *options])
 
 
 def commands() -> Iterator[str]:

@@ -33,12 +33,17 @@ NEAR = """
 """
 
 
+def texts_of(batch: pa.RecordBatch) -> list[str]:
+    """The documents of a batch; a missing one is empty."""
+    return [text or "" for text in batch["text"].to_pylist()]
+
+
 def min_hash_bands(batch: pa.RecordBatch) -> pa.Table:
     """A row for each band of each document's MinHash signature."""
     shape = (2, BANDS * BAND_HASHES, 1)
     factors, offsets = np.random.default_rng(0).integers(1 << 64, size=shape, dtype=np.uint64)
     bands = []
-    for text in batch["text"].to_pylist():
+    for text in texts_of(batch):
         words = text.lower().split()
         shingles = (" ".join(words[start : start + 5]) for start in range(max(1, len(words) - 4)))
         hashes = np.array([zlib.crc32(shingle.encode()) for shingle in shingles], np.uint64)
@@ -49,7 +54,7 @@ def min_hash_bands(batch: pa.RecordBatch) -> pa.Table:
 
 def score(batch: pa.RecordBatch) -> pa.RecordBatch:
     """Add the share of distinct words, which is low for spam."""
-    documents = (text.split() for text in batch["text"].to_pylist())
+    documents = (text.split() for text in texts_of(batch))
     quality = [len(set(words)) / max(1, len(words)) for words in documents]
     return batch.append_column("quality", pa.array(quality))
 
@@ -73,7 +78,7 @@ class Embedder:
         self.session = onnxruntime.InferenceSession(weights, options)
 
     def __call__(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        encoded = self.tokenizer.encode_batch(batch["text"].to_pylist())
+        encoded = self.tokenizer.encode_batch(texts_of(batch))
         tokens = np.array([text.ids for text in encoded])
         mask = np.array([text.attention_mask for text in encoded])
         inputs = {"input_ids": tokens, "attention_mask": mask, "token_type_ids": 0 * tokens}

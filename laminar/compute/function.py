@@ -73,7 +73,7 @@ class BatchFunction:
     def __post_init__(self) -> None:
         rows: object = self.batch_rows
         if rows is not None:
-            if not isinstance(rows, Integral) or isinstance(rows, bool) or rows < 1:
+            if isinstance(rows, bool) or not isinstance(rows, Integral) or rows < 1:
                 raise ConfigError(f"batch_rows must be a whole number from 1, got {rows!r}")
             object.__setattr__(self, "batch_rows", min(int(rows), sys.maxsize))
         target = _without_partials(self.function)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -184,8 +183,10 @@ class _Computation:
             )
             return await self.compute(partitions, work.converted.returned)
         if work.destination.is_private:  # workers may not share the folder of a returned result
-            rewrite = partial(anyio.to_thread.run_sync, work.rewrite)
-            return {number: await rewrite(results[number], "") for number in partitions}
+            run_sync = anyio.to_thread.run_sync
+            return {
+                key: await run_sync(work.rewrite, result, "") for key, result in results.items()
+            }
         sizes = [sum(file.size_bytes for file in result.files) for result in results.values()]
         calling_stage = max(self.job.stages)
         stage = Stage(

@@ -22,7 +22,7 @@ def in_path_order(plan: Plan) -> Plan:
     return replace(plan, splits=tuple(sorted(plan.splits, key=_path_key)))
 
 
-def _path_key(split: Split) -> Sequence[object]:
+def _path_key(split: Split) -> list[object]:
     if is_uri(split.source):
         path = unquote(display_name(split.source)).removeprefix("file://")
     else:
