@@ -6,7 +6,6 @@ The task plans that *part* again, from its text, as it would a whole query: see
 
 from __future__ import annotations
 
-import pickle
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -17,6 +16,7 @@ import pyarrow as pa
 
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling.stages import Input
+from laminar.io.schema import pack_schema
 from laminar.query.compiling import Compiled
 from laminar.query.distribution.cutting import spread
 from laminar.query.distribution.steps import Stage
@@ -98,5 +98,5 @@ def shared_fetches(
     fetches = []
     for number, read in plan.shared_reads(stage).items():
         source = Input(round_numbers.get(read.stage, read.stage), range(len(outputs[read.stage])))
-        fetches.append(Fetch(str(number), source, None, pickle.dumps(read.schema), batch_bytes=0))
+        fetches.append(Fetch(str(number), source, None, pack_schema(read.schema), batch_bytes=0))
     return tuple(fetches)

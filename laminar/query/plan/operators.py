@@ -21,6 +21,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import pyarrow as pa
 
+from laminar.io.schema import pack_schema, unpack_schema
 from laminar.query.plan.fields import (
     AggregateExec,
     JoinExec,
@@ -172,6 +173,16 @@ class Read:
     """The file on a worker that holds each partition's rows; set when tasks are created."""
     keys: tuple[Expression, ...] = ()
     """The expressions by which the stage has hashed its output."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # pyarrow's pickle of a fixed-size list loses the name and the nullability of its elements,
+        # which DataFusion compares with those in the serialized operators.
+        fields = (self.stage, self.distribution, pack_schema(self.schema), self.files, self.keys)
+        return _unpickle_read, fields
+
+
+def _unpickle_read(stage: int, distribution: Distribution, schema: str, *others: Any) -> Read:
+    return Read(stage, distribution, unpack_schema(schema), *others)
 
 
 class KeyFilter(NamedTuple):

@@ -12,7 +12,6 @@ bound plan, after preparing the feeds of that partition::
 from __future__ import annotations
 
 import math
-import pickle
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, count
@@ -24,6 +23,7 @@ from laminar.batch.scheduling.stages import Input
 from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly, task_count
 from laminar.errors import QueryError
 from laminar.io.read.plan import estimated_bytes
+from laminar.io.schema import pack_schema
 from laminar.query.distribution.steps import Stage
 from laminar.query.inputs.store import shared_number
 from laminar.query.inputs.tables import Table, table_of
@@ -258,7 +258,7 @@ class TaskBuilder:
         writer_runs = self._divide_writers(read, output_bytes)
         merged_inputs = len(writer_runs) if read.distribution == "merge" else 1
         batch_bytes = 0 if batch_per_row else self.memory.input_batch_bytes(merged_inputs)
-        schema = pickle.dumps(read.schema)
+        schema = pack_schema(read.schema)
 
         fetches = []
         partitions = []

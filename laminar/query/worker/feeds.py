@@ -12,7 +12,6 @@ files in the plan, and gives each task the feeds that create them:
 from __future__ import annotations
 
 import os
-import pickle
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
@@ -34,6 +33,7 @@ from laminar.batch.worker.partitioned_input import verified_keys
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
+from laminar.io.schema import unpack_schema
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query.engine import Engine, with_types
 from laminar.query.inputs.store import write_arrow
@@ -122,10 +122,7 @@ def _split_into_rows(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBat
             yield batch.slice(row, 1)
 
 
-@lru_cache(64)
-def _unpickle_schema(pickled: bytes) -> pa.Schema:
-    schema: pa.Schema = pickle.loads(pickled)
-    return schema
+_unpack_schema: Final = lru_cache(64)(unpack_schema)
 
 
 class Piece(NamedTuple):
@@ -148,8 +145,8 @@ class Fetch:
     name: str
     source: Input
     partitions: range | None
-    pickled_schema: bytes
-    """The schema, pickled once for all tasks: that takes longer than for the rest of a task."""
+    packed_schema: str
+    """The schema, packed once for all tasks: that takes longer than for the rest of a task."""
     batch_bytes: int
     """The size of the file's batches, or 0 to give each row a batch of its own."""
     piece: Piece | None = None
@@ -158,7 +155,7 @@ class Fetch:
     @property
     def schema(self) -> pa.Schema:
         """The columns that the plan reads, which are the first ones of the fetched rows."""
-        return _unpickle_schema(self.pickled_schema)
+        return _unpack_schema(self.packed_schema)
 
     @property
     def portion(self) -> Portion:
