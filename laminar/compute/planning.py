@@ -13,7 +13,8 @@ from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.batch.request.spec import JobSpec
-from laminar.compute.function import PackedFunction, Query
+from laminar.compute.batches.planning import plan_slices
+from laminar.compute.function import BatchFunction, PackedFunction, Query
 from laminar.compute.input_plans import InputPlans
 from laminar.compute.key_types import aligned
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
@@ -44,9 +45,12 @@ def plan_compute(
 
     Raises what :func:`~laminar.batch.planner.planning.make_plan` raises.
     """
-    reading = InputPlans(spec, cache, cautious=cautious)
+    division = earlier.division if earlier else ()
+    reading = InputPlans(spec, cache, cautious=cautious, division=division)
     keys = reading.keys
     function = packed.load()  # fail before the shuffle if it does not load
+    if isinstance(function, BatchFunction):
+        return plan_slices(spec, reading, function.batch_rows, earlier)
     if isinstance(function, Query):
         from laminar.compute import query_plan  # DuckDB is slow to import
 
@@ -62,6 +66,7 @@ def plan_compute(
             keys,
             [input_name for input_name in keys if _is_empty(specs[input_name], plans[input_name])],
         )
+    schemas = {name: reading.for_function(name, schema) for name, schema in schemas.items()}
     query = query_plan.plan_query(function, spec, schemas) if isinstance(function, Query) else None
 
     sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
