@@ -39,7 +39,7 @@ class PackedFunction:
         cls, function: Callable[..., object] | BatchFunction, inputs: Iterable[str]
     ) -> PackedFunction:
         """Raises :class:`~laminar.errors.ConfigError` if workers could not call ``function``."""
-        from laminar.compute.pickling import pickled
+        from laminar.batch.request.pickling import pickled
 
         names = dict.fromkeys(inputs)
         try:

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 import xxhash
 
-from laminar.compute.pickling import FunctionPickler
+from laminar.batch.request.pickling import FunctionPickler
 
 LOOKUP_ITEMS_MIN: Final = 1000
 """A plain collection of this size is digested whole, which spares a call for each item."""
