@@ -54,6 +54,9 @@ MANY_PARTITIONS: Final = 32
 PAGE_BYTES: Final = MIB
 """The default size of a Parquet page in all common writers."""
 
+WRITE_BATCH_ROWS: Final = 1024
+"""Arrow's Parquet writer checks the size of a page after this many values."""
+
 PAGES_BYTES_MIN: Final = 64 * MIB
 """Counted in the fixed part when the limit is small: pages are rarely below 1 MiB."""
 

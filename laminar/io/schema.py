@@ -17,11 +17,12 @@ Arrow readers restore the types. Columns of Arrow output are cast back.
 from __future__ import annotations
 
 import base64
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.row_sizes import bounded_slices, row_sizes
 from laminar.errors import InputError
 from laminar.io.conversion.cast import cast
 from laminar.io.dialects.categories import wide_index
@@ -116,6 +117,23 @@ def conform(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
                 why = f"an integer does not fit {field.type}, the common type of the files: "
             raise pa.ArrowInvalid(f"column {field.name!r}: {why}{error}") from error
     return pa.RecordBatch.from_arrays(columns, schema=schema)
+
+
+def conform_in_slices(
+    batch: pa.RecordBatch, schema: pa.Schema, bytes_max: int
+) -> Iterator[pa.RecordBatch]:
+    """Like :func:`conform`, in slices of ``bytes_max`` if long dictionary values are decoded."""
+    longest = 0
+    for column, kind in zip(batch.columns, schema.types, strict=True):
+        if isinstance(column, pa.DictionaryArray) and not pa.types.is_dictionary(kind):
+            entries = column.dictionary
+            size = entries.get_total_buffer_size()
+            if size * len(batch) > bytes_max:
+                size = row_sizes(pa.record_batch([entries], [""])).max(initial=0)
+            longest += size
+    may_exceed = longest * len(batch) > bytes_max
+    for part in bounded_slices(batch, bytes_max, decoded=True) if may_exceed else [batch]:
+        yield conform(part, schema)
 
 
 def arranged(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:

@@ -8,10 +8,14 @@ towards this process's resident memory.
 from __future__ import annotations
 
 import mmap
+from collections import deque
 from collections.abc import Iterator
-from typing import IO
+from typing import IO, Any
 
 import pyarrow as pa
+
+from laminar.arrow.nested_types import child_arrays
+from laminar.arrow.row_sizes import MEASURED_ROWS_MAX, bounded_slices
 
 
 class MappedFile:
@@ -25,8 +29,8 @@ class MappedFile:
         """Release all resident pages; the data remains readable."""
         self._map.madvise(mmap.MADV_DONTNEED)
 
-    def windows(self, batch: pa.RecordBatch, rows: int) -> Iterator[pa.RecordBatch]:
-        """Yield ``batch`` in slices of ``rows`` rows, validating each one lazily.
+    def windows(self, batch: pa.RecordBatch, bytes_max: int) -> Iterator[pa.RecordBatch]:
+        """Yield ``batch`` in slices of ``bytes_max``, validating each one lazily.
 
         Raises ``pyarrow.ArrowInvalid`` for corrupt offsets, which Arrow would otherwise accept and
         then crash on at the first access.
@@ -34,13 +38,41 @@ class MappedFile:
         batch.validate()
         whole = [i for i, field in enumerate(batch.schema) if _has_items(field.type)]
         for index in whole:  # validating each slice would check all child values again
-            batch.column(index).validate(full=True)
-            self.release()
-        flat = batch.select([i for i in range(batch.num_columns) if i not in whole])
-        for start in range(0, batch.num_rows, rows):
-            flat.slice(start, rows).validate(full=True)
-            yield batch.slice(start, rows)
-            self.release()
+            self._validate(batch.column(index), bytes_max)
+        flat = sorted(set(range(batch.num_columns)).difference(whole))
+        for start in range(0, batch.num_rows, MEASURED_ROWS_MAX):
+            for window in bounded_slices(batch.slice(start, MEASURED_ROWS_MAX), bytes_max):
+                window.select(flat).validate(full=True)
+                yield window
+                self.release()
+
+    def _validate(self, array: Any, bytes_max: int) -> None:
+        """Validate a nested array. Checking text pages it in, so that is done in windows too."""
+        kind = array.type
+        if array.get_total_buffer_size() <= bytes_max:
+            array.validate(full=True)
+        elif pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_struct(kind):
+            _without_children(array).validate(full=True)
+            for child in child_arrays(array):
+                self._validate(child, bytes_max)
+        elif _has_items(kind):
+            array.validate(full=True)
+        else:
+            deque(self.windows(pa.record_batch([array], [""]), bytes_max), maxlen=0)
+        self.release()
+
+
+def _without_children(array: Any) -> Any:
+    """A struct without its fields, or a list with the same offsets into nulls."""
+    kind: Any = pa.struct([])
+    children: list[Any] = []
+    if not pa.types.is_struct(array.type):
+        kind = pa.list_(pa.null()) if pa.types.is_list(array.type) else pa.large_list(pa.null())
+        children = [pa.Array.from_buffers(pa.null(), len(array.values), [None])]
+    buffers = array.buffers()[: kind.num_buffers]
+    return pa.Array.from_buffers(
+        kind, len(array), buffers, array.null_count, array.offset, children
+    )
 
 
 def _has_items(kind: pa.DataType) -> bool:

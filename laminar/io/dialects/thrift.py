@@ -65,7 +65,7 @@ def around_rows(footer: bytes) -> tuple[bytes, bytes] | None:
 def rows_of_single_group(footer: bytes, start: int) -> int | None:
     """The row count at ``start``, unless the file has several row groups."""
     data = footer[start : start + 16].ljust(32, b"\0")
-    zigzag, at = _varint(data, 1)
+    zigzag, at = varint(data, 1)
     is_single = (data[0], data[at], data[at + 1]) == (16 | _I64, 16 | _LIST, 16 | _STRUCT)
     return zigzag >> 1 if is_single and not zigzag & 1 else None
 
@@ -158,7 +158,7 @@ def integer(fields: Struct, number: int) -> int | None:
     """The value of an integer field, if it is set."""
     if number not in fields:
         return None
-    zigzag = _varint(fields[number][1], 0)[0]
+    zigzag = varint(fields[number][1], 0)[0]
     return (zigzag >> 1) ^ -(zigzag & 1)
 
 
@@ -183,13 +183,13 @@ def _field_header(data: bytes, at: int, previous: int) -> tuple[int, int, int]:
     step, kind = divmod(data[at], 16)
     if step or not kind:
         return previous + step, kind, at + 1
-    zigzag, at = _varint(data, at + 1)
+    zigzag, at = varint(data, at + 1)
     return zigzag >> 1, kind, at
 
 
 def _list_header(data: bytes, at: int) -> tuple[int, int, int]:
     size, kind = divmod(data[at], 16)
-    size, at = _varint(data, at + 1) if size == 15 else (size, at + 1)
+    size, at = varint(data, at + 1) if size == 15 else (size, at + 1)
     return size, kind, at
 
 
@@ -200,10 +200,10 @@ def _end(data: bytes, at: int, kind: int) -> int:
         return at + 1
     if kind == _STRUCT:
         while kind := data[at] & 15:
-            at = _end(data, at + 1 if data[at] > 15 else _varint(data, at + 1)[1], kind)
+            at = _end(data, at + 1 if data[at] > 15 else varint(data, at + 1)[1], kind)
         return at + 1
     if kind == _BINARY:
-        return sum(_varint(data, at))
+        return sum(varint(data, at))
     if kind in (_LIST, _SET):
         size, element, at = _list_header(data, at)
         if size > len(data):
@@ -216,7 +216,8 @@ def _end(data: bytes, at: int, kind: int) -> int:
     return at + _FIXED_BYTES[kind]
 
 
-def _varint(data: bytes, at: int) -> tuple[int, int]:
+def varint(data: bytes, at: int) -> tuple[int, int]:
+    """An unsigned integer of variable length, and the offset after it."""
     number = shift = 0
     while (byte := data[at]) & 0x80:
         number |= (byte & 0x7F) << shift

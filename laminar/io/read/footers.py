@@ -164,7 +164,22 @@ def _inspect_arrow(source: SourceFile, opened: InputFile) -> FileFacts:
         index = None if legacy else range_index(schema)
         if index and len(index.values) == sum(map(len, arrow_columns(file, [0]))):
             schema = index.in_schema(schema)
-        return FileFacts(source, schema, pieces, row_bytes_of(schema), unit=unit, categories=found)
+        row_bytes = row_bytes_of(schema)
+        if opened.path is not None and not unit.size_bytes:
+            row_bytes = max(row_bytes, _mapped_row_bytes(opened.path))
+        return FileFacts(source, schema, pieces, row_bytes, unit=unit, categories=found)
+
+
+def _mapped_row_bytes(path: str) -> float:
+    """The mean row of the first batch of an uncompressed Arrow file; reads only its metadata."""
+    with open(path, "rb") as opened:
+        file = pa.BufferReader(MappedFile(opened).buffer)
+    if is_arrow_stream(file):
+        first = next(iter(pa.ipc.open_stream(file)), None)
+    else:
+        reader = pa.ipc.open_file(file)
+        first = reader.get_batch(0) if reader.num_record_batches else None
+    return first.get_total_buffer_size() / len(first) if first else 0.0
 
 
 def arrow_columns(file: pa.NativeFile, positions: list[int]) -> Iterator[pa.RecordBatch]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import partial
@@ -14,6 +13,7 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.mapped import MappedFile
 from laminar.arrow.codec import has_dictionaries, size_of
+from laminar.arrow.row_sizes import bounded_slices
 from laminar.arrow.unifying import concat
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io import hive
@@ -45,7 +45,7 @@ COMBINED_BYTES_MAX: Final = 8 << 20
 
 
 class Reader:
-    """Reads splits for one worker; keeps the last file open, and tracks the actual row size.
+    """Reads splits for one worker; keeps the last file open.
 
     Not thread-safe, but may be used from one thread after another.
     """
@@ -148,7 +148,7 @@ class Reader:
             if (content := self._content(split, ahead)) is None:
                 batches = read(split, ahead)
             else:
-                batches = simple_rows(content, self._projection)
+                batches = simple_rows(content, self._projection, self._budget.batch_bytes)
             for batch in batches:
                 rows += batch.num_rows
                 if batch.num_rows:
@@ -205,19 +205,12 @@ class Reader:
         return batch
 
     def _sized(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        """Slice an oversized batch, and raise the row size estimate for later batches."""
-        if not batch.num_rows:
-            return
-        size = size_of(batch)
-        self._row_bytes = max(self._row_bytes, size / batch.num_rows)
-        if size <= 2 * self._budget.batch_bytes:
+        """Slice an oversized batch."""
+        if size_of(batch) > 2 * self._budget.batch_bytes:
+            least = LEAF_BYTES_MIN * leaf_count(batch.schema)
+            yield from bounded_slices(batch, max(least, self._budget.batch_bytes))
+        elif batch.num_rows:
             yield batch
-            return
-        slices_max = max(1, size // (LEAF_BYTES_MIN * leaf_count(batch.schema)))
-        rows_min = math.ceil(batch.num_rows / slices_max)
-        rows = max(rows_min, self._budget.batch_rows(size / batch.num_rows))
-        for start in range(0, batch.num_rows, rows):
-            yield batch.slice(start, rows)
 
     def _parquet(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         return self._groups.batches(split, ahead, self._row_bytes)
@@ -246,13 +239,12 @@ class Reader:
             with _opened(split, ahead).open() as file:
                 for batch in _arrow_batches(file, split.pieces):
                     batch.validate(full=True)
-                    yield batch
+                    yield from bounded_slices(batch, self._budget.batch_bytes)
             return
         with open(local, "rb") as opened:
             mapped = MappedFile(opened)
         for batch in _arrow_batches(pa.BufferReader(mapped.buffer), split.pieces):
-            row_bytes = batch.get_total_buffer_size() / max(1, batch.num_rows)
-            yield from mapped.windows(batch, self._budget.batch_rows(row_bytes))
+            yield from mapped.windows(batch, self._budget.batch_bytes)
 
     def _text_file(self, split: Split, opened: InputFile) -> TextFile:
         return TextFile(

@@ -14,12 +14,13 @@ from typing import Final
 import pyarrow as pa
 from pyarrow.fs import FileSystem
 
+from laminar.arrow.row_sizes import bounded_slices
 from laminar.errors import ConfigError, OutputError
 from laminar.io.location import below, display_name, is_uri, location
 from laminar.io.naming import BLOCK
 from laminar.io.read.sources import create_folder, on_filesystem, reason
 from laminar.io.schema import conform, physical_schema
-from laminar.io.write.stream_files import small_batches
+from laminar.io.write.stream_files import BATCH_BYTES
 from laminar.io.write.uploads import open_sink, upload
 from laminar.storage.cloud.retries import mark_reached
 from laminar.support.forks import unless_forked
@@ -85,7 +86,7 @@ def write_block(block: pa.Table, *, folder: str) -> str:
     mark_reached(folder)
     with _writing(folder), open_sink(file) as sink, pa.ipc.new_stream(sink, schema) as writer:
         for batch in block.to_batches():
-            for part in small_batches(batch):
+            for part in bounded_slices(batch, BATCH_BYTES):
                 writer.write_batch(conform(part, schema))
     return file
 

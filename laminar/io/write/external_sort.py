@@ -7,23 +7,44 @@ compared directly: :func:`positions` alone defines the order.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache
-from typing import Any, Final
+from functools import cmp_to_key, lru_cache
+from itertools import zip_longest
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.arrow.row_sizes import (
+    bounded_slices,
+    bounded_spans,
+    cut_points,
+    row_sizes,
+    sizes_at,
+    total_bytes,
+)
 from laminar.arrow.unifying import concat
 from laminar.errors import InputError
 from laminar.io.nested import leaf_count
 from laminar.io.schema import physical_type
 from laminar.io.sort_key import SortKey
-from laminar.partition.gather import Positions, array_of, gather_rows, no_rows
+from laminar.partition.gather import Positions, gather_rows, no_rows
 
 ARRAYS_MAX: Final = 32_768
 """A merge keeps at most so many arrays of runs, and as many of blocks. Arrow's bookkeeping takes up
 to 1 KiB for each, which for thousands of fields is more than their values."""
+
+COPIED_KEY_BYTES_MAX: Final = 64 << 10
+"""Longer first keys of blocks stay in their runs: together they may be all of the data."""
+
+
+class _Block(NamedTuple):
+    """Consecutive rows of a run."""
+
+    run: int
+    start: int
+    rows: int
+    size_bytes: int
 
 
 def check_sortable(schema: pa.Schema, keys: Sequence[SortKey]) -> None:
@@ -69,15 +90,18 @@ def positions(rows: pa.RecordBatch, keys: Sequence[SortKey]) -> Positions:
 
 
 def in_order(
-    batch: pa.RecordBatch, keys: Sequence[SortKey], rows_max: int
+    batch: pa.RecordBatch, keys: Sequence[SortKey], bytes_max: int
 ) -> Iterator[pa.RecordBatch]:
-    """Sort one batch, and yield its rows in batches of at most ``rows_max``."""
+    """Sort one batch, and yield its rows in batches of at most ``bytes_max``, or of one row."""
     if not keys:
-        yield from (batch.slice(at, rows_max) for at in range(0, batch.num_rows, rows_max))
+        yield from bounded_slices(batch, bytes_max)
         return
     order = positions(batch, keys)
-    for start in range(0, len(order), rows_max):
-        yield gather_rows(batch, order[start : start + rows_max])
+    if total_bytes(batch) <= bytes_max:
+        yield gather_rows(batch, order)
+        return
+    for span in bounded_spans(row_sizes(batch).take(order), bytes_max):
+        yield gather_rows(batch, order[span])
 
 
 def merged(
@@ -90,45 +114,68 @@ def merged(
 
     Runs are read in blocks, in order of their first rows (Knuth's forecasting). Rows before the
     first row of the next block can be emitted, since no unread block has a smaller one. At most one
-    block per run stays buffered, and blocks are sized so that these fill half of the memory.
+    block per run stays buffered, and blocks are sized so that these fill half of the memory. A
+    larger row is a block by itself, and never stays.
     ``release`` is called whenever the data read from the runs is no longer needed.
     """
     tables_max = max(2, ARRAYS_MAX // leaf_count(runs[0].schema))
     run_at = lru_cache(tables_max)(runs.__getitem__)
-    numbers = range(len(runs))
-    sizes = [(run.num_rows, run.get_total_buffer_size()) for run in map(run_at, numbers)]
-    row_bytes = max(1.0, sum(size for _, size in sizes) / sum(rows for rows, _ in sizes))
-    block_rows = max(1, int(memory_bytes / row_bytes) // (2 * len(runs)))
-    blocks = [
-        (number, start)
-        for number, (rows, _) in enumerate(sizes)
-        for start in range(0, rows, block_rows)
-    ]
-    firsts = [
-        first for run in map(run_at, numbers) for first in _firsts(run, keys, block_rows, release)
-    ]
-    order = positions(concat(firsts), keys).tolist()
+    blocks: list[_Block] = []
+    firsts: list[pa.RecordBatch] = []
+    for number in range(len(runs)):
+        of_run, first_keys = _blocks(
+            number, run_at(number), keys, memory_bytes // (2 * len(runs)), release
+        )
+        blocks += of_run
+        firsts += first_keys
+    blocks = [blocks[index] for index in _order(firsts, keys, memory_bytes, release)]
+    del firsts
     held: list[pa.RecordBatch] = []
-    held_rows = 0
-    for place, block in enumerate(order, start=1):
+    held_bytes = 0
+    for block, following in zip_longest(blocks, blocks[1:]):
         if len(held) >= tables_max:
             held = [concat(held)]
-        number, start = blocks[block]
-        held.append(_copied(run_at(number).slice(start, block_rows)))
-        held_rows += held[-1].num_rows
+        held.append(_copied(run_at(block.run).slice(block.start, block.rows)))
+        held_bytes += block.size_bytes
         release()
-        if place == len(order):
-            yield from in_order(concat(held), keys, held_rows)
-        elif held_rows >= 2 * len(runs) * block_rows:
-            number, start = blocks[order[place]]
+        if following is None:
+            pool, held = concat(held), []
+            yield gather_rows(pool, positions(pool, keys))
+        elif held_bytes + following.size_bytes > memory_bytes:
             # The bound goes last, so that the stable sort puts equal rows before it.
-            pool = concat([*held, *run_at(number).slice(start, 1).to_batches()])
+            held += run_at(following.run).slice(following.start, 1).to_batches()
+            pool, held = concat(held), []
             found = positions(pool, keys)
-            end = int(np.flatnonzero(found == held_rows)[0])
+            end = int(np.flatnonzero(found == len(pool) - 1)[0])
             ready, held = gather_rows(pool, found[:end]), [gather_rows(pool, found[end + 1 :])]
-            held_rows -= end
+            held_bytes = total_bytes(held[0])
             del pool
             yield ready
+            del ready
+
+
+def _order(
+    firsts: list[pa.RecordBatch],
+    keys: Sequence[SortKey],
+    memory_bytes: int,
+    release: Callable[[], None],
+) -> list[int]:
+    """The :func:`positions` of first keys. Long ones beyond the memory are compared in pairs."""
+    long_bytes = 0
+    for batch in firsts:
+        if (size := total_bytes(batch)) > COPIED_KEY_BYTES_MAX * len(batch):
+            long_bytes += size
+            release()
+    if long_bytes <= memory_bytes:
+        return list(positions(concat(firsts), keys).tolist())
+    rows = [(batch, row) for batch in firsts for row in range(len(batch))]
+
+    def compare(one: int, other: int) -> int:
+        pair = concat([batch.slice(row, 1) for batch, row in (rows[other], rows[one])])
+        release()
+        return -1 if positions(pair, keys)[0] else 0  # sorted() asks only whether one is less
+
+    return sorted(range(len(rows)), key=cmp_to_key(compare))
 
 
 def _copied(rows: pa.Table) -> pa.RecordBatch:
@@ -137,11 +184,26 @@ def _copied(rows: pa.Table) -> pa.RecordBatch:
     return concat([*batches, batches[0].slice(0, 0)])  # one alone would not be copied
 
 
-def _firsts(
-    run: pa.Table, keys: Sequence[SortKey], block_rows: int, release: Callable[[], None]
-) -> list[pa.RecordBatch]:
-    """The keys of every block's first row."""
-    places = array_of(np.arange(0, run.num_rows, block_rows))
-    firsts = run.select([key.column for key in keys]).take(places).to_batches()
-    release()
-    return firsts
+def _blocks(
+    number: int, run: pa.Table, keys: Sequence[SortKey], bytes_max: int, release: Callable[[], None]
+) -> tuple[list[_Block], list[pa.RecordBatch]]:
+    """The blocks of a run, and the keys of their first rows."""
+    blocks: list[_Block] = []
+    firsts: list[pa.RecordBatch] = []
+    offset = 0
+    for batch in filter(len, run.to_batches()):
+        edges, offsets = cut_points(batch, bytes_max)
+        starts = []
+        for span in bounded_spans(np.diff(offsets), bytes_max):
+            start, stop = int(edges[span.start]), int(edges[span.stop])
+            size = int(offsets[span.stop] - offsets[span.start])
+            blocks.append(_Block(number, offset + start, stop - start, size))
+            starts.append(start)
+        of_keys = batch.select([key.column for key in keys])
+        if sizes_at(of_keys, np.array(starts)).mean() > COPIED_KEY_BYTES_MAX:
+            firsts += [of_keys.slice(start, 1) for start in starts]
+        else:
+            firsts.append(gather_rows(of_keys, np.array(starts)))
+        offset += len(batch)
+        release()
+    return blocks, firsts

@@ -1,80 +1,83 @@
 """The memory that Arrow's Parquet writer needs for long values, besides the rows. No I/O.
 
-It ends a page only after a number of rows, copies the page several times to compress it, and keeps
-the buffers of the last column until the next row group begins.
+The writer ends a page only after 1,024 values or with a chunk of the column. It copies the page
+several times to compress it, and keeps the buffers of the last column until the next row group.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from laminar.io.memory_budget import MIB, PAGE_BYTES
-from laminar.io.nested import leaf_arrays, leaves, storage
+from laminar.arrow.row_sizes import bounded_slices, byte_offsets, row_sizes
+from laminar.io.memory_budget import PAGE_BYTES, WRITE_BATCH_ROWS
+from laminar.io.nested import storage
 
-WRITE_BATCH_ROWS: Final = 1024
-"""Arrow's default for the rows after which the size of a page is checked."""
-
-LARGE_PAGE_BYTES: Final = 4 * MIB
 ENCODING_COPIES: Final = 6
-RETAINED_COPIES: Final = 3
+RETAINED_COPIES: Final = 7
+"""Three of the page, and the minimum and maximum of the page and of the column chunk."""
 
 _BINARY_IDS: Final = frozenset(
     kind.id for kind in (pa.string(), pa.large_string(), pa.binary(), pa.large_binary())
 )
 
 
-def write_batch_rows(rows: pa.Table) -> int:
-    """The ``write_batch_size`` that keeps the pages of the last column near their target size."""
-    size = _last_column_bytes(rows)
-    return (
-        max(1, min(WRITE_BATCH_ROWS, PAGE_BYTES * len(rows) // size)) if size else WRITE_BATCH_ROWS
-    )
+def in_pages(rows: pa.Table) -> pa.Table:
+    """The same rows without a copy, in chunks that keep every page near its target size."""
+    for index in _large_columns(rows, PAGE_BYTES):
+        column = rows.column(index)
+        chunks = [page for chunk in column.chunks for page in _pages(chunk)]
+        if len(chunks) > column.num_chunks:
+            rows = rows.set_column(index, rows.field(index), pa.chunked_array(chunks))
+    return rows
 
 
-def retained_bytes(rows: pa.Table, batch_rows: int) -> int:
-    """What an open file keeps of the row group ``rows``; 0 unless its pages are large."""
-    size = _last_column_bytes(rows)
-    if size <= LARGE_PAGE_BYTES:
+def retained_bytes(rows: pa.Table) -> int:
+    """What an open file keeps of the row group ``rows``; 0 unless a value is larger than a page."""
+    if not rows.num_columns:
         return 0
-    page = max(size * min(batch_rows, len(rows)) // len(rows), _longest(rows.columns[-1]))
-    return RETAINED_COPIES * page if page > LARGE_PAGE_BYTES else 0
+    last = rows.column(rows.num_columns - 1)
+    while pa.types.is_struct(last.type) and last.type.num_fields:
+        last = last.flatten()[-1]
+    return RETAINED_COPIES * _longest_above(last, PAGE_BYTES)
 
 
 def exceeds(rows: pa.Table, memory_bytes: int) -> bool:
     """Whether a single value takes more than ``memory_bytes`` to encode."""
     most = memory_bytes // ENCODING_COPIES
-    columns = (
-        rows.column(index)
-        for index, kind in enumerate(map(storage, rows.schema.types))
-        if kind.num_fields or kind.id in _BINARY_IDS
-    )
-    return any(column.nbytes > most and _longest(column) > most for column in columns)
+    return any(_longest_above(rows.column(index), most) for index in _large_columns(rows, most))
 
 
-def in_small_chunks(rows: pa.Table) -> pa.Table:
-    """The same rows without a copy, in chunks that let a page end after each long value."""
-    pending, chunks = rows.to_batches()[::-1], []
-    while pending:
-        batch = pending.pop()
-        if (half := len(batch) // 2) and batch.nbytes > LARGE_PAGE_BYTES:
-            pending += batch.slice(half), batch.slice(0, half)
-        else:
-            chunks.append(batch)
-    return pa.Table.from_batches(chunks, rows.schema)
+def _large_columns(rows: pa.Table, size_bytes: int) -> Iterator[int]:
+    for index, kind in enumerate(map(storage, rows.schema.types)):
+        may_be_long = (
+            kind.num_fields or kind.id in _BINARY_IDS or pa.types.is_fixed_size_binary(kind)
+        )
+        if may_be_long and rows.column(index).get_total_buffer_size() > size_bytes:
+            yield index
 
 
-def _last_column_bytes(rows: pa.Table) -> int:
-    last = rows.column(rows.num_columns - 1) if rows.num_columns and len(rows) else None
-    return last.nbytes if last is not None and last.get_total_buffer_size() > PAGE_BYTES else 0
+def _pages(chunk: Any) -> list[Any]:
+    if _is_narrow(chunk, PAGE_BYTES):
+        return [chunk]
+    return [page[0] for page in bounded_slices(pa.record_batch([chunk], [""]), PAGE_BYTES)]
 
 
-def _longest(column: Any) -> int:
-    """The length of the longest string or binary value, also within lists and structs."""
-    kinds = (storage(leaf.type) for leaf in leaves([pa.field("", column.type)]))
-    if not any(kind.id in _BINARY_IDS for kind in kinds):
-        return 0
-    arrays = [array for array in leaf_arrays(column.chunks) if array.type.id in _BINARY_IDS]
-    return max((pc.max(pc.binary_length(array)).as_py() or 0 for array in arrays), default=0)
+def _longest_above(column: Any, size_bytes: int) -> int:
+    """The size of the longest value if it exceeds ``size_bytes``, and otherwise 0."""
+    longest = 0
+    for chunk in column.chunks:
+        if not _is_narrow(chunk, size_bytes):
+            longest = max(longest, int(row_sizes(pa.record_batch([chunk], [""])).max()))
+    return longest if longest > size_bytes else 0
+
+
+def _is_narrow(chunk: Any, size_bytes: int) -> bool:
+    """Whether none of the writer's batches of ``chunk`` exceeds ``size_bytes``."""
+    if not len(chunk) or chunk.nbytes <= size_bytes:
+        return True
+    edges = np.append(np.arange(0, len(chunk), WRITE_BATCH_ROWS), len(chunk))
+    return bool(np.diff(byte_offsets([chunk], edges)).max() <= size_bytes)

@@ -16,6 +16,7 @@ from laminar.io.dialects import logical_types
 from laminar.io.dialects.metadata import LENGTH_MAX, NAN_COUNTS, for_file
 from laminar.io.nested import Field, children, is_list, leaf_arrays, leaves, storage, tag
 from laminar.io.schema import stored_metadata
+from laminar.io.write.long_values import in_pages
 
 
 class WriterSetup:
@@ -35,16 +36,16 @@ class WriterSetup:
 class ParquetWriter:
     """Writes rows of a physical schema to ``sink``, which the caller closes."""
 
-    def __init__(self, sink: Any, setup: WriterSetup, **options: Any) -> None:
+    def __init__(self, sink: Any, setup: WriterSetup) -> None:
         self._sink = sink
         self._setup = setup
         self._nans: Counter[int] = Counter()
         self._relay: Any = _Relay(sink) if setup.is_annotated else None
-        self._writer = setup.open(self._relay or sink, **options)
+        self._writer = setup.open(self._relay or sink)
 
     def write(self, rows: pa.Table) -> None:
         """Append one row group."""
-        self._writer.write_table(rows, row_group_size=max(1, rows.num_rows))
+        self._writer.write_table(in_pages(rows), row_group_size=max(1, rows.num_rows))
         for batch in rows.to_batches() if self._setup.table_columns else ():
             for number, array in enumerate(leaf_arrays(batch.columns)):
                 if pa.types.is_floating(array.type):

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from laminar.arrow.buffer.table_spill import TableSpill
+from laminar.arrow.row_sizes import cut_points
 from laminar.errors import OutputError
 from laminar.io.hive import folders
 from laminar.io.naming import numbered
@@ -75,7 +76,10 @@ class PartitionOutput:
         """The current partition folder."""
         self._group: list[pa.RecordBatch] = []
         """The row group that is being collected."""
-        self._group_rows = 0
+        self._group_rows = self._group_bytes = 0
+        self._group_bytes_max = int(
+            min(budget.row_group_bytes // 2, options.file_bytes or math.inf)
+        )
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
         """Append ``rows``; ``last`` means that no more follow."""
@@ -119,7 +123,7 @@ class PartitionOutput:
         return tuple(self._written)
 
     def _sorted(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-        return in_order(batch, self._keys, self._rows_max(batch))
+        return in_order(batch, self._keys, self._group_bytes_max)
 
     def _merged(self, spill: TableSpill) -> Iterator[pa.RecordBatch]:
         """Read back all spilled rows, in order."""
@@ -151,26 +155,27 @@ class PartitionOutput:
 
     def _collect(self, batch: pa.RecordBatch) -> None:
         """Put rows into row groups."""
-        rows_max = self._rows_max(batch)
-        start = 0
+        edges, offsets = cut_points(batch, self._group_bytes_max)
+        rows_max = self._options.row_group_rows
+        start, start_offset = 0, int(offsets[0])
         while start < batch.num_rows:
-            part = batch.slice(start, max(1, rows_max - self._group_rows))
-            self._group.append(part)
-            self._group_rows += part.num_rows
-            start += part.num_rows
-            if self._group_rows >= rows_max:
+            # A group ends with the rows that fill it.
+            full = start_offset + self._group_bytes_max - self._group_bytes
+            stop = max(start + 1, int(edges.take(offsets.searchsorted(full), mode="clip")))
+            if rows_max:
+                stop = min(stop, start + rows_max - self._group_rows)
+            stop_offset = int(offsets[edges.searchsorted(stop)])
+            self._group.append(batch.slice(start, stop - start))
+            self._group_rows += stop - start
+            self._group_bytes += stop_offset - start_offset
+            start, start_offset = stop, stop_offset
+            if self._group_rows == rows_max or self._group_bytes >= self._group_bytes_max:
                 self._write_group()
-
-    def _rows_max(self, batch: pa.RecordBatch) -> int:
-        """The number of rows per row group, estimated from this batch."""
-        size_max = min(self._budget.row_group_bytes // 2, self._options.file_bytes or math.inf)
-        rows = max(1, int(size_max * batch.num_rows / max(1, batch.nbytes)))
-        return min(rows, self._options.row_group_rows or rows)
 
     def _write_group(self) -> None:
         if self._group:
             group = pa.Table.from_batches(self._group)
-            self._group, self._group_rows = [], 0
+            self._group, self._group_rows, self._group_bytes = [], 0, 0
             self._append(group, last=True)
             size_max = self._options.file_bytes
             if size_max is not None and self._file and self._file.size_bytes >= size_max:

@@ -19,7 +19,7 @@ from laminar.arrow.unifying import concat
 from laminar.io.hive import file_schema, folders
 from laminar.io.schema import conform, physical_schema, without
 from laminar.io.sort_key import SortKey
-from laminar.io.write.external_sort import in_order
+from laminar.io.write.external_sort import positions
 from laminar.io.write.parquet_writer import ParquetWriter
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.io.write.writers import (
@@ -29,6 +29,7 @@ from laminar.io.write.writers import (
     parquet_writer,
     unified,
 )
+from laminar.partition.gather import gather_rows
 
 ROW_GROUP_ROWS: Final = 1 << 20
 BUFFER_BYTES: Final = 64 << 20
@@ -142,12 +143,13 @@ class SegmentWriter:
             yield "", pa.Table.from_batches(self._held)
             return
         keys = list(map(SortKey, self._partition_by))
-        for batch in in_order(concat(self._held), keys, self._held_rows):
-            rows = pa.Table.from_batches([batch]).drop_columns(self._partition_by)
-            runs = folders(batch, self._partition_by, for_table=self._store.for_table)
-            for folder, start, stop in runs:
-                _check_name(folder)
-                yield folder, rows[start:stop]
+        batch = concat(self._held)
+        batch = gather_rows(batch, positions(batch, keys))
+        rows = pa.Table.from_batches([batch]).drop_columns(self._partition_by)
+        runs = folders(batch, self._partition_by, for_table=self._store.for_table)
+        for folder, start, stop in runs:
+            _check_name(folder)
+            yield folder, rows[start:stop]
 
     def _append(self, folder: str, rows: pa.Table) -> None:
         file = self._open.get(folder) or self._create(folder, rows)

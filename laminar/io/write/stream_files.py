@@ -10,6 +10,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.arrow.pandas_index import with_named_index
+from laminar.arrow.row_sizes import bounded_slices
 from laminar.errors import InputError, OutputError
 from laminar.io.dialects.pandas import range_index
 from laminar.io.read.sources import reason
@@ -67,7 +68,7 @@ def _read(reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
 
 def _write(reader: pa.RecordBatchReader, folder: Path) -> None:
     schema = physical_schema(reader.schema, ()).with_metadata(reader.schema.metadata)
-    batches = (part for batch in _read(reader) for part in small_batches(batch))
+    batches = (part for batch in _read(reader) for part in bounded_slices(batch, BATCH_BYTES))
     written = files = 0
     more = True
     while more:
@@ -81,10 +82,3 @@ def _write(reader: pa.RecordBatchReader, folder: Path) -> None:
                     writer.write_batch(conform(batch, schema))
                     written += batch.nbytes
         files += 1
-
-
-def small_batches(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-    """Slices of ``batch`` of about ``BATCH_BYTES`` each."""
-    rows = max(1, batch.num_rows * BATCH_BYTES // max(1, batch.nbytes))
-    for start in range(0, batch.num_rows, rows):
-        yield batch.slice(start, rows)

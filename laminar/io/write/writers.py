@@ -17,6 +17,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from laminar.arrow.buffer.table_spill import TableSpill
+from laminar.arrow.row_sizes import bounded_slices
 from laminar.arrow.unifying import combine_chunks, unify_dictionaries
 from laminar.errors import OutputError
 from laminar.io.allocators import release_freed_memory
@@ -26,7 +27,7 @@ from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.nested import FieldPath, children, leaf_count, leaves, map_child_arrays, walk
 from laminar.io.output_options import OutputFormat
 from laminar.io.read.sources import reason
-from laminar.io.schema import changed_fields, conform, physical_schema
+from laminar.io.schema import changed_fields, conform, conform_in_slices, physical_schema
 from laminar.io.sort_key import SortKey
 from laminar.io.write import long_values
 from laminar.io.write.parquet_writer import ParquetWriter, WriterSetup, column_paths
@@ -51,6 +52,9 @@ FOOTER_BYTES_PER_COLUMN: Final = 1024
 
 COLUMN_CHUNK_BYTES_MIN: Final = 32 << 10
 """With smaller column chunks, a row group's overhead in time and space exceeds its data."""
+
+RECORD_BATCH_BYTES_MAX: Final = 32 << 20
+"""A batch of an Arrow file is cast and compressed whole, and later read whole."""
 
 
 @dataclass(slots=True)
@@ -165,7 +169,6 @@ class ParquetFile:
         self._budget = budget
         self._writer: ParquetWriter | None = None
         self._spill: TableSpill | None = None
-        self._batch_rows = long_values.WRITE_BATCH_ROWS
         self._retained_bytes = 0
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
@@ -185,8 +188,7 @@ class ParquetFile:
         return 0 if self._sink is None else int(self._sink.tell())
 
     def _is_admitted(self, rows: pa.Table) -> bool:
-        batch_rows = self._batch_rows if self._writer else long_values.write_batch_rows(rows)
-        retained = long_values.retained_bytes(rows, batch_rows)
+        retained = long_values.retained_bytes(rows)
         growth = retained - self._retained_bytes
         if admitted := self._budget.admits(rows, self._encoding.column_chunks, growth):
             self._retained_bytes = retained
@@ -194,11 +196,10 @@ class ParquetFile:
 
     def _append(self, rows: pa.Table) -> None:
         if self._writer is None:
-            self._batch_rows = long_values.write_batch_rows(rows)
             self._writer = self._open()
         if long_values.exceeds(rows, self._budget.row_group_bytes):
             with self._budget.long_value_lock:
-                self._writer.write(long_values.in_small_chunks(unified(rows)))
+                self._writer.write(unified(rows))
                 release_freed_memory()
         else:
             self._writer.write(unified(rows))
@@ -241,12 +242,12 @@ class ParquetFile:
 
     def _open(self) -> ParquetWriter:
         self._sink = self._file.open()
-        return parquet_writer(self._sink, self._encoding, write_batch_size=self._batch_rows)
+        return parquet_writer(self._sink, self._encoding)
 
 
-def parquet_writer(where: Any, encoding: Encoding, **options: Any) -> ParquetWriter:
+def parquet_writer(where: Any, encoding: Encoding) -> ParquetWriter:
     """A writer that leaves the schema as it is: names of list elements, types, ids."""
-    return ParquetWriter(where, encoding.parquet_setup, **options)
+    return ParquetWriter(where, encoding.parquet_setup)
 
 
 def _parquet_setup(encoding: Encoding) -> WriterSetup:
@@ -334,13 +335,14 @@ class ArrowFile:
         self._dictionaries: dict[FieldPath, Any] = {}
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
-        """Append ``rows`` as one record batch."""
+        """Append ``rows`` as one record batch, or as several if they are large when decoded."""
         try:
-            writer = self._writer or self._open()
+            writer, logical = self._writer or self._open(), self._encoding.logical
             for batch in combine_chunks(unified(rows)).to_batches():
-                writer.write_batch(
-                    conform(self._extend_dictionaries(batch), self._encoding.logical)
-                )
+                extended = self._extend_dictionaries(batch)
+                for held in bounded_slices(extended, RECORD_BATCH_BYTES_MAX):
+                    for part in conform_in_slices(held, logical, RECORD_BATCH_BYTES_MAX):
+                        writer.write_batch(part)
             self._file.appended(self._sink)
         except (pa.ArrowException, OSError) as error:
             raise cannot_write(self._file, error) from error

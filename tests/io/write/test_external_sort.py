@@ -74,7 +74,7 @@ def test_runs_are_merged_in_the_order_of_duckdb(rows, keys, runs, memory_bytes):
     batch = table.combine_chunks().to_batches()[0]
     step = -(-len(rows) // runs)
     parts = [
-        pa.Table.from_batches(in_order(batch.slice(start, step), keys, 3))
+        pa.Table.from_batches(in_order(batch.slice(start, step), keys, 150))
         for start in range(0, len(rows), step)
     ]
     found = pa.Table.from_batches(merged(parts, keys, memory_bytes, lambda: None))
@@ -96,7 +96,7 @@ def test_merged_batches_are_bounded_for_disjoint_and_overlapping_runs():
     rows = 20_000
     for values in (np.arange(rows), np.random.default_rng(1).permutation(rows)):
         runs = [
-            pa.Table.from_batches(in_order(pa.record_batch({"x": part}), [SortKey("x")], 100))
+            pa.Table.from_batches(in_order(pa.record_batch({"x": part}), [SortKey("x")], 800))
             for part in np.split(values, 10)
         ]
         batches = list(merged(runs, [SortKey("x")], 8 * 2_000, lambda: None))

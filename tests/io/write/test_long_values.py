@@ -28,7 +28,7 @@ def test_open_files_retain_no_more_than_their_budget(tmp_path, seed, nested):
     ]
     before, written = reachable_bytes(), {file: [] for file in files}
     for file in rng.choices(files, k=6):
-        count, size = rng.choice([(1, 7 * MIB), (1, 5 * MIB), (300, 30_000), (5000, 100)])
+        count, size = rng.choice([(1, 7 * MIB), (1, 3 * MIB), (300, 30_000), (5000, 100)])
         values = [rng.randbytes(size) for _ in range(count)] + [b""] * rng.choice([0, 2000])
         values = [[value] for value in values] if nested else values
         file.write(pa.table([range(len(values)), values], schema=schema))

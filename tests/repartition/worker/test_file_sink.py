@@ -14,6 +14,7 @@ from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.spec import JobSpec
 from laminar.io.memory_budget import divide
 from laminar.io.output_options import OutputOptions
+from laminar.io.read.parquet.batch_sizes import BatchSizes
 from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.write.part_files import FolderFiles
 from laminar.repartition.protocol import Assignment
@@ -79,7 +80,8 @@ async def test_directly_decoded_columns_keep_types_and_values(
     with pa.OSFile(str(source)) as raw:
         file = ParquetInput("in", raw)
         file.decode_directly(["price", "wide"])
-        decoded = next(file.batches(0, 5, ["price", "wide", "blob"], ROWS.schema))
+        sizes = BatchSizes(5, 1, [], 5)
+        decoded = next(file.batches(0, sizes, ["price", "wide", "blob"], ROWS.schema))
     assert decoded.schema.types == [pa.decimal64(18, 2), pa.decimal128(19, 0), pa.binary()]
 
     layout, (written,) = await copy(tmp_path, writing=OutputOptions(sort_by=sort_by))

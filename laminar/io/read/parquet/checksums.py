@@ -15,11 +15,9 @@ import pyarrow.parquet as pq
 from laminar.io.dialects import thrift
 from laminar.io.read.file_facts import READ_ERRORS, damaged, unreadable
 from laminar.io.read.parquet.footer import MAGIC, chunk_ranges, chunk_start
+from laminar.io.read.parquet.page_scan import read_header
 
 FIRST_PAGE: Final = len(MAGIC)
-HEADER_READS_BYTES: Final = (1 << 10, 64 << 10, 16 << 20)
-"""A page header is short, unless it has long statistics. The last size is Arrow's limit."""
-
 READ_BYTES: Final = 1 << 20
 _STORED_SIZE, _CHECKSUM = 3, 4
 
@@ -56,14 +54,14 @@ def verify_chunks(path: str, name: str, chunks: Sequence[range]) -> None:
 
 def _has_checksums(file: pa.NativeFile, page: int) -> bool:
     """Writers set all or none."""
-    header = _header(file, page)
+    header = read_header(file, page)
     return header is not None and _CHECKSUM in header[0]
 
 
 def _is_intact(file: Any, chunk: range) -> bool:
     position = chunk.start
     while position < chunk.stop:
-        if (header := _header(file, position)) is None:
+        if (header := read_header(file, position)) is None:
             return False
         fields, start = header
         size, expected = thrift.integer(fields, _STORED_SIZE), thrift.integer(fields, _CHECKSUM)
@@ -76,16 +74,3 @@ def _is_intact(file: Any, chunk: range) -> bool:
             if found != expected % 2**32:
                 return False
     return True
-
-
-def _header(file: Any, offset: int) -> tuple[thrift.Struct, int] | None:
-    """The fields of the page header at ``offset`` and where it ends; None if there is none."""
-    for size in HEADER_READS_BYTES:
-        try:
-            fields, length = thrift.decode_prefix(file.read_at(size, offset))
-        except IndexError:
-            continue
-        except (ValueError, OverflowError, RecursionError):
-            return None
-        return fields, offset + length
-    return None

@@ -11,11 +11,13 @@ from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 
+from laminar.io.dialects.thrift import varint
+
 SMALL_CHUNK_BYTES: Final = 1 << 20
 """Column chunks up to this size are assumed to be one page: they rarely have more."""
 
 HEADER_BYTES: Final = 64
-"""Enough for the header fields needed: up to four integers, and one of the nested header."""
+"""Enough for the header fields needed: up to four integers, and six of the nested header."""
 
 _I32_FIELD: Final = b"\x15"
 """Thrift's tag for a next field of type i32: a page's type, sizes, checksum or value count."""
@@ -66,22 +68,17 @@ def page_header(file: pa.NativeFile, offset: int) -> PageHeader:
     """Read the header at ``offset``. Raises ``ValueError`` when there is none."""
     file.seek(offset)
     header = file.read(HEADER_BYTES)
-    numbers: list[int] = []
-    position = 0
-    while header[position : position + 1] == _I32_FIELD:
-        number, position = _varint(header, position + 1)
-        numbers.append(number >> 1)  # zigzag: none is negative
-    inner = header[position + 1 : position + 2]
-    if len(numbers) < 3 or inner != _I32_FIELD:
+    numbers, position = leading_integers(header, 0)
+    inner, _ = leading_integers(header, position + 1)
+    if len(numbers) < 3 or not inner:
         raise ValueError(f"no page header at byte {offset}")
-    values, _ = _varint(header, position + 2)
-    return PageHeader(numbers[1], values >> 1)
+    return PageHeader(numbers[1], inner[0])
 
 
-def _varint(data: bytes, position: int) -> tuple[int, int]:
-    number = shift = 0
-    while data[position] & 0x80:
-        number |= (data[position] & 0x7F) << shift
-        shift += 7
-        position += 1
-    return number | data[position] << shift, position + 1
+def leading_integers(header: bytes, position: int) -> tuple[list[int], int]:
+    """The consecutive 32-bit fields at ``position`` of a Thrift struct, and where they end."""
+    numbers = []
+    while header[position : position + 1] == _I32_FIELD:
+        number, position = varint(header, position + 1)
+        numbers.append(number >> 1)  # zigzag: none is negative
+    return numbers, position

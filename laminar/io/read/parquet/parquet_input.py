@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from copy import copy
 from functools import cached_property, lru_cache, partial
 from itertools import accumulate, islice
 from typing import Any, Final
@@ -15,6 +16,7 @@ from laminar.errors import ColumnTypeError, InputError
 from laminar.io.dialects import categories, int96, logical_types, spark
 from laminar.io.dialects.pandas import range_index
 from laminar.io.nested import is_text, leaf_arrays, leaves, walk
+from laminar.io.read.parquet.batch_sizes import BatchSizes, sized_batches
 from laminar.io.read.parquet.decoding import direct_schema, short_decimals, with_stored_schema
 from laminar.io.read.parquet.pages import page_header
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
@@ -99,17 +101,20 @@ class ParquetInput:
         return categories.collect(self._scan(self._file, names) if names else ())
 
     def batches(
-        self, group: int, rows: int, columns: Sequence[str] | None, target: pa.Schema
+        self, group: int, sizes: BatchSizes, columns: Sequence[str] | None, target: pa.Schema
     ) -> Iterator[pa.RecordBatch]:
-        """One row group in batches of ``rows``, for a checked cast to the schema ``target``."""
+        """One row group in batches of ``sizes``, for a checked cast to the schema ``target``."""
         names = self.schema_arrow.names if columns is None else columns
         used = set(target.names).intersection(names)
         precise = [name for name in self.precise_columns if name in used]
-        nanos = _read(self._nanos, group, rows, precise) if precise else None
+        nanos = None
         is_rebased = any(self._calendars.values()) and not spark.is_julian(target.metadata or {})
-        for batch in self._decoded(group, rows, columns):
+        for batch in self._decoded(group, sizes, columns):
             if is_rebased:
                 self._check_calendar(batch, used)
+            if precise:
+                nanos = nanos or _read(self._nanos, group, len(batch), precise)
+                self._nanos.reader.set_batch_size(len(batch))
             yield batch if nanos is None else self._exact(batch, next(nanos), precise, target)
 
     def indexed(self, batches: Iterator[pa.RecordBatch], group: int) -> Iterator[pa.RecordBatch]:
@@ -127,12 +132,13 @@ class ParquetInput:
     def _nanos(self) -> pq.ParquetFile:
         return self._open(metadata=self.metadata, coerce_int96_timestamp_unit="ns")
 
-    def _decoded(self, group: int, rows: int, columns: Any) -> Iterator[pa.RecordBatch]:
-        batches = _read(self._file, group, rows, columns)
+    def _decoded(self, group: int, sizes: BatchSizes, columns: Any) -> Iterator[pa.RecordBatch]:
+        batches = sized_batches(self._file, group, columns, copy(sizes))
         first = next(batches, None)
         if first is not None and self._has_shifted_indices(group, first):
             options: Any = {"read_dictionary": None, "coerce_int96_timestamp_unit": "us"}
-            batches = _read(self._open(metadata=self.metadata, **options), group, rows, columns)
+            file = self._open(metadata=self.metadata, **options)
+            batches = sized_batches(file, group, columns, sizes)
         elif first is not None:
             yield first
         del first

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,9 +11,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from laminar.arrow.buffer.table_spill import TableSpill
+from laminar.arrow.row_sizes import least_bytes
 from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.access.read_ahead import ReadAhead
+from laminar.io.read.parquet.batch_sizes import BatchSizer, BatchSizes, file_batches
 from laminar.io.read.parquet.footer import chunk_ranges, footer_of, parsed, selectable
 from laminar.io.read.parquet.pages import pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
@@ -43,11 +46,17 @@ class RowGroupReader:
         self._dictionary_columns = dictionary_columns
         self._budget = budget
         self._folder = folder
-        self._open: tuple[InputFile, ParquetInput] | None = None
+        self._least_row_bytes = sum(map(least_bytes, held.types))
+        """Includes the columns that a file lacks: a null tensor takes as much as any other."""
+        self._open: tuple[InputFile, ParquetInput, BatchSizer] | None = None
 
     def batches(self, split: Split, ahead: ReadAhead, row_bytes: float) -> Iterator[pa.RecordBatch]:
-        """The rows of a split, in the file's types, if each takes about ``row_bytes``."""
-        source, file = self._opened(split, ahead)
+        """The rows of a split, in the file's types.
+
+        ``row_bytes`` is the planner's estimate. It stands in for the page headers of a remote row
+        group that is too large to prefetch, since each of those would take a request.
+        """
+        source, file, sizer = self._opened(split, ahead)
         scanner = split.scan and Scanner(split.scan, file.metadata)
         stored = stored_names(split.scan, file.schema_arrow)
         stored = {name: stored[name] for name in stored if name not in split.shadowed}
@@ -63,6 +72,7 @@ class RowGroupReader:
             metadata = file.metadata.row_group(group)
             if metadata.total_byte_size > PAGES_BYTES_MIN:
                 pa.default_memory_pool().release_unused()  # free the previous group's pages
+            scan = True
             if source.remote:
                 if group != split.pieces[0]:
                     source.hold([])
@@ -70,12 +80,15 @@ class RowGroupReader:
                 chunks = chunk_ranges(metadata, columns)
                 fits = sum(map(len, chunks)) <= self._budget.ahead_bytes - 2 * ahead.size_bytes
                 source.remote.prefetch(chunks if fits else ())
+                scan = fits
+            least = max(self._least_row_bytes, 0 if scan else row_bytes)
+            sizes = partial(sizer.sizes, group, least_row_bytes=least, scan=scan)
             bundles = self._bundles(source, metadata, columns)
             if len(bundles) > 1:
-                batches = self._by_bundle(file, group, bundles, target, row_bytes)
+                batches = self._by_bundle(file, group, bundles, target, sizes)
             else:
                 names = bundles[0] if len(bundles[0]) < len(file.schema_arrow) else None
-                batches = file.batches(group, self._budget.batch_rows(row_bytes), names, target)
+                batches = file.batches(group, sizes(columns), names, target)
             batches = file.indexed(batches, group)
             yield from scanner.rows(group, batches, self._logical) if scanner else batches
 
@@ -111,27 +124,29 @@ class RowGroupReader:
         group: int,
         bundles: list[list[str]],
         target: pa.Schema,
-        row_bytes: float,
+        sizes: Callable[[list[str]], BatchSizes],
     ) -> Iterator[pa.RecordBatch]:
         """The rows of a group whose pages do not fit into memory together.
 
         Each bundle of columns is decoded into a spill file in turn, which is then read by rows.
         """
-        spill, rows = TableSpill(self._folder), self._budget.batch_rows(row_bytes / len(bundles))
+        spill = TableSpill(self._folder)
         for names in bundles:
-            spill.append(file.batches(group, rows, names, target))
+            spill.append(file.batches(group, sizes(names), names, target))
         mapped, tables = spill.read()
         spill.close()
         columns: dict[str, Any] = {}
         for table in tables:
             columns.update(zip(table.column_names, table.columns, strict=True))
-        whole = pa.table(columns)
-        rows = self._budget.batch_rows(row_bytes)
-        for start in range(0, whole.num_rows, rows):
-            yield from whole.slice(start, rows).combine_chunks().to_batches()
+        whole, batch_sizes = pa.table(columns), sizes(list(columns))
+        while whole.num_rows:
+            for batch in whole.slice(0, batch_sizes.next_rows()).combine_chunks().to_batches():
+                batch_sizes.advance(batch)
+                whole = whole.slice(len(batch))
+                yield batch
             mapped.release()
 
-    def _opened(self, split: Split, ahead: ReadAhead) -> tuple[InputFile, ParquetInput]:
+    def _opened(self, split: Split, ahead: ReadAhead) -> tuple[InputFile, ParquetInput, BatchSizer]:
         """The file, which holds what was read ahead of the first row group."""
         first = ahead.take(split, split.pieces[0]) if split.pieces else []
         if self._open is not None and self._open[0].name == split.source:
@@ -142,9 +157,10 @@ class RowGroupReader:
             source.hold(first)
             shared = self._budget.pages_bytes // (4 * len(self._logical))
             most = REMOTE_BUFFER_BYTES_MAX if source.remote else READ_BUFFER_BYTES_MAX
+            raw = source.open()
             file = ParquetInput(
                 split.source,
-                source.open(),
+                raw,
                 metadata=parsed(footer_of(source)),
                 read_dictionary=self._dictionary_columns or None,
                 buffer_size=max(READ_BUFFER_BYTES_MIN, min(most, shared)),
@@ -154,14 +170,20 @@ class RowGroupReader:
                 file.decode_directly(
                     [field.name for field in self._held if pa.types.is_decimal64(field.type)]
                 )
-            self._open = source, file
+            sizer = BatchSizer(raw, file.metadata, file.schema_arrow, self._budget.batch_bytes)
+            self._open = source, file, sizer
         return self._open
 
 
-def simple_rows(data: bytes, wanted: Collection[str] | None) -> list[pa.RecordBatch]:
+def simple_rows(
+    data: bytes, wanted: Collection[str] | None, batch_bytes: int
+) -> Iterable[pa.RecordBatch]:
     """The rows of a file that ``Split.is_simple``, with at least the ``wanted`` columns."""
     source: Any = pa.BufferReader(data)
     file = pq.ParquetFile(source, page_checksum_verification=True, pre_buffer=False)
     names = file.schema_arrow.names if wanted is not None else []
     columns = [name for name in names if name in wanted] if wanted and selectable(names) else None
+    group = file.metadata.row_group(0)
+    if group.num_rows * group.total_byte_size > 4 * batch_bytes:  # each row may repeat one value
+        return file_batches(source, file, columns, batch_bytes)
     return file.read(columns, use_threads=False).to_batches()

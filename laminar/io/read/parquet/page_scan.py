@@ -1,0 +1,140 @@
+"""Lists the pages of a Parquet column chunk, and counts their rows without decoding values.
+
+Nothing here reports damage: a result is then incomplete or None, and Arrow's reader has the error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+import pyarrow as pa
+
+from laminar.io.dialects import thrift
+from laminar.io.read.parquet.footer import chunk_start
+from laminar.io.read.parquet.pages import leading_integers
+
+HEADER_READS_BYTES: Final = (1 << 10, 64 << 10, 16 << 20)
+"""A page header is short, unless it has long statistics. The last size is Arrow's limit."""
+
+CONTENT_BYTES_MAX: Final = 32 << 20
+
+_SIZE, _STORED_SIZE, _DATA, _DICTIONARY, _DATA_V2 = 2, 3, 5, 7, 8
+_VALUES, _ENCODING, _ROWS_V2, _ENCODING_V2 = range(4)
+_INDEX_ENCODINGS: Final = (2, 8)
+_CODECS: Final = {
+    "SNAPPY": "snappy",
+    "GZIP": "gzip",
+    "BROTLI": "brotli",
+    "ZSTD": "zstd",
+    "LZ4": "lz4_raw",
+    "LZ4_RAW": "lz4_raw",
+}
+
+
+class Page(NamedTuple):
+    """What the header of a page says."""
+
+    stored: range
+    """The page's bytes in the file, after the header."""
+    size_bytes: int
+    """The decompressed size."""
+    values: int
+    rows: int | None
+    """Only version 2 of data pages states them."""
+    is_dictionary: bool
+    has_indices: bool
+
+
+def read_header(file: Any, offset: int) -> tuple[thrift.Struct, int] | None:
+    """The fields of the page header at ``offset`` and where it ends; None if there is none."""
+    for size in HEADER_READS_BYTES:
+        try:
+            fields, length = thrift.decode_prefix(file.read_at(size, offset))
+        except IndexError:
+            continue
+        except (ValueError, OverflowError, RecursionError):
+            return None
+        return fields, offset + length
+    return None
+
+
+def scan_pages(file: Any, chunk: Any) -> Iterator[Page]:
+    """The pages of a ``pyarrow.parquet.ColumnChunkMetaData``, up to the first invalid one."""
+    position = chunk_start(chunk)
+    end = position + chunk.total_compressed_size
+    while position < end and (header := read_header(file, position)):
+        try:
+            page = _page(*header)
+        except (LookupError, ValueError, RecursionError):
+            return
+        if page.size_bytes < 0 or not page.stored.start <= page.stored.stop <= end:
+            return
+        yield page
+        position = page.stored.stop
+
+
+def _page(fields: thrift.Struct, start: int) -> Page:
+    (kind,) = fields.keys() & {_DATA, _DICTIONARY, _DATA_V2}
+    inner, _ = leading_integers(fields[kind][1], 0)
+    encoding = inner[_ENCODING_V2 if kind == _DATA_V2 else _ENCODING]
+    return Page(
+        stored=range(start, start + (thrift.integer(fields, _STORED_SIZE) or 0)),
+        size_bytes=thrift.integer(fields, _SIZE) or 0,
+        values=inner[_VALUES],
+        rows=inner[_ROWS_V2] if kind == _DATA_V2 else None,
+        is_dictionary=kind == _DICTIONARY,
+        has_indices=kind != _DICTIONARY and encoding in _INDEX_ENCODINGS,
+    )
+
+
+def content_of(file: Any, chunk: Any, page: Page) -> bytes | None:
+    """A dictionary page or a data page of version 1, unless it is large or has a legacy codec."""
+    if page.size_bytes > CONTENT_BYTES_MAX:
+        return None
+    content: bytes = file.read_at(len(page.stored), page.stored.start)
+    if chunk.compression != "UNCOMPRESSED":
+        decompress: Any = pa.decompress
+        try:
+            content = decompress(content, page.size_bytes, _CODECS[chunk.compression], asbytes=True)
+        except (KeyError, OSError, pa.ArrowException):
+            return None
+    return content if len(content) == page.size_bytes else None
+
+
+def count_rows(file: Any, chunk: Any, column: Any, page: Page, enough: int) -> int | None:
+    """The rows that start in a page of a list ``column``. Counting may stop at ``enough``."""
+    if page.rows is not None:
+        return page.rows
+    content = content_of(file, chunk, page)
+    if content is None:
+        return None
+    levels = content[4 : 4 + int.from_bytes(content[:4], "little")]
+    try:
+        return _count_zeros(levels, column.max_repetition_level.bit_length(), page.values, enough)
+    except (IndexError, ValueError):
+        return None
+
+
+def _count_zeros(levels: bytes, width: int, values: int, enough: int) -> int:
+    """Levels of ``width`` bits are stored in runs, which repeat one level or pack groups of 8."""
+    zeros = position = 0
+    while values > 0 and zeros < enough:
+        header, position = thrift.varint(levels, position)
+        length, is_packed = divmod(header, 2)
+        count = min(values, 8 * length if is_packed else length)
+        if is_packed:
+            packed = levels[position : position + length * width]
+            if count * width > 8 * len(packed):
+                raise ValueError("the levels are incomplete")
+            bits = nonzero = int.from_bytes(packed, "little")
+            for shift in range(1, width):
+                nonzero |= bits >> shift
+            lowest_bits = ((1 << count * width) - 1) // ((1 << width) - 1)
+            zeros += count - (nonzero & lowest_bits).bit_count()
+            position += len(packed)
+        else:
+            zeros += 0 if levels[position] else count
+            position += 1
+        values -= count
+    return zeros
