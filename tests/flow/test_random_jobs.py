@@ -6,7 +6,7 @@ The oracle is DuckDB for rows in any order, and a row-at-a-time model for rows i
 import pytest
 
 from laminar import flow
-from laminar.flow.operators import grouping, row_buffer, windows
+from laminar.flow.operators import grouping, join_operator, row_buffer, windows
 from tests.flow import model_jobs
 from tests.flow.interrupting import FirstHalf, output, run_first_half
 from tests.flow.model_jobs import ModelJob
@@ -40,6 +40,8 @@ def run_in_process(case):
 def test_random_jobs_match_duckdb_in_one_process(seed, monkeypatch):
     case = RandomJob(seed)
     monkeypatch.setattr(grouping, "EXPANDED_ROWS_MAX", case.rng.choice([50, 10**6]))
+    for module in (grouping, join_operator) if seed % 5 < 2 else ():
+        monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1000)
     monkeypatch.setattr(row_buffer, "SEPARATE_RUN_ROWS_MIN", (1, 8192)[seed % 2])
     monkeypatch.setattr(windows, "STORED_PARTIALS_MIN", (1, 1, 8192)[seed % 3])
     assert run_in_process(case).state_rows == 0 or case.shape in ("running", "unique", "asof")

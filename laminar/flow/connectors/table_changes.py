@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Any, Final
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -11,16 +11,16 @@ import pyarrow.parquet as pq
 from laminar.io import hive
 from laminar.io.conversion.cast import cast
 from laminar.io.conversion.exact import is_parsed, may_fit, text_as
+from laminar.io.memory_budget import BATCH_BYTES_MAX
 from laminar.io.nested import is_text, storage
-
-BATCH_ROWS: Final = 65_536
+from laminar.io.read.parquet.batch_sizes import file_batches
 
 
 def rows_of(raw: Any, name: str, *, with_folders: bool) -> Iterator[pa.RecordBatch]:
     """The rows of an open file, with the columns of the partition folders in its ``name``."""
     file = pq.ParquetFile(raw)
     kinds = hive.recorded_types(file.schema_arrow)
-    for batch in file.iter_batches(BATCH_ROWS, use_threads=False):
+    for batch in file_batches(raw, file, None, BATCH_BYTES_MAX):
         columns = dict(zip(batch.schema.names, batch.columns, strict=True))
         for key, value in hive.keys_of(name) if with_folders else ():
             columns[key] = hive.column(value, kinds.get(key, pa.string()), len(batch))

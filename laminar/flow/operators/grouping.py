@@ -14,7 +14,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.codec import single_batch
+from laminar.arrow.codec import single_batch, size_of
+from laminar.arrow.row_sizes import bounded_spans, sizes_at
 from laminar.arrow.unifying import concat
 from laminar.partition.equality import equal_values
 from laminar.partition.gather import array_of, gather, gather_rows, ranges, valid_rows
@@ -27,6 +28,9 @@ Flags: TypeAlias = npt.NDArray[np.bool_]
 
 EXPANDED_ROWS_MAX: Final = 1 << 18
 """Rows that :func:`expand` yields at once, unless a single range is longer."""
+
+BATCH_BYTES_MAX: Final = 16 << 20
+"""Bounds the batches that a job makes by concatenating or multiplying rows."""
 
 JOINED_ROWS_MAX: Final = 1 << 14
 
@@ -207,6 +211,14 @@ def expand(starts: Ints, counts: Ints) -> Iterator[tuple[Ints, Ints]]:
         yield np.repeat(part, counts[part]), ranges(starts[part], counts[part])
 
 
+def gather_spans(*gathers: tuple[pa.RecordBatch, Ints]) -> Iterable[slice]:
+    """Divide rows that will be gathered side by side, each from a batch, into bounded batches."""
+    sizes = sizes_at(*gathers[0])
+    for batch, rows in gathers[1:]:
+        sizes += sizes_at(batch, rows)
+    return bounded_spans(sizes, BATCH_BYTES_MAX)
+
+
 def column(batch: pa.RecordBatch, name: str) -> Any:
     """The column ``name``; the error for a missing one lists the columns."""
     return batch.column(column_index(batch.schema, name))
@@ -250,15 +262,18 @@ def with_column(batch: pa.RecordBatch, name: str, values: Any) -> pa.RecordBatch
 def joined(
     batches: Iterable[pa.RecordBatch], rows_max: int = JOINED_ROWS_MAX
 ) -> Iterator[pa.RecordBatch]:
-    """``batches``, with consecutive ones of one schema concatenated up to ``rows_max``."""
+    """Concatenate adjacent batches of one schema, up to ``rows_max`` and ``BATCH_BYTES_MAX``."""
     waiting: list[pa.RecordBatch] = []
-    rows = 0
+    rows = size = 0
     for batch in filter(len, batches):
-        if waiting and (rows + len(batch) > rows_max or batch.schema != waiting[0].schema):
+        batch_bytes = size_of(batch)
+        is_full = rows + len(batch) > rows_max or size + batch_bytes > BATCH_BYTES_MAX
+        if waiting and (is_full or batch.schema != waiting[0].schema):
             yield from concatenated(waiting)
-            waiting, rows = [], 0
+            waiting, rows, size = [], 0, 0
         waiting.append(batch)
         rows += len(batch)
+        size += batch_bytes
     yield from concatenated(waiting)
 
 

@@ -10,11 +10,14 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.row_sizes import bounded_spans, least_bytes, row_sizes, sizes_at
 from laminar.arrow.unifying import concat
 from laminar.errors import ConfigError, SchemaError
 from laminar.flow.operators.base import Batches, Operator, States
 from laminar.flow.operators.grouping import (
+    BATCH_BYTES_MAX,
     Flags,
+    Ints,
     column,
     group,
     integers,
@@ -23,6 +26,7 @@ from laminar.flow.operators.grouping import (
     where,
     with_column,
 )
+from laminar.flow.operators.row_buffer import Match
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, FINITE_US, times_of
 from laminar.flow.steps import Join
 from laminar.partition.gather import array_of, gather_rows, valid_rows
@@ -44,6 +48,8 @@ class _Join(Operator):
         left, right = join.times or (None, None)
         self._left = states.buffer("left", left, searched=not join.asof)
         self._right = states.buffer("right", right, searched=True)
+        self._null_bytes = sum(least_bytes(field.type) for field in join.right_columns or ())
+        """The right columns of an unmatched row: a null tensor is as large as any other."""
 
     def _accept(self, side: int, batch: pa.RecordBatch) -> pa.RecordBatch:
         """The rows that are not late."""
@@ -76,8 +82,9 @@ class _Join(Operator):
         """In a left join, ``left`` with nulls for the right columns."""
         declared = self._join.right_columns
         if self._join.left and declared is not None and left.num_rows:
-            nulls = [pa.nulls(left.num_rows, field.type) for field in declared]
-            yield self._pairs(left, plain(pa.record_batch(nulls, declared.names)))
+            for span in bounded_spans(row_sizes(left) + self._null_bytes, BATCH_BYTES_MAX):
+                nulls = [pa.nulls(span.stop - span.start, field.type) for field in declared]
+                yield self._pairs(left[span], plain(pa.record_batch(nulls, declared.names)))
 
 
 class IntervalJoin(_Join):
@@ -128,8 +135,8 @@ class IntervalJoin(_Join):
         if (expired := self._left.pop_before(limit)).num_rows:
             expired = where(expired, integers(expired[MATCHED]) == 0)
             times, alone = self._left.instants(expired), np.ones(expired.num_rows, np.bool_)
-            for rows, _ in self._right.latest(expired, times.plus(-within), times.plus(within)):
-                alone[rows] = False
+            for match in self._right.latest(expired, times.plus(-within), times.plus(within)):
+                alone[match.keys] = False
             yield from self._unmatched(where(expired, alone))
         self._right.evict_before(max(limit - within, BEGIN_OF_TIME))  # for those lookups
 
@@ -173,17 +180,37 @@ class AsofJoin(_Join):
     def _match(self, left: pa.RecordBatch) -> Batches:
         times, within = self._left.instants(left), self._join.within_us
         low = None if within is None else times.plus(-within)
-        matched, parts, places = np.zeros(left.num_rows, np.bool_), [], []
-        for rows, found in self._right.latest(left, low, times):
-            matched[rows] = True
-            parts.append(self._pairs(gather_rows(left, rows), found))
-            places.append(rows)
-        for unmatched in self._unmatched(where(left, ~matched)):
-            parts.append(unmatched)
-            places.append(np.flatnonzero(~matched))
-        if parts:  # by time, then by arrival
-            rows = np.concatenate(places)
-            yield gather_rows(concat(parts), np.lexsort((rows, times.micros[rows])))
+        matches = list(self._right.latest(left, low, times))
+        right_sizes = np.full(left.num_rows, self._null_bytes)
+        numbers, found = np.full((2, left.num_rows), -1)
+        for number, match in enumerate(matches):
+            numbers[match.keys], found[match.keys] = number, match.rows
+            right_sizes[match.keys] = sizes_at(match.stored, match.rows)
+        order = np.argsort(times.micros, kind="stable")  # by time, then by arrival
+        if not self._join.left or self._join.right_columns is None:
+            order = order[numbers[order] >= 0]
+        for span in bounded_spans((row_sizes(left) + right_sizes)[order], BATCH_BYTES_MAX):
+            rows = order[span]
+            yield self._joined(left, rows, matches, numbers[rows], found[rows])
+
+    def _joined(
+        self, left: pa.RecordBatch, rows: Ints, matches: list[Match], numbers: Ints, found: Ints
+    ) -> pa.RecordBatch:
+        """The ``rows`` of ``left``, each with a row ``found`` in the match of its number, or -1."""
+        parts: list[pa.RecordBatch] = []
+        by_match = np.argsort(numbers, kind="stable")
+        for places in np.split(by_match, np.flatnonzero(run_starts(numbers[by_match]))[1:]):
+            number, own = numbers[places[0]], gather_rows(left, rows[places])
+            if number < 0:
+                parts += self._unmatched(own)
+            else:
+                right = gather_rows(matches[number].stored, found[places])
+                parts.append(self._pairs(own, self._right.layout.arrange(right)))
+        if len(parts) == 1:
+            return parts[0]
+        order = np.empty_like(by_match)
+        order[by_match] = np.arange(len(order))
+        return gather_rows(concat(parts), order)
 
     def _compact(self) -> None:
         """Evict the right rows that are superseded, or too old, for every future left row."""

@@ -15,6 +15,7 @@ from laminar.flow.operators.grouping import (
     Ints,
     column,
     expand,
+    gather_spans,
     group,
     integers,
     plain,
@@ -24,7 +25,7 @@ from laminar.flow.operators.grouping import (
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.operators.reducers import AggregateReducer
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, timestamps
-from laminar.flow.operators.windows import PENDING_ROWS_MAX, ROWS, Windows
+from laminar.flow.operators.windows import PENDING_BYTES_MAX, PENDING_ROWS_MAX, ROWS, Windows
 from laminar.flow.steps import WINDOW, Fold, Window
 from laminar.partition.gather import array_of, gather_rows
 
@@ -47,6 +48,7 @@ class PaneWindows(Windows):
         self._aggregates = aggregates
         self._keys = list(fold.by[:-1])
         self._panes = AggregateReducer(aggregates, states, "panes", combined=True)
+        self._pending_bytes = 0
         self._pending: list[pa.RecordBatch] = []
         """Partial aggregates not yet in state. In a backlog, most expire before a checkpoint."""
         self._emitted_to = self.output_watermark
@@ -55,7 +57,7 @@ class PaneWindows(Windows):
         """See :class:`~laminar.flow.operators.base.Operator`."""
         if any(map(len, self._pending)):
             self._panes.update(concat(self._pending))
-        self._pending = []
+        self._pending, self._pending_bytes = [], 0
 
     def _add(self, batch: pa.RecordBatch) -> None:
         partials = batch.drop_columns([ROWS]) if self._combined else self._aggregates.partial(batch)
@@ -65,7 +67,9 @@ class PaneWindows(Windows):
             self._reducer.state.widen(partials.schema)
         self._pending.append(conformed(partials, self._panes.state.schema))
         rows = sum(map(len, self._pending))
-        if rows > PENDING_ROWS_MAX or len(self._pending) > PENDING_BATCHES_MAX:
+        self._pending_bytes += partials.nbytes
+        is_large = rows > PENDING_ROWS_MAX or self._pending_bytes > PENDING_BYTES_MAX
+        if is_large or len(self._pending) > PENDING_BATCHES_MAX:
             self.flush()
 
     def _close(self, limit: int) -> Batches:
@@ -90,6 +94,7 @@ class PaneWindows(Windows):
         if self._pending:
             parts.append(pending := concat(self._pending))
             self._pending = [where(pending, integers(pending[WINDOW]) >= limit)]
+            self._pending_bytes = self._pending[0].nbytes
         return list(filter(len, parts))
 
     def _assemble(self, panes: pa.RecordBatch, start: int, stop: int) -> Batches:
@@ -109,11 +114,14 @@ class PaneWindows(Windows):
         lengths = high - low
         if self.ranking is not None and not len(self._reducer.state):
             lengths *= self.ranking.contenders(merged, low, high)
+        keys = panes.select(self._keys)
         for spans, windows in expand(low, lengths):
-            keys = gather_rows(panes.select(self._keys), order.take(first.take(spans)))
-            labels = timestamps(grid.start(windows), zone)
-            columns = [*keys.columns, labels, *gather_rows(merged, spans).columns]
-            yield pa.record_batch(columns, [*self._keys, WINDOW, *merged.schema.names])
+            key_rows = order.take(first.take(spans))
+            for part in gather_spans((keys, key_rows), (merged, spans)):
+                columns = gather_rows(keys, key_rows[part]).columns
+                columns.append(timestamps(grid.start(windows[part]), zone))
+                columns += gather_rows(merged, spans[part]).columns
+                yield pa.record_batch(columns, [*self._keys, WINDOW, *merged.schema.names])
 
 
 def _narrow(values: Ints) -> Ints:

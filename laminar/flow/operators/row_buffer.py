@@ -26,6 +26,7 @@ from laminar.flow.operators.grouping import (
     Ints,
     column,
     expand,
+    gather_spans,
     integers,
     plain,
     repeat_runs,
@@ -82,6 +83,16 @@ class _Probes(NamedTuple):
 
     rows: Ints
     hashes: Hashes
+
+
+class Match(NamedTuple):
+    """Stored rows that a lookup has found. They are not copied, since one may match many keys."""
+
+    keys: Ints
+    """The rows of the lookup."""
+    stored: pa.RecordBatch
+    rows: Ints
+    """The row of ``stored`` for each of the ``keys``."""
 
 
 class RowBuffer(RowLog[_Run]):
@@ -159,20 +170,23 @@ class RowBuffer(RowLog[_Run]):
             start += len(run.times)
 
     def between(
-        self, keys: pa.RecordBatch, low: Instants, high: Instants
+        self, batch: pa.RecordBatch, low: Instants, high: Instants
     ) -> Iterator[tuple[Ints, pa.RecordBatch]]:
-        """The rows of each key in ``[low, high]``, with the index of that key."""
-        keys = self._as_stored(keys)
+        """The rows in ``[low, high]`` with the key of a row of ``batch``, and that row's index.
+
+        Each result is bounded in bytes, together with its rows of ``batch``.
+        """
+        keys = self._as_stored(batch)
         for run, index, probed, start, stop in self._search(keys, low, high):
             for owners, places in expand(start, stop - start):
-                rows, found = probed[owners], gather_rows(run.rows, _rows_at(index, places))
-                if (equal := self._equal(found, gather_rows(keys, rows))).any():
-                    yield rows[equal], self.layout.arrange(where(found, equal))
+                probing, stored = probed[owners], _rows_at(index, places)
+                for span in gather_spans((batch, probing), (run.rows, stored)):
+                    rows, found = probing[span], gather_rows(run.rows, stored[span])
+                    if (equal := self._equal(found, gather_rows(keys, rows))).any():
+                        yield rows[equal], self.layout.arrange(where(found, equal))
 
-    def latest(
-        self, keys: pa.RecordBatch, low: Instants | None, high: Instants
-    ) -> Iterator[tuple[Ints, pa.RecordBatch]]:
-        """Like :meth:`between`, but only the latest row for each key; ties go to the later one."""
+    def latest(self, keys: pa.RecordBatch, low: Instants | None, high: Instants) -> Iterator[Match]:
+        """The latest row in ``[low, high]`` for each key; ties go to the later one."""
         runs: list[_Run] = []
         numbers, found = np.full((2, keys.num_rows), -1)
         ticks = np.full(keys.num_rows, BEGIN_OF_TIME)
@@ -196,7 +210,7 @@ class RowBuffer(RowLog[_Run]):
             runs.append(run)
         for number, run in enumerate(runs):
             if len(rows := np.flatnonzero(numbers == number)):
-                yield rows, self.layout.arrange(gather_rows(run.rows, found[rows]))
+                yield Match(rows, run.rows, found[rows])
 
     def pop(self, limit: int = END_OF_TIME) -> list[pa.RecordBatch]:
         """Like :meth:`pop_before`, in batches that have the columns with which they were added."""

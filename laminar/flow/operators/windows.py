@@ -21,6 +21,7 @@ from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.base import Batches, Operator, States, remove, rows_before
 from laminar.flow.operators.evolution import conformed
 from laminar.flow.operators.grouping import (
+    BATCH_BYTES_MAX,
     Ints,
     column,
     group,
@@ -39,6 +40,7 @@ ROWS: Final = "#rows"
 """The number of input rows in a partial aggregate, needed to count it if it is late."""
 
 PENDING_ROWS_MAX: Final = 1 << 19
+PENDING_BYTES_MAX: Final = 64 << 20
 STORED_PARTIALS_MIN: Final = 8192
 TOP_PENDING_ROWS_MAX: Final = 1024
 _REFERENCE_US: Final = 1_735_689_600 * 10**6  # 2025-01-01; changing it moves stored windows
@@ -211,7 +213,7 @@ class AggregateWindows(Windows):
             self._reducer.update(batch.slice(0, 0))  # validates the columns at once
             self._schema = batch.schema
         self._partials.add(batch)
-        if len(self._partials) > PENDING_ROWS_MAX:
+        if len(self._partials) > PENDING_ROWS_MAX or self._partials.nbytes > PENDING_BYTES_MAX:
             self._merge()
 
     def _merge(self) -> None:
@@ -255,7 +257,7 @@ class TopWindows(Windows):
             self._pending = batch.slice(0, 0)
             return
         self._pending = concat([self._pending, batch]) if self._pending else batch
-        if len(self._pending) > TOP_PENDING_ROWS_MAX:
+        if len(self._pending) > TOP_PENDING_ROWS_MAX or self._pending.nbytes > BATCH_BYTES_MAX:
             self.flush()
 
     def _close(self, limit: int) -> Batches:

@@ -16,11 +16,13 @@ from typing import Final, Self
 
 import pyarrow as pa
 
+from laminar.arrow.codec import size_of
 from laminar.arrow.unifying import concat
 from laminar.flow.connectors.sources import Backlog, FolderItem, Item
+from laminar.flow.operators.grouping import BATCH_BYTES_MAX
 
 ROWS_MAX: Final = 131_072
-"""Bounds the queue and a concatenated batch. A larger batch is queued alone."""
+"""With ``BATCH_BYTES_MAX``, bounds the queue and a concatenation. A larger batch stays alone."""
 
 POLL_TIMEOUT_S: Final = 0.2
 """The timeout of a poll, and the interval at which an empty source is polled again."""
@@ -33,17 +35,21 @@ class _Group:
     last: Item
     batches: list[pa.RecordBatch] = field(default_factory=list)
     rows: int = 0
+    size_bytes: int = 0
 
-    def fits(self, item: Item) -> bool:
+    def fits(self, item: Item, size_bytes: int) -> bool:
         batch = item[2]
+        if self.size_bytes + size_bytes > BATCH_BYTES_MAX:
+            return False
         if getattr(item, "file", None) != getattr(self.last, "file", None):
             return False
         return batch.schema == self.last[2].schema and self.rows + batch.num_rows <= ROWS_MAX
 
-    def add(self, item: Item) -> None:
+    def add(self, item: Item, size_bytes: int) -> None:
         self.last = item
         self.batches.append(item[2])
         self.rows += item[2].num_rows
+        self.size_bytes += size_bytes
 
     def merged(self) -> Item:
         if len(self.batches) == 1:
@@ -72,7 +78,7 @@ class ReadAhead:
         self._open: dict[str, _Group] = {}
         """By split, the queued group that takes its next batch."""
         self._known: set[str] = set()
-        self._rows = 0
+        self._rows = self._bytes = 0
         self._ended = self._closed = False
         self._error: BaseException | None = None
         self._changed = threading.Condition()
@@ -104,6 +110,7 @@ class ReadAhead:
 
     def _put(self, item: Item) -> None:
         split, _, batch = item
+        size_bytes = size_of(batch)
         # Order matters between the splits of an ordered source, and before a new split, which
         # holds back the watermark only from its first rows on.
         if split not in (self._open if self._ordered else self._known):
@@ -111,17 +118,22 @@ class ReadAhead:
         if not self._ordered:
             self._known.add(split)
         group = self._open.get(split)
-        if group is None or not group.fits(item):
+        if group is None or not group.fits(item, size_bytes):
             group = self._open[split] = _Group(item)
             self._waiting.append(group)
-        group.add(item)
+        group.add(item, size_bytes)
+        self._bytes += size_bytes
         self._rows += batch.num_rows
+
+    def _has_room(self) -> bool:
+        return self._rows < ROWS_MAX and self._bytes < BATCH_BYTES_MAX
 
     def _take(self) -> Item:
         group = self._waiting.popleft()
         if self._open.get(split := group.last[0]) is group:
             del self._open[split]
         self._rows -= group.rows
+        self._bytes -= group.size_bytes
         self._changed.notify_all()
         return group.merged()
 
@@ -139,7 +151,7 @@ class ReadAhead:
                     else:
                         self._put(item)
                         self._changed.notify_all()
-                        self._changed.wait_for(lambda: self._closed or self._rows < ROWS_MAX)
+                        self._changed.wait_for(lambda: self._closed or self._has_room())
                     if self._closed:
                         break
                 polled_at = time.monotonic()

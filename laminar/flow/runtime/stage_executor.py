@@ -13,8 +13,10 @@ import anyio
 import anyio.to_thread
 import pyarrow as pa
 
+from laminar.arrow.codec import size_of
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.exchange import JobExchange
+from laminar.flow.operators.grouping import BATCH_BYTES_MAX
 from laminar.flow.runtime.input_alignment import Gate
 from laminar.flow.runtime.stage_core import Emitted, StageCore
 from laminar.flow.runtime.stage_output import ToSink
@@ -106,14 +108,15 @@ class StageRun:
 
     def _compute(self, emitted: Emitted) -> tuple[list[tuple[str, pa.RecordBatch]], bool]:
         """Write to sinks and collect rows to send; returns them, and whether ``emitted`` ended."""
-        outgoing, rows = [], 0
+        outgoing, rows, size = [], 0, 0
         for branch, batch in emitted:
             if branch.sink is not None:
                 self.sinks[branch.name].write(batch)
                 continue
             outgoing.append((branch.name, batch))
             rows += batch.num_rows
-            if rows >= ROWS_MAX:
+            size += size_of(batch)
+            if rows >= ROWS_MAX or size >= BATCH_BYTES_MAX:
                 return outgoing, False
         return outgoing, True
 

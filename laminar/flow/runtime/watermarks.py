@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeAlias
 import numpy as np
 import pyarrow as pa
 
+from laminar.arrow.codec import size_of
 from laminar.flow.operators.times import (
     BEGIN_OF_TIME,
     END_OF_TIME,
@@ -32,6 +33,9 @@ WARNING_INTERVAL_US: Final = 600 * 10**6
 
 AHEAD_ROWS_MAX: Final = 500_000
 """A source is paused when this many of its rows are ahead of another source in event time."""
+
+AHEAD_ROW_BYTES: Final = 512
+"""A wider row counts as several."""
 
 STALLED_US: Final = 2 * 10**6
 """Other sources do not wait for one whose watermark has not advanced for this long."""
@@ -124,7 +128,7 @@ class Clock:
         if batch is None:
             return
         self._seen_at[split], self.rows_at_us[split] = self._elapsed_us, now_us
-        self._rows += batch.num_rows
+        self._rows += max(batch.num_rows, size_of(batch) // AHEAD_ROW_BYTES) if len(batch) else 0
         latest, bound = latest_of(batch, self.time.column), self.time.max_future_us
         if latest > now_us + (FUTURE_WARNING_US if bound is None else bound):
             self._warn_of_future(split, latest)

@@ -4,6 +4,7 @@ import pyarrow as pa
 import pytest
 
 from laminar.flow.connectors.sources import Backlog
+from laminar.flow.operators.grouping import BATCH_BYTES_MAX
 from laminar.flow.runtime.read_ahead import ROWS_MAX, ReadAhead
 
 
@@ -51,13 +52,15 @@ def test_batches_with_different_columns_are_not_merged():
     assert drain(prefetched([item("a", 1, 1), other])) == [("a", 1, 1), ("a", 2, 1)]
 
 
-def test_read_ahead_is_bounded():
+@pytest.mark.parametrize("is_wide", [False, True])
+def test_read_ahead_is_bounded(is_wide):
     read = []
+    batch = pa.record_batch({"n": [bytes(BATCH_BYTES_MAX)] if is_wide else range(ROWS_MAX)})
 
     def source():
         for number in range(5):
             read.append(number)
-            yield item("a", number, *range(ROWS_MAX))
+            yield "a", number, batch
 
     ahead = ReadAhead(source())
     next(filter(None, ahead))
