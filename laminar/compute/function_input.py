@@ -25,10 +25,10 @@ from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.batch.worker.partitioned_input import verified_keys
 from laminar.compute.plan import InputPlan, with_select
 from laminar.errors import FunctionError, InputError, LaminarError
-from laminar.io.memory_budget import MIB
+from laminar.io.memory_budget import BATCH_BYTES_MAX, MIB
 from laminar.io.read.plan import Split, runs_of
 from laminar.io.read.text.long_records import PROCESS_LOCK
-from laminar.io.schema import conform, physical_schema, unpack_schema
+from laminar.io.schema import conform, conform_in_slices, physical_schema, unpack_schema
 from laminar.partition.hash_names import HashName
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.shuffle.retained.handle import ShuffleOutput
@@ -75,7 +75,7 @@ class Argument:
     def _batches(self) -> Iterator[pa.RecordBatch]:
         try:
             for batch in filter(len, self.rows()):
-                yield conform(batch, self.schema)
+                yield from conform_in_slices(batch, self.schema, BATCH_BYTES_MAX)
         except LaminarError as error:
             self._error = error
             raise
