@@ -69,7 +69,7 @@ def test_the_volatility_of_a_function_is_detected(volatility, runs_once, table_p
     function = datafusion.udf(lambda values: values, [pa.int64()], pa.int64(), volatility, "draw")
     text = "with a as (select draw(k) r from t) select r from a union all select r from a"
     plan = laminar.sql(text, {"t": table_path}, udfs=[function], explain=True)
-    assert ("shared rows" in plan) == runs_once
+    assert ("a volatile relation" in plan) == runs_once
 
 
 def test_a_reversed_window_is_detected_by_its_column_name(engine, table_path):
