@@ -8,7 +8,7 @@ Column names and error positions still come from the user's text wherever possib
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import pyarrow as pa
@@ -18,6 +18,7 @@ from laminar.io.schema import physical_schema
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.binding.macros import DEFINITIONS
 from laminar.query.corrections.faults import COST_FAULTS, Fault, UncheckedError
+from laminar.query.corrections.passed_columns import PassedColumn
 from laminar.query.corrections.rewriting import Rewritten, rewrite
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors, is_time_out_of_range, reason_of
@@ -55,6 +56,9 @@ class Compiled:
     notes: tuple[str, ...] = ()
     declared_types: tuple[pa.DataType | None, ...] = ()
     """See :attr:`Rewritten.declared_types`. Empty if the query is not checked."""
+    passed_columns: dict[int, PassedColumn] = field(default_factory=dict)
+    row_bytes: float | None = None
+    """See :attr:`Rewritten.row_bytes`. None if the query is not checked."""
 
 
 class _PlanningError(Exception):
@@ -115,7 +119,7 @@ def compile_query(
         try:
             compiled = _compile_script(engine, original)
             if faults <= COST_FAULTS:
-                return compiled
+                return _with_findings(compiled, rewritten) if rewritten else compiled
         except _PlanningError as error:
             original_error = error
     if original_error is not None:
@@ -132,9 +136,9 @@ def _compile_describe(engine: Engine, described: Compiled) -> Compiled:
     result_schema = physical_schema(described.schemas[-1], ())
     logical_schema = described.frames[-1].schema()
     rows = []
-    for field, logical_field in zip(result_schema, logical_schema, strict=True):
+    for column, logical_field in zip(result_schema, logical_schema, strict=True):
         is_nullable = "YES" if logical_field.nullable else "NO"
-        rows.append((field.name, catalog.type_name(field.type), is_nullable))
+        rows.append((column.name, catalog.type_name(column.type), is_nullable))
     text = values_query(["column_name", "data_type", "is_nullable"], rows)
     return _compile_script(engine, Script(text))
 
@@ -198,7 +202,13 @@ def _compile_rewritten(
 
 
 def _with_findings(compiled: Compiled, rewritten: Rewritten) -> Compiled:
-    return replace(compiled, notes=rewritten.notes, declared_types=rewritten.declared_types)
+    return replace(
+        compiled,
+        notes=rewritten.notes,
+        declared_types=rewritten.declared_types,
+        passed_columns=rewritten.passed_columns,
+        row_bytes=rewritten.row_bytes,
+    )
 
 
 def _merge_names(rewritten_names: Sequence[str | None], original_names: Sequence[str]) -> list[str]:

@@ -7,7 +7,8 @@ a stage, and to execute a partition of that plan for each task.
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from importlib import metadata
 from pathlib import Path
@@ -63,6 +64,7 @@ SPARK_FUNCTIONS: Final = (
 )
 """Functions from DataFusion's Spark library. Enabling all would change ``concat`` and others."""
 
+CANCELLATION_POLL_S: Final = 0.1
 CACHED_FIELDS_MAX: Final = 4096
 
 _field_cache: dict[bytes, Message] = {}
@@ -115,6 +117,8 @@ class Engine:
         self.folder = folder
         self.memory = memory
         self.batch_rows = batch_rows
+        self._starting = threading.Lock()
+        self._larger_share = threading.Lock()
         self._idle_sorts: list[Any] = []
         self.session = session
         self.parameters = session.parameters
@@ -140,9 +144,23 @@ class Engine:
         # The pool is divided evenly among the open operators that can spill. But a join or a merge
         # cannot make them spill, and an aggregation takes up to three times what it reserves. Sorts
         # that are opened and never read leave their shares unused: two thirds of the pool.
-        for _ in range(3 * self.memory.threads - 1):
+        self._open_idle_sorts()
+
+    def _open_idle_sorts(self) -> None:
+        while len(self._idle_sorts) < 3 * self.memory.threads - 1:
             sort = self.context.sql("select * from range(2) order by value % 2").execution_plan()
             self._idle_sorts.append(self.context.execute(sort, 0))
+
+    @contextmanager
+    def larger_share(self, check_cancelled: Callable[[], None]) -> Iterator[None]:
+        """Give one task at a time up to half of the pool, by closing all idle sorts but one."""
+        while not self._larger_share.acquire(timeout=CANCELLATION_POLL_S):
+            check_cancelled()
+        with ExitStack() as cleanup:
+            cleanup.callback(self._larger_share.release)
+            cleanup.callback(self._open_idle_sorts)
+            del self._idle_sorts[1:]
+            yield
 
     def query(self, text: str) -> Any:
         """Return the data frame of a query. Statements with side effects are refused."""
@@ -170,9 +188,12 @@ class Engine:
 
         return ExecutionPlan.from_bytes(self.context, encoded)
 
-    def execute(self, plan: Any, partition: int) -> Iterator[pa.RecordBatch]:
-        """Run one partition of a loaded plan."""
-        return (batch.to_pyarrow() for batch in self.context.execute(plan, partition))
+    def execute(self, plan: Any, partition: int, batch_rows: int = 0) -> Iterator[pa.RecordBatch]:
+        """Run one partition of a loaded plan; unless ``batch_rows`` is 0, with that batch size."""
+        with self._starting:
+            self.set_batch_rows(batch_rows or self.batch_rows)
+            stream = self.context.execute(plan, partition)
+        return (batch.to_pyarrow() for batch in stream)
 
     def schema_of(self, plan: Plan) -> pa.Schema:
         """The schema of a stage, with all columns nullable: DataFusion's batches vary in that."""

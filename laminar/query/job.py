@@ -28,6 +28,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
 from laminar.query.script import Script, Session, TimeFallback, shared_name
+from laminar.query.user_functions import PackedFunction, share
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,8 @@ class SqlJob:
     views: tuple[str, ...] = ()
     """The ``CREATE VIEW`` statements of earlier calls, which precede ``text``."""
     calls: CallOptions = CallOptions()  # noqa: RUF009 - immutable
+    packed_functions: tuple[PackedFunction, ...] = ()
+    """The Python functions to which the scalar ones among ``functions`` refer."""
 
     @classmethod
     def of(cls, text: str, spec: JobSpec, *, writes_files: bool, **options: Any) -> SqlJob:
@@ -60,7 +63,10 @@ class SqlJob:
             )
         target = open_table(spec.target)
         spec = spec.for_table(target.writing if target else None)
-        return cls(text, spec, writes_files, **options)
+        shared = list(share(options.pop("functions", ())))
+        functions = tuple(udf for udf, _ in shared)
+        packed = tuple(function for _, function in shared if function)
+        return cls(text, spec, writes_files, functions, packed_functions=packed, **options)
 
     def widened_after(self, error: QueryError, *, is_planning: bool = False) -> SqlJob | None:
         """Return the job with the next fallback for times, if one may avoid ``error``."""
@@ -119,6 +125,8 @@ class QueryPlan:
     """The faults that the script corrects, or None if it is the user's text."""
     declared_types: tuple[pa.DataType | None, ...] = ()
     """For each column of the result that holds instants without a zone, its type with the zone."""
+    row_bytes: float = 0
+    """The estimated size of the widest rows, for which stages lower ``batch_rows``."""
     stored_partitions: int = 1
     """The partition count of the tables that need no shuffle; ``partitions`` is a multiple."""
     sorts_per_thread: int = 1

@@ -13,14 +13,30 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.arrow.codec import size_of
+from laminar.arrow.row_sizes import bounded_slices
 from laminar.io.memory_budget import LEAF_BYTES_MIN, MIB
-from laminar.io.nested import leaf_count
+from laminar.io.nested import children, leaf_count, storage
+from laminar.io.read.file_facts import fixed_bytes
 
 MERGED_RUNS_MAX: Final = 8
 """The spilled runs that a task merges at a time; each takes four batches. By default DataFusion
 takes the whole pool for a merge, and the operators that run beside it fail."""
 
 HASH_TABLE_ROW_BYTES: Final = 32
+
+WIDE_ROW_BYTES: Final = 1024
+"""Narrower rows keep the batch size that follows from the query's tables."""
+
+BATCH_EXCESS_MAX: Final = 8
+"""Rows that are wider than expected may enlarge a batch by this factor."""
+
+
+def has_fixed_size(data_type: pa.DataType) -> bool:
+    """Whether all values of a type have the same size."""
+    stored = storage(data_type)
+    if pa.types.is_fixed_size_list(stored) or pa.types.is_struct(stored):
+        return all(has_fixed_size(child.type) for child in children(stored).values())
+    return fixed_bytes(stored) is not None
 
 
 def hash_table_bytes(rows: float, size_bytes: float) -> float:
@@ -93,10 +109,26 @@ class Memory:
         """The size of the batches that operators pass on."""
         return self.engine_bytes // 64 // self.threads // self.sorts_per_thread
 
+    @property
+    def merged_row_bytes_max(self) -> int:
+        """The widest row with which a task's usual share of the pool can merge two spilled runs."""
+        return self.engine_bytes // (4 * self.threads - 1) // (2 * 4)
+
+    @property
+    def function_result_bytes(self) -> int:
+        """The size of a batch of a Python function's values that is worth restarting a query."""
+        return max(32 * MIB // self.threads, BATCH_EXCESS_MAX * self.batch_bytes)
+
     def batch_rows(self, row_bytes: float) -> int:
-        """DataFusion's batch size for rows of ``row_bytes`` each."""
+        """DataFusion's batch size for a table, of whose ``row_bytes`` a query may read few."""
         rows = int(self.batch_bytes / max(1.0, row_bytes))
         return max(128, min(16_384, rows))  # a larger batch leaves the CPU's cache
+
+    def fit_batch_rows(self, rows: int, row_bytes: float) -> int:
+        """Lower a batch size, down to one row, for rows that are known to have ``row_bytes``."""
+        if row_bytes < WIDE_ROW_BYTES:
+            return rows
+        return max(1, min(rows, int(self.batch_bytes / row_bytes)))
 
     def input_batch_bytes(self, merged: int = 1) -> int:
         """The size of the batches of a task that reads ``merged`` inputs at the same time."""
@@ -115,5 +147,6 @@ def split_batch(batch: pa.RecordBatch, size_bytes: int) -> Iterator[pa.RecordBat
     size_bytes = max(size_bytes, LEAF_BYTES_MIN // 2 * leaf_count(batch.schema))
     rows = max(1, len(batch) * size_bytes // total_bytes)
     for start in range(0, len(batch), rows):
-        # A copy, because string views of a slice would still refer to all of the text.
-        yield pa.concat_batches([batch.slice(start, rows)])  # type: ignore[attr-defined]
+        for part in bounded_slices(batch.slice(start, rows), 2 * size_bytes):
+            # A copy, because string views of a slice would still refer to all of the text.
+            yield pa.concat_batches([part])  # type: ignore[attr-defined]

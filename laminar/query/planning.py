@@ -34,6 +34,7 @@ from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.passed_columns import with_meanings
 from laminar.query.corrections.text_uses import InputColumn, UsedAsTextError
 from laminar.query.distribution.cutting import cut, spread
 from laminar.query.distribution.demands import Demand, map_scans
@@ -49,6 +50,7 @@ from laminar.query.inputs.choosing import (
     used_inputs,
     uses_clock,
 )
+from laminar.query.inputs.profiles import row_groups_fit, widest_row_bytes
 from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan, SqlJob
@@ -310,10 +312,8 @@ def _tables_to_convert(plan: QueryPlan, memory: Memory) -> set[str]:
     for part in plan.single_parts.values():
         names |= _tables_to_convert(part, memory)
     for table, columns in plan.table_scans(plan.root):
-        if table.is_plain:
-            row_group_bytes = table.row_group_bytes * table.share_max(columns)
-            if row_group_bytes > memory.row_group_bytes:
-                names.add(table.name)
+        if table.is_plain and not row_groups_fit(table, columns, memory):
+            names.add(table.name)
     return names
 
 
@@ -376,6 +376,9 @@ def _plan_with_tables(
         for note in table.plan.notes:
             notes.append(f"input {table.name!r}: {note}")
     notes += compiled.notes
+    row_bytes = compiled.row_bytes
+    if row_bytes is None:
+        row_bytes = max(map(widest_row_bytes, tables), default=0)
     plan = QueryPlan(
         tables={table.number: table for table in tables},
         root=None,
@@ -387,6 +390,7 @@ def _plan_with_tables(
         session=engine.session,
         declared_types=compiled.declared_types,
         faults=compiled.faults,
+        row_bytes=row_bytes + job.session.function_value_bytes,
     )
     try:
         plan = _distribute(plan, engine, compiled, job.function_names)
@@ -397,6 +401,8 @@ def _plan_with_tables(
             plan, engine, compiled = _replan_for_sorts(job, plan, sort_count, next(folders))
         if job.functions:  # functions can be serialized only as part of a plan
             plan = replace(plan, logical=_serialize_logical_plans(engine, compiled))
+    if compiled.passed_columns:
+        plan = replace(plan, schema=with_meanings(plan.schema, compiled.passed_columns))
     if job.writes_files:
         # This raises if the result cannot be written with the job's output options.
         result_layout(job.spec, empty_batch(physical_schema(plan.schema, ())))

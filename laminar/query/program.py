@@ -51,6 +51,7 @@ from laminar.query.plan import scans
 from laminar.query.planning import plan_query
 from laminar.query.stage_builder import StageBuilder, called_functions
 from laminar.query.tasks.builder import SERIAL_ROWS_MAX
+from laminar.query.user_functions import excessive_value_bytes
 
 WORKER_MODULES: Final = (WITHOUT_PANDAS, "datafusion", "laminar.query.worker.tasks")
 
@@ -136,12 +137,20 @@ class QueryProgram:
         return any(table.schema != schemas[table.name] for table in exact_tables)
 
     async def fallback_after(self, error: QueryError) -> QueryProgram | None:
-        """Return the query with the next fallback, if this plan could not compute a time."""
-        job = replace(self.job, session=self.plan.session).widened_after(error)
+        """Return the query with another plan, if this one failed on a time or on wide values."""
+        session = self.plan.session
+        job: SqlJob | None
+        if (value_bytes := excessive_value_bytes(error)) > session.function_value_bytes:
+            job = replace(self.job, session=replace(session, function_value_bytes=value_bytes))
+            note = (
+                f"restarted with smaller batches: a function returns {value_bytes:,} bytes per row"
+            )
+        else:
+            job = replace(self.job, session=session).widened_after(error)
+            note = "read twice: a time needed microseconds, or time zone rules after 2099"
         if job is None:
             return None
         plan = await anyio.to_thread.run_sync(plan_query, job, self.cache)
-        note = "read twice: a time needed microseconds, or time zone rules after 2099"
         return replace(self, job=job, plan=replace(plan, notes=(*plan.notes, note)))
 
     def adapt_summary(self, summary: Summary) -> Summary:

@@ -24,10 +24,12 @@ from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine
 from laminar.query.job import QueryPlan, SqlJob
+from laminar.query.memory import WIDE_ROW_BYTES
 from laminar.query.plan import building
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan
 from laminar.query.single_parts import shared_fetches
+from laminar.query.tasks.batch_sizes import may_have_wide_rows
 from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.emission import Emission
@@ -82,6 +84,10 @@ class StageBuilder:
             whole=_plan_for_worker(self.plan.part_for(stage)) if stage.plan is None else None,
             calls_functions=calls_functions,
             step=stage.step,
+            row_bytes=self._row_bytes(stage, calls_functions),
+            functions=tuple(
+                packed for packed in self.query.packed_functions if packed.name in functions
+            ),
         )
 
         portions = [_input_portions(task, plans, emission) for task in tasks]
@@ -109,6 +115,13 @@ class StageBuilder:
             function=", ".join(functions),
             skipped=round_plan.describe_skipped(stage),
         )
+
+    def _row_bytes(self, stage: Stage, calls_functions: bool) -> float:
+        plan = self.plan
+        if plan.row_bytes < WIDE_ROW_BYTES or stage.plan is None or calls_functions:
+            return plan.row_bytes
+        inputs = (output for number in plan.inputs_of(stage) for output in self.outputs[number])
+        return plan.row_bytes if may_have_wide_rows(plan, stage.plan, inputs) else 0
 
     def _divide_into_tasks(
         self, stage: Stage, round_plan: QueryPlan, calls_functions: bool

@@ -40,10 +40,14 @@ class Fault(Enum):
     SHARED = "a volatile relation that is read twice"
     ONE_TASK = "work that would put a large table into one task"
     REPEATED = "a large join that would be computed several times"
+    USER_CALLS = "a Python function that would be called several times for a row"
+    WIDE_UNNEST = "a wide value that unnest would copy for a whole list at once"
 
 
-COST_FAULTS: Final = frozenset({Fault.ONE_TASK, Fault.REPEATED})
-"""With only these faults, the user's text is right, and only slower."""
+COST_FAULTS: Final = frozenset(
+    {Fault.ONE_TASK, Fault.REPEATED, Fault.USER_CALLS, Fault.WIDE_UNNEST}
+)
+"""With only these faults, the user's text is right, and only costs more."""
 
 
 class UncheckedError(Exception):

@@ -29,10 +29,18 @@ from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.binding.queries import bind_statements
 from laminar.query.corrections.faults import COST_FAULTS, Fault, UncheckedError
-from laminar.query.corrections.rules import isolation, sharing
-from laminar.query.corrections.rules.aggregates import calls, many_sums, splitting
+from laminar.query.corrections.passed_columns import PassedColumn, passed_columns
+from laminar.query.corrections.rules import isolation, sharing, wide_rows
+from laminar.query.corrections.rules.aggregates import calls, many_sums, nested_order, splitting
 from laminar.query.corrections.rules.equality import canonical_keys, comparisons, null_safe_joins
-from laminar.query.corrections.rules.optimizer import guards, keys, offsets, totals, volatility
+from laminar.query.corrections.rules.optimizer import (
+    guards,
+    keys,
+    offsets,
+    totals,
+    user_calls,
+    volatility,
+)
 from laminar.query.corrections.rules.scalars import (
     casts,
     date_patterns,
@@ -80,6 +88,9 @@ class Rewritten(NamedTuple):
     """For each column of the result that holds instants without a zone, its type with the zone."""
     narrowed_tables: Sequence[tuple[Table, pa.Schema]]
     """The tables for which ``script`` needs only some fields of structs."""
+    passed_columns: dict[int, PassedColumn]
+    row_bytes: float
+    """The estimated size of the query's widest rows; 0 if none is wide."""
 
 
 def _for_each_expression(rule: ExpressionRule) -> Rule:
@@ -174,9 +185,10 @@ _VALUE_RULES: Final = (
 _RULES: Final = (
     # This rule must enclose each copy of a call that the checks for late years have made.
     partial(traversal.apply, zones.restore_session_zone),
-    # The next two rules add aggregates, comparisons and keys, which the later rules correct.
+    # The next three rules add aggregates, comparisons and keys, which the later rules correct.
     lowering.lower_subqueries,
     splitting.split_aggregates,
+    nested_order.order_by_ranks,
     _for_each_node(comparisons.correct_comparison),
     calls.correct_calls,
     totals.hide_inner_statistics,
@@ -193,6 +205,7 @@ _QUERY_RULES: Final = (
     sharing.filter_shared_relations,
     guards.guard_filters,
     guards.guard_projections,
+    user_calls.call_functions_once,
     offsets.replace_offsets,
     totals.guard_totals,
     keys.hide_doubtful_keys,
@@ -229,6 +242,8 @@ def rewrite(
         root, entries = bind_statements(views, query, catalog)
         root = prune_columns(root)
         check_text_uses(root, catalog)
+        passed = passed_columns(root, catalog)
+        widths = wide_rows.Widths(root, catalog)
         for first_rule in _FIRST_RULES:
             root = first_rule(root, catalog)
         root = fallback.widen_times(_apply_rules(_TYPE_RULES, root, catalog), catalog)
@@ -236,7 +251,7 @@ def rewrite(
         root = _apply_rules(_RULES, root, catalog)
         for rule in _QUERY_RULES:
             root = rule(root, catalog)
-        root = prune_columns(root)
+        root = prune_columns(wide_rows.unnest_beside_views(root, widths, catalog))
         shared_relations = volatility.find_shared_relations(root, catalog)
         *shared_texts, result_text = text.write_queries(root, shared_relations)
         narrowed = narrowed_tables(root, shared_relations, catalog, engine)
@@ -248,7 +263,16 @@ def rewrite(
     script = Script(result_text, shared=tuple(shared_texts), ranked=ranked)
     declared_types = tuple(map(catalog.declared_types.get, root.columns))
     notes = tuple(dict.fromkeys(catalog.notes))
-    return Rewritten(script, names, frozenset(catalog.faults), notes, declared_types, narrowed)
+    return Rewritten(
+        script,
+        names,
+        frozenset(catalog.faults),
+        notes,
+        declared_types,
+        narrowed,
+        passed,
+        widths.row_bytes,
+    )
 
 
 def _apply_rules(rules: Sequence[Rule], root: Relation, catalog: Catalog) -> Relation:

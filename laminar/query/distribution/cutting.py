@@ -33,7 +33,7 @@ from laminar.query.distribution.partitioning import find_outputs
 from laminar.query.plan import building, expressions, properties, scans, windows
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column
-from laminar.query.plan.fields import Kind
+from laminar.query.plan.fields import AggregateExpr, Kind
 from laminar.query.plan.join_types import (
     BY_BUILD_ROW,
     BY_PROBE_ROW,
@@ -352,7 +352,8 @@ class _Cutter:
         if _has_one_partition(probe):
             rows = self.cut(build, _Needs())
             # The values of a finished stage can prune the probe side by the join's condition.
-            if properties.join_condition(join) is not None or not _has_one_partition(rows):
+            can_prune = properties.join_condition(join) is not None
+            if can_prune or not _has_one_partition(rows) or _collects_values(rows):
                 rows = self._exchange(rows, "gather")
             return join.with_inputs(rows, self.cut(probe, needs))
         is_by_probe_row = properties.join_type(join) in BY_PROBE_ROW
@@ -417,6 +418,16 @@ def _has_one_partition(plan: Plan) -> bool:
     if plan.kind in (Kind.UNION, Kind.REPARTITION):
         return False
     return _has_one_partition(plan.inputs[-1])  # a join has the partitions of its probe side
+
+
+def _collects_values(plan: Plan) -> bool:
+    """Whether a stage has values of any size, which must be measured before a join repeats them."""
+    return any(
+        function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION) in ("array_agg", "string_agg")
+        for operator in ops.walk_operators(plan)
+        if operator.kind is Kind.AGGREGATE
+        for function in properties.aggregate_functions(operator)
+    )
 
 
 def _may_be_sorted(plan: Plan) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import pyarrow as pa
 
@@ -56,7 +56,8 @@ class Stage:
     @property
     def output_schema(self) -> pa.Schema:
         """``schema`` with plain strings in place of views, which keep whole pages in memory."""
-        return physical_schema(self.schema, ())
+        metadata: Any = self.schema.metadata  # only a result has any: its features
+        return pa.schema(list(physical_schema(self.schema, ())), metadata)
 
 
 class Measured(NamedTuple):

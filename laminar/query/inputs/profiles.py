@@ -16,6 +16,7 @@ from laminar.io.read.file_facts import fixed_bytes
 from laminar.io.read.where.bounds import Known, bounds_of, ranges_of
 from laminar.query.distribution.estimation.model import ColumnEstimate, Estimate
 from laminar.query.inputs.tables import Table
+from laminar.query.memory import WIDE_ROW_BYTES, Memory
 from laminar.query.plan.literals import has_literals, values_of
 
 T = TypeVar("T")
@@ -38,6 +39,34 @@ def estimate_table(table: Table, columns: Collection[str]) -> Estimate:
     return Estimate(table.row_count, estimates, whole.row_count, pruned_share)
 
 
+def widest_row_bytes(table: Table) -> float:
+    """The mean size of a row, in the part of the table where that is largest."""
+    piece = table.widest_piece
+    return max(table.plan.layout.row_bytes, piece.row_bytes if piece else 0)
+
+
+def widest_values(table: Table) -> dict[str, float]:
+    """Estimate the bytes per value of each column, in the row group with the widest rows."""
+    row_groups = []
+    if table.widest_piece and widest_row_bytes(table) >= WIDE_ROW_BYTES:
+        _, _, source, index = table.widest_piece
+        row_groups.append(table.metadata(source).row_group(index))
+    return _value_bytes(table, row_groups, widest_row_bytes(table))
+
+
+def row_groups_fit(table: Table, columns: Sequence[str], memory: Memory) -> bool:
+    """Whether DataFusion can scan ``columns`` of a plain table within its memory."""
+    if table.row_group_bytes * table.share_max(columns) > memory.row_group_bytes:
+        return False
+    if table.widest_piece is None or widest_row_bytes(table) < WIDE_ROW_BYTES:
+        return True
+    # Wide values may all be in one batch of their row group. Laminar's reader would divide that.
+    sizes = widest_values(table)
+    row_bytes = sum(sizes[name] for name in columns)
+    decoded_bytes = row_bytes * table.widest_piece.rows
+    return row_bytes < WIDE_ROW_BYTES or decoded_bytes <= 2 * memory.row_group_bytes
+
+
 def _estimate_columns(table: Table, names: Sequence[str]) -> dict[str, ColumnEstimate]:
     row_groups: list[Any] = []
     for file in _sample(table.files):
@@ -45,7 +74,7 @@ def _estimate_columns(table: Table, names: Sequence[str]) -> dict[str, ColumnEst
             metadata = table.metadata(file.source)
             row_groups += map(metadata.row_group, _sample(range(metadata.num_row_groups)))
     parts: list[Known] = [(ranges_of(group, names), ()) for group in row_groups]
-    value_bytes = _value_bytes(table, row_groups)
+    value_bytes = _value_bytes(table, row_groups, table.plan.layout.row_bytes)
 
     estimates = {}
     for name in names:
@@ -81,7 +110,7 @@ def _bounds(field: pa.Field[Any], parts: Sequence[Known]) -> tuple[int, int] | N
     return (min(integers), max(integers)) if integers else None
 
 
-def _value_bytes(table: Table, row_groups: Sequence[Any]) -> dict[str, float]:
+def _value_bytes(table: Table, row_groups: Sequence[Any], row_bytes: float) -> dict[str, float]:
     """Divide the size of a row among the columns, by their types or else by their stored sizes."""
     stored_bytes: Counter[str] = Counter()
     for group in row_groups[:1]:
@@ -90,7 +119,7 @@ def _value_bytes(table: Table, row_groups: Sequence[Any]) -> dict[str, float]:
             stored_bytes[name] += chunk.total_uncompressed_size + 8 * chunk.num_values
     sizes = {field.name: float(fixed_bytes(field.type) or 0) for field in table.schema}
     weights = {name: max(1, stored_bytes[name]) for name, size in sizes.items() if not size}
-    variable_bytes = max(len(weights), table.plan.layout.row_bytes - sum(sizes.values()))
+    variable_bytes = max(len(weights), row_bytes - sum(sizes.values()))
     total_weight = sum(weights.values())
     for name, weight in weights.items():
         sizes[name] = variable_bytes * weight / total_weight

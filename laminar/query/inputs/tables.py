@@ -42,6 +42,7 @@ from laminar.query.distribution.estimation.model import ColumnEstimate
 from laminar.query.engine import Engine
 from laminar.query.inputs.plain_parquet import are_plain, without_encodings
 from laminar.query.inputs.store import TABLES_FOLDER, number_in_path, write_arrow
+from laminar.query.inputs.widest_rows import RowGroup, widest_row_group
 from laminar.query.memory import split_batch
 from laminar.query.plan import operators as ops
 from laminar.query.plan.scans import ScannedFile
@@ -166,6 +167,12 @@ class Table:
     def row_count(self) -> float:
         """The number of rows, which is estimated for text files."""
         return self.size_bytes / max(1.0, self.plan.layout.row_bytes)
+
+    @cached_property
+    def widest_piece(self) -> RowGroup | None:
+        """The Parquet row group with the widest rows."""
+        sources = (file.source for file in self.files if file.format == "parquet")
+        return widest_row_group(self.facts[source] for source in sources)
 
     def share_max(self, columns: Sequence[str]) -> float:
         """Return the largest fraction of the table's size that ``columns`` can have."""

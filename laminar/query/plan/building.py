@@ -17,6 +17,7 @@ from laminar.query.plan.fields import (
     EmptyExec,
     Expr,
     FilterExec,
+    GenerateSeries,
     GlobalLimitExec,
     HashJoinExec,
     JoinFilter,
@@ -49,6 +50,8 @@ from laminar.query.plan.properties import (
 from laminar.query.plan.protobuf import Message
 
 _NO_LIMIT: Final = -1
+_TOP_K_BATCHES_MAX: Final = 4
+"""A top-k of this many batches needs no more memory than a sort that spills."""
 
 _SWAPPED_JOIN_TYPE: Final = {
     JoinType.INNER: JoinType.INNER,
@@ -104,6 +107,19 @@ def copy_batches(plan: Plan, column_count: int, batch_rows: int) -> Operator:
     A filter that is always true does this, because it copies batches below half of its batch size.
     """
     return filter_rows(plan, boolean(True), column_count, 2 * batch_rows)
+
+
+def with_batch_rows(plan: Plan, planned_rows: int, rows: int) -> Plan:
+    """Adapt the operators that were planned for batches of ``planned_rows`` to smaller ones."""
+    if rows == planned_rows or not isinstance(plan, Operator):
+        return plan
+    plan = plan.with_inputs(*(with_batch_rows(child, planned_rows, rows) for child in plan.inputs))
+    if plan.kind is Kind.FILTER:
+        size = max(1, plan.message.integer(FilterExec.BATCH_SIZE) * rows // planned_rows)
+        return replace(plan, message=plan.message.replace(FilterExec.BATCH_SIZE, size))
+    if plan.kind is Kind.GENERATE_SERIES:
+        return replace(plan, message=plan.message.replace(GenerateSeries.TARGET_BATCH_SIZE, rows))
+    return make_spillable(plan, _TOP_K_BATCHES_MAX * rows) if plan.kind is Kind.SORT else plan
 
 
 def without_repeats(plan: Plan, columns: Iterable[tuple[str, Expression]]) -> Operator:

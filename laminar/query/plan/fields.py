@@ -227,6 +227,7 @@ class MemoryScanExec:
 
 class GenerateSeries:
     SCHEMA = 1
+    TARGET_BATCH_SIZE = 2
     INT64_ARGS = 4
 
 

@@ -39,6 +39,7 @@ from laminar.query.engine import Engine, with_types
 from laminar.query.inputs.store import write_arrow
 from laminar.query.inputs.tables import Table
 from laminar.query.memory import split_batch
+from laminar.query.worker.row_widths import RowWidths
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote
 
@@ -89,6 +90,7 @@ class Workspace(NamedTuple):
     """The prefix of the file names of the loaded plan."""
     cleanup: ExitStack
     """Deletes the files when the task ends or, for broadcasts, when the plan is closed."""
+    widths: RowWidths
 
     def new_file(self, name: str) -> Path:
         """Return the path for a file that the plan names, and schedule its deletion."""
@@ -175,7 +177,7 @@ class Fetch:
     def prepare(self, workspace: Workspace) -> None:
         batches = self.batches(workspace.attempt)
         if self.batch_bytes:
-            batches = _resize_batches(batches, self.batch_bytes)
+            batches = workspace.widths.observe(_resize_batches(batches, self.batch_bytes))
         else:
             batches = _split_into_rows(batches)
         typed_batches = (with_types(batch, self.schema) for batch in batches)
@@ -208,8 +210,12 @@ class Convert:
         path = workspace.new_file(self.name)
         splits = self.table.plan.splits
         read_ahead = self.start(attempt) if self.reads_ahead else None
+
+        def observe(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+            return workspace.widths.observe(attempt.cancellable(batches))
+
         self.table.convert(
-            workspace.engine, splits, self.columns, path, attempt.cancellable, self.rows, read_ahead
+            workspace.engine, splits, self.columns, path, observe, self.rows, read_ahead
         )
 
 

@@ -12,9 +12,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from threading import Condition, Lock
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
-CANCELLATION_POLL_S: Final = 0.1
+from laminar.query.engine import CANCELLATION_POLL_S
 
 
 class PlanRequest(NamedTuple):
@@ -35,6 +35,8 @@ class LoadedPlan:
     prefix: str
     """The prefix of the names of the plan's input files."""
     plan: Any = None
+    batch_rows: int = 0
+    """The batch size that suits the rows of the plan's broadcasts."""
     cleanup: ExitStack = field(default_factory=ExitStack)
     """Deletes the files of the plan's broadcasts."""
     lock: Lock = field(default_factory=Lock)

@@ -15,7 +15,7 @@ from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Lock
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
@@ -28,16 +28,19 @@ from laminar.query.engine import Engine, plan_metrics, with_types
 from laminar.query.engine_errors import engine_errors
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory
+from laminar.query.plan import building, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import properties, scans
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Operator, Plan, Read
 from laminar.query.script import Session
+from laminar.query.user_functions import PackedFunction, function_for
 from laminar.query.worker.downloads import Download
 from laminar.query.worker.emission import Emission, write_result, write_shuffle_output
 from laminar.query.worker.feeds import Convert, Feed, Fetch, Links, Workspace
 from laminar.query.worker.freed_memory import ScanMemory
 from laminar.query.worker.loaded_plans import LoadedPlan, LoadedPlans, PlanRequest
 from laminar.query.worker.output_steps import apply_step
+from laminar.query.worker.row_widths import RowWidths
 from laminar.query.worker.single_task import fetch_shared, run_script
 from laminar.support.task_clock import in_phase
 
@@ -78,12 +81,21 @@ class StageWork:
     name: str
     emission: Emission
     memory: Memory
-    batch_rows: int
+    planned_batch_rows: int
+    """The batch size in the serialized operators, which is too large if the rows are wide."""
     time_zone: str | None
     whole: QueryPlan | None = None
     """The whole query, or a shared one, if one task must plan and run it."""
     calls_functions: bool = False
     step: ops.OutputStep | None = None
+    functions: tuple[PackedFunction, ...] = ()
+    row_bytes: float = 0
+    """The estimated size of the stage's widest rows; 0 if they are narrow."""
+
+    @property
+    def batch_rows(self) -> int:
+        """The batch size of a task, unless its input files have wider rows than expected."""
+        return self.memory.fit_batch_rows(self.planned_batch_rows, self.row_bytes)
 
     def prefetch(self, attempt: Attempt, task: Task) -> None:
         """Start the first download of a queued task. There is memory for only one at a time."""
@@ -94,6 +106,7 @@ class StageWork:
         """Run a task. Raises :class:`~laminar.errors.QueryError` or another error of a job."""
         emission = self.emission
         spills: list[int] = []
+        self._keep_functions(attempt)
         with attempt.calling(), closing(self._compute(attempt, task, spills)) as computed:
             batches = apply_step(self.step, computed, attempt.task.task, self.memory)
             if emission.destination is None:
@@ -104,6 +117,13 @@ class StageWork:
                 )
                 output = durable_output(attempt, [files])
         return replace(output, spilled_bytes=sum(spills))
+
+    def _keep_functions(self, attempt: Attempt) -> None:
+        """Keep the stage's functions, and what they have loaded, until the query ends."""
+        for packed in self.functions:
+            with attempt.job.lock:
+                function = attempt.job.shared[packed.key] = function_for(packed)
+            function.limit_results(self.batch_rows, self.memory.function_result_bytes)
 
     def _compute(
         self, attempt: Attempt, task: Task, spills: list[int]
@@ -128,7 +148,8 @@ class StageWork:
     ) -> Iterator[pa.RecordBatch]:
         folder = Path(cleanup.enter_context(TemporaryDirectory(dir=attempt.worker.folder())))
         memory = replace(self.memory, sorts_per_thread=query.sorts_per_thread)
-        engine = Engine(folder, memory, memory.threads, query.batch_rows, query.session)
+        batch_rows = memory.fit_batch_rows(query.batch_rows, self.row_bytes)
+        engine = Engine(folder, memory, memory.threads, batch_rows, query.session)
         engine.prepare_spilling()
         fetch_shared(engine, attempt, _fetches(task.feeds))
         return run_script(engine, query, spills)
@@ -146,19 +167,37 @@ class StageWork:
         request = _plan_request(attempt, task, bound)
         with in_phase("fetching"):  # the task waits for memory for its broadcast tables
             loaded = cleanup.enter_context(state.plans.acquire(request, partition, attempt.check))
+
+        def prepare(
+            feeds: tuple[Feed, ...], owner: ExitStack, widths: RowWidths, batch_rows: int
+        ) -> int:
+            """Write the files of ``feeds``, and return the batch size that suits their rows."""
+            workspace = Workspace(attempt, engine, state.links, loaded.prefix, owner, widths)
+            for feed in feeds:
+                with in_phase("fetching" if isinstance(feed, Fetch) else "reading"):
+                    feed.prepare(workspace)
+            return widths.batch_rows(batch_rows, bound.plan, self.memory)
+
+        def load(batch_rows: int) -> Any:
+            plan = building.with_batch_rows(bound.plan, self.planned_batch_rows, batch_rows)
+            return engine.load(_encode_plan(plan, engine, loaded.prefix))
+
         with in_phase("fetching" if bound.shared else "computing"), loaded.lock:
             if loaded.plan is None:
-                plan_space = Workspace(attempt, engine, state.links, loaded.prefix, loaded.cleanup)
-                for feed in bound.shared:
-                    feed.prepare(plan_space)
-                loaded.plan = engine.load(_encode_plan(bound.plan, engine, loaded.prefix))
+                loaded.batch_rows = prepare(
+                    bound.shared, loaded.cleanup, RowWidths(), self.batch_rows
+                )
+                loaded.plan = load(loaded.batch_rows)
 
-        task_space = Workspace(attempt, engine, state.links, loaded.prefix, cleanup)
-        for feed in task.feeds:
-            with in_phase("fetching" if isinstance(feed, Fetch) else "reading"):
-                feed.prepare(task_space)
+        widths = RowWidths()
+        batch_rows = prepare(task.feeds, cleanup, widths, loaded.batch_rows)
+        if batch_rows < loaded.batch_rows and not bound.shared:  # no hash table is built twice
+            loaded = LoadedPlan(request, loaded.prefix, load(batch_rows))
+        has_huge_rows = max(self.row_bytes, widths.widest_bytes) > self.memory.merged_row_bytes_max
+        if has_huge_rows and ops.contains(bound.plan, Kind.SORT, Kind.AGGREGATE):
+            cleanup.enter_context(engine.larger_share(attempt.check))
         cleanup.callback(self._record_metrics, loaded, attempt, spills)
-        return engine.execute(loaded.plan, partition)
+        return engine.execute(loaded.plan, partition, batch_rows)
 
     def _record_metrics(self, loaded: LoadedPlan, attempt: Attempt, spills: list[int]) -> None:
         """Charge an attempt with the spills and scan time of its plan since the last call."""
@@ -195,7 +234,6 @@ class _WorkerState:
                 engine = Engine(self._folder, memory, memory.threads, batch_rows, session)
                 engine.prepare_spilling()
                 self._engine = engine
-            self._engine.set_batch_rows(batch_rows)
             return self._engine
 
 

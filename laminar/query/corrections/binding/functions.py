@@ -7,9 +7,12 @@ Aggregates and window functions are bound by :mod:`.calls`, and macros are expan
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Any, Final
+
+import pyarrow as pa
 
 from laminar.io.conversion.exact import is_number
+from laminar.io.nested import is_list, map_children, map_fields, walk
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -123,9 +126,27 @@ def _adapt_user_function(call: Expr, catalog: Catalog) -> Expr:
     except UncheckedError:
         # The function may declare a rank as unsigned, which is the type that DataFusion gives it.
         call = call.with_args(map(_restore_unsigned, call.args))
+        call = call.with_args(_with_default_elements(arg, catalog) for arg in call.args)
     if catalog.is_volatile(call):
         return ex.volatile(call)
     return call
+
+
+def _with_default_elements(value: Expr, catalog: Catalog) -> Expr:
+    """Name list elements as pyarrow does. DataFusion cannot coerce Parquet's fixed-size lists."""
+
+    def rename(_: object, field: pa.Field[Any]) -> pa.Field[Any]:
+        if not is_list(field.type):
+            return field
+        return field.with_type(
+            map_children(field.type, lambda _, item: pa.field("item", item.type))
+        )
+
+    declared = pa.schema({"value": catalog.type_of(value)})
+    if not any(pa.types.is_fixed_size_list(field.type) for _, field in walk(declared)):
+        return value
+    catalog.faults.add(Fault.FUNCTION)
+    return ex.cast(value, catalog.type_name(map_fields(declared, rename).types[0]))
 
 
 def _restore_unsigned(value: Expr) -> Expr:

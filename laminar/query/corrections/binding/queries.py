@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import cache, partial
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
@@ -118,10 +118,19 @@ def _define_view(view: Node, scope: Scope) -> Scope:
         refuse(view["name"], f"{name} already exists: use another name, or OR REPLACE")
     # A view is evaluated for each reference; a materialized one once, as a CTE is.
     bind_reference: Callable[[], BoundRelation] = partial(_bind_view, name, view, scope)
-    if view["materialized"]:
-        bind_reference = cache(bind_reference)
-    bind_reference()  # checks the view, even if nothing reads it
+    bound = bind_reference()  # checks the view, even if nothing reads it
+    if view["materialized"] or _can_share_user_calls(bound.relation, scope.catalog):
+        return scope.with_view(name, lambda: bound)
     return scope.with_view(name, bind_reference)
+
+
+def _can_share_user_calls(view: Relation, catalog: Catalog) -> bool:
+    """Whether a view calls a user's function, and one evaluation can serve all references."""
+    if not catalog.user_functions:
+        return False
+    values = [value for rows in rel.walk(view) for value in rows.expressions]
+    is_random = any(value.has("RANDOM") for value in values)
+    return not is_random and any(value.has(*catalog.user_functions) for value in values)
 
 
 def _bind_view(name: str, view: Node, scope: Scope) -> BoundRelation:

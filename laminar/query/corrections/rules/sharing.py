@@ -23,6 +23,7 @@ from laminar.query.corrections.algebra.relations import (
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.conditions import conditions_by_reader, is_movable
 from laminar.query.corrections.rules.isolation import find_recursions
+from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.optimizer.volatility import find_shared_relations, stored
 from laminar.query.corrections.rules.sizes import is_large
 
@@ -44,11 +45,16 @@ def filter_shared_relations(root: Relation, catalog: Catalog) -> Relation:
     shared = repeated.intersection(find_shared_relations(root, catalog))
     by_reader = conditions_by_reader(root) if shared else {}
 
+    def can_precede_calls(condition: ex.Expr) -> bool:
+        # Within OR, a test of a function's result would keep the other tests above the call.
+        tests_result = any(node.op in catalog.user_functions for node in lineage(condition))
+        return not tests_result and is_movable(condition, catalog)
+
     def add_filter(original: Relation, rows: Relation) -> Relation:
         if original not in shared or isinstance(rows, rel.Stored):
             return rows
         needs = [
-            ex.all_of(part for part in conditions if is_movable(part, catalog))
+            ex.all_of(part for part in conditions if can_precede_calls(part))
             for conditions in by_reader[original]
         ]
         if ex.TRUE in needs:

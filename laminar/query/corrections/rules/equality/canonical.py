@@ -17,6 +17,7 @@ from typing import Final, cast
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.io.nested import storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -56,7 +57,7 @@ def canonical(value: Expr, catalog: Catalog) -> Expr:
         return value.args[1] if value.op == _MEASURED else _interval_length(value)
     if _is_float_list(data_type):
         catalog.faults.add(Fault.FLOATS)
-        return _canonical_list(value, data_type.field(0).type)
+        return _canonical_list(value, storage(data_type).field(0).type)
     if has_nested_floats(data_type):
         return _canonical_struct(value, cast("pa.StructType", data_type), catalog)
     return value
@@ -99,7 +100,9 @@ def is_plain_list(data_type: pa.DataType) -> bool:
 
 
 def _is_float_list(data_type: pa.DataType) -> bool:
-    return is_plain_list(data_type) and data_type.field(0).type in (pa.float32(), pa.float64())
+    if isinstance(data_type, pa.BaseExtensionType):
+        data_type = data_type.storage_type
+    return is_plain_list(data_type) and pat.is_floating(data_type.field(0).type)
 
 
 def nanoseconds_of_minute(interval: Expr) -> Expr:
@@ -130,6 +133,8 @@ def _to_nanoseconds(count: Expr, nanoseconds_per_unit: int) -> Expr:
 
 
 def _canonical_list(floats: Expr, element_type: pa.DataType) -> Expr:
+    if element_type == pa.float16():
+        return _canonical_list(ex.cast(floats, "List(Float32)"), pa.float32())
     for text in ("0", "NaN"):
         positive = float_literal(text, element_type)
         negative = Expr("NEGATIVE", "(-{0})", [positive])

@@ -96,6 +96,7 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
             # keeps the key null in the grouping sets that omit it.
             member, member_call = Call("first_value", (key,)).with_result_column()
             calls.append((member, member_call))
-            results[key] = ex.case(ex.postfix("IS NOT NULL", new_keys[key]), member)
+            is_grouped = ex.postfix("IS NOT NULL", new_keys[key])
+            results[key] = ex.case(is_grouped, member) if aggregate.sets else member
     items = tuple((output, results.get(output, output)) for output in aggregate.columns)
     return Project(replace(regrouped, calls=tuple(calls)), items)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Final
 
@@ -24,11 +24,12 @@ from laminar.query.corrections.algebra.relations import (
     Union,
 )
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.lineage import lineage
 
 _CLOCKS: Final = ("now", "today", "current_date", "current_time", "current_timestamp")
 _ORDER_INDEPENDENT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
 _EQUAL_FOR_TIES: Final = ("rank", "dense_rank", "percent_rank", "cume_dist")
-_REPEATING_OPERANDS: Final = ("IN", "coalesce", "nvl", "ifnull")
+REPEATING_OPERANDS: Final = ("IN", "coalesce", "nvl", "ifnull")
 """Operators whose operands DataFusion may evaluate more than once."""
 
 
@@ -65,7 +66,7 @@ def _count_random_evaluations(expressions: Iterable[Expr]) -> Counter[Expr]:
         nodes.extend(expression.walk())
     evaluations = Counter(node for node in nodes if node.op == "RANDOM")
     for node in nodes:
-        if node.op in _REPEATING_OPERANDS:
+        if node.op in REPEATING_OPERANDS:
             evaluations.update(operand for operand in node.walk() if operand in evaluations)
     return evaluations
 
@@ -102,7 +103,8 @@ def read_clock_once(root: Relation, catalog: Catalog) -> Relation:
 def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
     """Return the relations to compute once, as queries of their own, in the order of execution.
 
-    The result has the ``Stored`` relations, and the volatile relations that are read twice.
+    The result has the ``Stored`` relations, and the volatile relations that are read twice. To
+    save calls, a relation that calls a Python function is treated like a volatile one.
     DataFusion evaluates a CTE again for each reader, so this query misses a quarter of the ids::
 
         before: WITH a AS (SELECT id, random() AS r FROM t)
@@ -129,7 +131,34 @@ def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
                 shared.append(relation)
             else:
                 volatile.add(relation)
+        elif (
+            reader_counts[relation] > 1
+            and can_be_shared
+            and _repeats_user_calls(relation, bottom_up, catalog)
+        ):
+            catalog.faults.add(Fault.USER_CALLS)
+            shared.append(relation)
     return shared
+
+
+def _repeats_user_calls(rows: Relation, plan: Sequence[Relation], catalog: Catalog) -> bool:
+    """Whether several readers of ``rows`` would each call a user's function for all its rows."""
+
+    def depends_on_call(operator: Relation) -> bool:
+        nodes = chain.from_iterable(map(lineage, operator.expressions))
+        return any(node.op in catalog.user_functions for node in nodes)
+
+    callers = list(filter(depends_on_call, rel.walk(rows))) if catalog.user_functions else []
+    if not callers:
+        return False
+    for above in plan:
+        if isinstance(above, Sort) and not above.keys and rows in above.descendants:
+            return False  # a LIMIT may need only the first rows
+    if not all(isinstance(caller, Project) for caller in callers):
+        return True
+    # DataFusion omits the call for a reader that does not use its result.
+    readers = [parent for parent in plan if rows in parent.below]
+    return sum(not isinstance(reader, Project) or depends_on_call(reader) for reader in readers) > 1
 
 
 def find_recursive_steps(bottom_up: Iterable[Relation]) -> set[Relation]:

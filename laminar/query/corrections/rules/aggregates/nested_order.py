@@ -1,0 +1,89 @@
+"""Lets aggregates order values that only DataFusion's sort can compare, such as matrices."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.io.nested import children, storage
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.calls import Call, Key
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Project, Relation
+from laminar.query.corrections.faults import Fault
+
+
+def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
+    """Compare the ranks of nested values, instead of the values.
+
+    DataFusion's aggregates cannot compare a list within a struct, or anything nested within a list.
+    They fail, or ``max`` returns any of the values::
+
+        before: array_agg(x ORDER BY v)
+        after:  array_agg(x ORDER BY r)      -- r is dense_rank() OVER (ORDER BY v)
+
+        before: max(v)
+        after:  max(struct(n, v))['c1']      -- n is row_number() OVER (ORDER BY v)
+    """
+    if not isinstance(rows, CallOperator):
+        return rows
+    below = rows.input
+    has_sets = isinstance(rows, Aggregate) and bool(rows.sets)
+    groups = rows.keys if isinstance(rows, Aggregate) and not has_sets else ()
+
+    def needs_rank(value: Expr) -> bool:
+        return isinstance(value, Column) and not _is_comparable(catalog.type_of(value))
+
+    def rank(function: str, key: Key, call: Call) -> Column:
+        nonlocal below
+        frame = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
+        ranking = Call(function, order=(key,), partition=call.partition or groups, frame=frame)
+        column, _ = ranking.with_result_column()
+        below = rel.Window(below, ((column, ranking),))
+        return column
+
+    calls = []
+    results: dict[Column, Expr] = {}
+    for output, call in rows.calls:
+        if call.name in catalog.user_functions or (has_sets and call.distinct and call.order):
+            calls.append((output, call))
+        elif call.name in ("min", "max") and len(call.args) == 1 and needs_rank(call.args[0]):
+            [value] = call.args
+            numbered = ex.call("struct", rank("row_number", Key(value), call), value)
+            candidate = ex.case(ex.postfix("IS NOT NULL", value), numbered)
+            best, numbered_call = replace(call, args=(candidate,)).with_result_column()
+            calls.append((best, numbered_call))
+            best_value = ex.call("get_field", best, ex.string("c1"))
+            results[output] = ex.case(ex.postfix("IS NOT NULL", best), best_value)
+        elif call.frame is None and any(needs_rank(key.value) for key in call.order):
+            order = []
+            for key in call.order:
+                order.append(Key(rank("dense_rank", key, call)) if needs_rank(key.value) else key)
+            ranked_call = replace(call, order=tuple(order))
+            if call.distinct:  # DataFusion orders distinct values only by themselves
+                below, copy = rel.append_row_number(below, (*groups, call.args[0], call.condition))
+                is_first = ex.all_of([call.condition, ex.infix("=", copy, ex.number(1))])
+                ranked_call = replace(ranked_call, distinct=False, condition=is_first)
+            calls.append((output, ranked_call))
+        else:
+            calls.append((output, call))
+    if below is rows.input:
+        return rows
+    catalog.faults.add(Fault.AGGREGATE)
+    below, new_calls = rel.with_arguments(below, calls)
+    items = tuple((output, results.get(output, output)) for output in rows.columns)
+    return Project(replace(rows, input=below, calls=new_calls), items)
+
+
+def _is_comparable(data_type: pa.DataType, *, is_field: bool = False) -> bool:
+    data_type = storage(data_type)
+    child_types = [storage(child.type) for child in children(data_type).values()]
+    if pat.is_struct(data_type):
+        return all(_is_comparable(child, is_field=True) for child in child_types)
+    if not child_types or pat.is_map(data_type):
+        return True
+    return not is_field and not any(map(pat.is_nested, child_types))

@@ -1,0 +1,184 @@
+"""Calls a user's function once for each row, however often the query uses the result.
+
+DataFusion takes every function for cheap, but a Python function may run a model.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra import relations as rel
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
+from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.barriers import behind_fence, unknown
+from laminar.query.corrections.rules.lineage import lineage_columns
+from laminar.query.corrections.rules.optimizer.volatility import REPEATING_OPERANDS
+
+_LAZY_OPERATORS: Final = ("CASE", "coalesce", "nvl", "nvl2", "ifnull")
+"""Operators that evaluate only their first operand for all rows."""
+
+_UNPADDED_SIDES: Final = {"inner": (0, 1), "left": (0,), "semi": (0,), "anti": (0,), "right": (1,)}
+"""The inputs whose columns each kind of join never replaces with nulls."""
+
+
+def call_functions_once(root: Relation, catalog: Catalog) -> Relation:
+    """Compute each call whose result is reused as a column that DataFusion cannot inline.
+
+    DataFusion copies the call into the condition, and so calls ``f`` twice::
+
+        before: SELECT * FROM (SELECT id, f(x) AS y FROM t) WHERE y > 0 AND id < 9
+        after:  SELECT * FROM (SELECT id, unknown(f(x)) AS y FROM t) WHERE y > 0 AND id < 9
+
+    Conditions on other columns, such as ``id``, still move down to the scan.
+    """
+    if not catalog.user_functions:
+        return root
+    return rel.rebuilt(root, _Extractor(root, catalog).rewrite)
+
+
+class _Extractor:
+    """Moves calls into projections of their own, from the scans upwards."""
+
+    def __init__(self, root: Relation, catalog: Catalog) -> None:
+        self._catalog = catalog
+        self._reader_counts: Counter[Relation] = Counter()
+        self._operands: set[Column] = set()
+        """The columns from which an operator computes something."""
+        self._tested: set[Column] = set()
+        """The columns on which a condition depends."""
+        self._call_counts: Counter[str] = Counter()
+        self._shared: set[Relation] = set()
+        """The rewritten relations with several readers, which a changed copy would repeat."""
+        self._definitions: dict[Column, Expr] = {}
+        """The extracted calls."""
+        for rows in rel.walk(root):
+            self._reader_counts.update(rows.below)
+            for value in rows.expressions:
+                self._call_counts.update(node.op for node in value.walk())
+                if isinstance(rows, Filter | Join):
+                    self._tested |= lineage_columns(value)
+                if value.args or not isinstance(rows, Project | Union):
+                    self._operands |= lineage_columns(value)
+
+    def rewrite(self, original: Relation, rows: Relation) -> Relation:
+        """Return ``rows`` with columns in place of its reused calls."""
+        if isinstance(rows, Project | Filter | Join):
+            while (extracted := self._extract_next(rows)) is not None:
+                self._catalog.faults.add(Fault.USER_CALLS)
+                rows = extracted
+            rows = rel.selected(rows, original.columns)
+        if self._reader_counts[original] > 1 or isinstance(rows, rel.Stored):
+            self._shared.add(rows)
+        return rows
+
+    def _extract_next(self, rows: Relation) -> Relation | None:
+        for call, is_tested in self._reused_calls(rows):
+            for side, child in enumerate(rows.inputs):
+                if call.columns.issubset(child.columns):
+                    found = self._find(child, call)
+                    extended, column = found or self._compute(child, call, rows, is_tested)
+                    return _substitute(_with_input(rows, side, extended), call, column)
+        return None
+
+    def _reused_calls(self, rows: Relation) -> Iterator[tuple[Expr, bool]]:
+        """Yield the calls to extract, each with whether a condition depends on it."""
+        if not isinstance(rows, Project):
+            for condition in ex.conjuncts(rows.expressions[0]):
+                # An outer join evaluates only its keys for the rows without a partner.
+                if not isinstance(rows, Join) or rows.kind == "inner" or _is_key(condition):
+                    yield from ((call, True) for call in self._calls_in(condition))
+            return
+        # Tested calls come first, so that the other calls get only the rows that pass.
+        for column, value in sorted(rows.items, key=lambda item: item[0] not in self._tested):
+            functions = self._catalog.user_functions.intersection(node.op for node in value.walk())
+            is_repeated = any(self._call_counts[name] > 1 for name in functions)
+            if is_repeated or column in self._operands or value.has(*REPEATING_OPERANDS):
+                yield from ((call, column in self._tested) for call in self._calls_in(value))
+
+    def _calls_in(self, value: Expr) -> Iterator[Expr]:
+        """Yield inner calls first. A call in a branch of ``CASE`` moves with the whole ``CASE``."""
+        functions = self._catalog.user_functions
+        if not value.has(*functions):
+            return
+        is_lazy = value.op in _LAZY_OPERATORS
+        for operand in value.args[:1] if is_lazy else value.args:
+            yield from self._calls_in(operand)
+        is_movable = value.columns and not value.has("RANDOM", "unnest", "unnest_outer")
+        if is_movable and (is_lazy or value.op in functions):
+            yield value
+
+    def _compute(
+        self, rows: Relation, call: Expr, reader: Relation, is_tested: bool
+    ) -> tuple[Relation, Column]:
+        """Append ``call`` to ``rows``; for a condition, before a join can multiply the rows."""
+        if isinstance(rows, Join) and not isinstance(reader, Project):
+            for side, child in self._open_inputs(rows, call):
+                extended, column = self._compute(child, call, reader, is_tested)
+                return _with_input(rows, side, extended), column
+        column = rel.column_for(call)
+        self._definitions[column] = _without_barriers(call)
+        items = (*rel.passthrough_items(rows.columns), (column, unknown(call)))
+        if is_tested and len(call.columns) > 1:
+            # A projection that narrows the rows would pass the other conditions.
+            rows = behind_fence(
+                rows, [operand for operand in rows.columns if operand in call.columns]
+            )
+        return Project(rows, items), column
+
+    def _find(self, rows: Relation, call: Expr) -> tuple[Relation, Column] | None:
+        """If ``call`` is computed at or below ``rows``, pass its column up to their output."""
+        call = _without_barriers(call)
+        for column in rows.columns:
+            if self._definitions.get(column) == call:
+                return rows, column
+        if isinstance(rows, Project):
+            values: dict[Expr, Expr] = dict(rows.items)
+            call = call.replaced(values)
+        for side, child in self._open_inputs(rows, call):
+            if (found := self._find(child, call)) is None:
+                continue
+            extended, column = found
+            if isinstance(rows, Project):
+                return replace(rows, input=extended, items=(*rows.items, (column, column))), column
+            return _with_input(rows, side, extended), column
+        return None
+
+    def _open_inputs(self, rows: Relation, call: Expr) -> Iterator[tuple[int, Relation]]:
+        """Yield the inputs that have the operands of ``call``, and can pass a new column up."""
+        if rows in self._shared:
+            return
+        sides: Sequence[int] = ()
+        if isinstance(rows, Join):
+            sides = _UNPADDED_SIDES.get(rows.kind, ())
+        elif isinstance(rows, Project | Filter | Sort | rel.Window):
+            sides = (0,)
+        for side in sides:
+            child = rows.inputs[side]
+            if call.columns.issubset(child.columns):
+                yield side, child
+
+
+def _is_key(condition: Expr) -> bool:
+    return condition.op == "=" and all(operand.columns for operand in condition.args)
+
+
+def _with_input(rows: Relation, side: int, child: Relation) -> Relation:
+    return rows.with_inputs(*rows.inputs[:side], child, *rows.inputs[side + 1 :])
+
+
+def _substitute(rows: Relation, call: Expr, column: Expr) -> Relation:
+    return rows.mapped(lambda value: value.replaced({call: column}))
+
+
+def _without_barriers(value: Expr) -> Expr:
+    def unwrap(node: Expr) -> Expr:
+        is_barrier = node.op == "UNKNOWN" and node == unknown(node.args[0])
+        return node.args[0] if is_barrier or node.op == "NESTED" else node
+
+    return value.mapped(unwrap)

@@ -1,0 +1,154 @@
+"""Sends a query's scalar Python functions to the workers, each of which loads them once.
+
+DataFusion pickles a function into every call in every plan, and each copy would load its own model.
+So Laminar registers a :class:`SharedFunction` in its place, whose pickle is only a key. The
+function itself travels with the stage.
+"""
+
+from __future__ import annotations
+
+import pickle
+import re
+import uuid
+from collections.abc import Callable, Iterable, Iterator
+from threading import Lock
+from typing import Any, Final, NamedTuple
+from weakref import WeakValueDictionary
+
+import pyarrow as pa
+
+from laminar.arrow.row_sizes import total_bytes
+from laminar.errors import QueryError
+from laminar.query.memory import has_fixed_size
+from laminar.query.plan.fields import ScalarUdf
+from laminar.query.plan.protobuf import Message
+
+FIRST_CALL_ROWS: Final = 8
+"""The rows of a worker's first call, if the size of the function's values is unknown."""
+CALL_GROWTH: Final = 8
+"""A later call gets at most this many times the rows of all calls before it."""
+
+_DEFINITION_PREFIX: Final = b"DFPYUDF\x01"
+_DEFINITION_HEADER_BYTES: Final = len(_DEFINITION_PREFIX) + 2  # the Python version follows
+_WIDE_VALUES: Final = re.compile(r"the function returns (\d+) bytes per row")
+
+_functions: WeakValueDictionary[str, SharedFunction] = WeakValueDictionary()
+
+
+class PackedFunction(NamedTuple):
+    """A pickled function. ``key`` is unique to one query."""
+
+    key: str
+    name: str
+    pickled: bytes
+    has_fixed_size: bool
+    """Whether the size of a result follows from its type."""
+
+
+class SharedFunction:
+    """A process's only copy of a function, which plans can refer to while this object exists."""
+
+    def __init__(self, packed: PackedFunction) -> None:
+        self.packed = packed
+        self._function: Callable[..., Any] | None = None
+        self._lock = Lock()
+        self._limits: tuple[int, int] | None = None
+        self._rows_seen = 0
+        self._bytes_seen = 0
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _find_function, (self.packed.key,)
+
+    def limit_results(self, batch_rows: int, bytes_max: int) -> None:
+        """Make calls fail if ``batch_rows`` of their values would exceed ``bytes_max``."""
+        if not self.packed.has_fixed_size:
+            self._limits = batch_rows, bytes_max
+
+    def __call__(self, *arguments: Any) -> Any:
+        """Call the function on a batch, or at first on growing slices to measure its values."""
+        with self._lock:
+            if self._function is None:
+                self._function = pickle.loads(self.packed.pickled)
+        if self._limits is None or not arguments or len(arguments[0]) <= 1:
+            return self._function(*arguments)
+        rows_left = len(arguments[0])
+        results = []
+        while rows_left:
+            count = min(rows_left, max(FIRST_CALL_ROWS, CALL_GROWTH * self._rows_seen))
+            result = self._function(
+                *(_copy_rows(argument, rows_left, count) for argument in arguments)
+            )
+            if not isinstance(result, pa.Array) and hasattr(result, "__arrow_c_array__"):
+                result = pa.array(result)
+            if not isinstance(result, pa.Array):
+                return result  # DataFusion reports the mistake
+            rows_left -= count
+            self._rows_seen += count
+            self._bytes_seen += _size_of(result)
+            self._check_size(rows_left, *self._limits)
+            # A copy, because the next call may return the same buffers with other values.
+            results.append(pa.concat_arrays([result]) if rows_left else result)
+        return results[0] if len(results) == 1 else pa.concat_arrays(results)
+
+    def _check_size(self, rows_left: int, batch_rows: int, bytes_max: int) -> None:
+        value_bytes = self._bytes_seen // self._rows_seen
+        # A later operator may combine the results of several calls into one batch.
+        rows = min(batch_rows, self._rows_seen + rows_left)
+        if rows > 1 and rows * value_bytes > bytes_max:
+            raise QueryError(f"the function returns {value_bytes} bytes per row")
+
+
+def _copy_rows(array: Any, rows_left: int, count: int) -> Any:
+    """A slice would mislead code that reads ``values`` or buffers, which ignore its bounds."""
+    return array if count == len(array) else pa.concat_arrays([array[-rows_left:][:count]])
+
+
+def _size_of(array: Any) -> int:
+    return total_bytes(pa.RecordBatch.from_arrays([array], ["result"]))
+
+
+def excessive_value_bytes(error: QueryError) -> int:
+    """The size of a function's values if they have caused ``error``, and otherwise 0."""
+    found = _WIDE_VALUES.search(str(error))
+    return int(found[1]) if found else 0
+
+
+def share(udfs: Iterable[Any]) -> Iterator[tuple[Any, PackedFunction | None]]:
+    """Yield the UDF to register for each of ``udfs``, and what the workers need to call it."""
+    for udf in udfs:
+        from datafusion import ScalarUDF
+
+        from laminar.batch.request.pickling import pickled
+
+        definition = _definition_of(udf) if isinstance(udf, ScalarUDF) else None
+        if definition is None:
+            yield udf, None
+            continue
+        name, function, input_schema, result_schema, volatility = definition
+        inputs = list(pa.ipc.read_schema(pa.py_buffer(input_schema)))
+        [result] = pa.ipc.read_schema(pa.py_buffer(result_schema))
+        key = uuid.uuid4().hex
+        packed = PackedFunction(key, name, pickled(function), has_fixed_size(result.type))
+        yield ScalarUDF(name, function_for(packed), inputs, result, volatility), packed
+
+
+def function_for(packed: PackedFunction) -> SharedFunction:
+    """Return this process's copy of a function. The caller must keep it for the query."""
+    return _functions.setdefault(packed.key, SharedFunction(packed))
+
+
+def _find_function(key: str) -> SharedFunction:
+    return _functions[key]
+
+
+def _definition_of(udf: Any) -> Any:
+    """The arguments of a UDF, which only a serialized call reveals; None for a native one."""
+    try:
+        expression = Message.decode(udf().to_bytes())
+        [(kind, _)] = expression.fields
+        definition = b"".join(expression.message(kind).repeated(ScalarUdf.FUN_DEFINITION))
+        if definition.startswith(_DEFINITION_PREFIX):
+            return pickle.loads(definition[_DEFINITION_HEADER_BYTES:])
+    except Exception:  # noqa: BLE001 - planning reports the error, if the query calls the function
+        return None
+    return None

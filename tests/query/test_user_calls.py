@@ -1,0 +1,155 @@
+"""A Python function is called once for each row, and loaded once by each worker."""
+
+import random
+import uuid
+
+import datafusion
+import duckdb
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+import pytest
+
+import laminar
+from tests.query.wide.values import KINDS
+from tests.query.workers import assert_same, run
+
+ROWS = pa.table({"id": range(60), "k": [n % 4 for n in range(60)], "x": range(100, 160)})
+SOURCES = [
+    "select id, k, f(x) y from t",
+    "select id, k, f(x) y from t where f(x) > 1",
+    "select id, k, f(x) + f(x) y from t where f(x) between 1 and 5 or k = 1",
+    "select id, k, coalesce(f(x), 0) y from t",
+    "select id, k, case when f(x) > 2 then f(x) end y from t",
+    "select id, k, case when k > 0 then f(x) end y from t",
+    "select id, k, f(x) y from t order by f(x), id limit 30",
+    "select min(id) id, min(k) k, f(x) y from t where f(x) in (1, 2) group by f(x)",
+    "select min(id) id, k, sum(f(x)) y from t group by k having max(f(x)) > 1",
+    "select id, k, f(x) y from t qualify rank() over (partition by k order by f(x)) < 4",
+    "select t.id, u.k, f(t.x) y from t join t u on f(t.x) = u.id",
+    "select t.id, u.k, f(t.x) y from t left join t u on f(t.x) = u.id",
+    "select 100 * t.id + u.id id, t.k, f(t.x) y from t, t u where t.k = u.k and f(t.x) > 4",
+    "select id, k, f(x) y from (select * from t where k <> 1) where f(x) < 4",
+    "select id, k, f(x) y from t where f(x) not in (select k from t)",
+    "select id, k, f(x + id - k + k - id) y from t",
+]
+USES = [
+    "select * from s",
+    "select * from s where y > 1",
+    "select id, y, y * y z from s where y < 5.5 and k > 0",
+    "select * from s order by y, id limit 5",
+    "select * from s where y <> 2 order by y desc",
+    "select y, count(*) from s group by y having y > 0",
+    "select k, count(distinct y), max(y) from s group by k",
+    "select distinct y from s where y > 1",
+    "select id, y, sum(y) over (partition by k) from s",
+    "select * from s where y > (select avg(y) from s)",
+    "select * from s where y > 3 union all select * from s where y < 2",
+    "select a.id, a.y, b.id other from s a join s b on a.y = b.y and b.k = 1",
+    "select s.*, t.x from s join t on y = t.id",
+    "select y a, y b from s",
+]
+seen = []
+
+
+def score(values):
+    seen.extend(values.to_pylist())
+    return pc.bit_wise_and(values, 7)
+
+
+@pytest.fixture
+def inputs(tmp_path):
+    seen.clear()
+    for start in (0, 30):
+        pq.write_table(ROWS.slice(start, 30), tmp_path / f"{start}.parquet", row_group_size=10)
+    return {"t": tmp_path}
+
+
+def check(text, inputs, result="int64", volatility="immutable"):
+    result_type = pa.type_for_alias(result)
+    udf = datafusion.udf(
+        lambda values: score(values).cast(result_type), [pa.int64()], result_type, volatility, "f"
+    )
+    outcome = run(text, inputs, workers=2, udfs=[udf])
+    with duckdb.connect() as oracle:
+        oracle.register("t", ROWS)
+        oracle.sql("create macro f(x) as x & 7")
+        assert_same(outcome.table, oracle.sql(text).to_arrow_table(), ordered=False)
+    assert len(seen) == len(set(seen)), text
+    return outcome
+
+
+def marks_of(seed):
+    if seed < 3:
+        return ()
+    return pytest.mark.slow if seed < len(SOURCES) else pytest.mark.nightly
+
+
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=marks_of(seed)) for seed in range(400)])
+def test_a_generated_query_passes_no_row_twice(seed, inputs):
+    rng = random.Random(seed)
+    form = rng.choice(["with s as ({}) {}", "create view s as {}; {}"])
+    text = form.format(SOURCES[seed % len(SOURCES)], rng.choice(USES))
+    check(text, inputs, rng.choice(["int64", "float64"]), rng.choice(["immutable", "stable"]))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("use", USES)
+def test_a_volatile_function_gets_no_row_twice(use, inputs):
+    check(f"with s as ({SOURCES[0]}) {use}", inputs, "float64", "volatile")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select id, f(x) from t where f(x) > 1 and id < 5",
+        "select * from (select id, f(x + k - k) y from t) where y > 1 and id < 5",
+        (
+            "with s as (select id, f(x) y from t) "
+            "select * from s where id < 5 and y > 1 union all select * from s where id < 3"
+        ),
+    ],
+)
+def test_other_filters_come_first_and_skip_files(text, inputs):
+    outcome = check(text, inputs)
+    assert sorted(seen) == list(range(100, 105))
+    assert "skipped 1 of 2 files" in str(outcome.sizes[0].skipped)
+
+
+def test_a_branch_of_case_gets_only_its_rows(inputs):
+    check("select * from (select case when id < 3 then f(x) end y from t) where y > 0", inputs)
+    assert sorted(seen) == [100, 101, 102]
+
+
+def test_a_worker_loads_a_function_once_for_all_calls_and_stages(inputs):
+    models = []
+
+    def model_of(values):
+        if not models:
+            models.append(uuid.uuid4().hex)
+        return pa.array(models * len(values))
+
+    udf = datafusion.udf(model_of, [pa.int64()], pa.string(), "immutable", "f")
+    text = "select max(f(x)) a, min(f(id)) b, f(sum(x)) c from t group by k"
+    result = laminar.sql(text, inputs, udfs=[udf], workers=1, threads=1).read_all()
+    assert len({model for row in result.to_pylist() for model in row.values()}) == 1
+
+
+@pytest.mark.parametrize(
+    "kind",
+    ["floats", *(pytest.param(kind, marks=pytest.mark.slow) for kind in ("embedding", "image"))],
+)
+def test_a_function_gets_whole_arrays_and_keeps_its_result_type(kind, tmp_path):
+    vectors = pa.array([[number % 6, 0] for number in range(20)], pa.list_(pa.int64(), 2))
+    pq.write_table(pa.table({"v": vectors}), tmp_path / "t.parquet")
+    values = KINDS[kind]
+    udf = datafusion.udf(
+        lambda array: values.take(array.values[::2]),
+        [vectors.type],
+        values.type,
+        "immutable",
+        "f",
+    )
+    text = "select f(v) y from t where f(v) is not null"
+    result = run(text, {"t": tmp_path}, workers=1, udfs=[udf]).table
+    assert result["y"].combine_chunks() == values.take(vectors.values[::2])
