@@ -49,6 +49,8 @@ def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
     calls = []
     results: dict[Column, Expr] = {}
     for output, call in rows.calls:
+        if call.name == "row_number" and any(map(needs_rank, call.expression.args)):
+            catalog.faults.add(Fault.AGGREGATE)  # DataFusion runs DISTINCT ON as an aggregate
         if call.name in catalog.user_functions or (has_sets and call.distinct and call.order):
             calls.append((output, call))
         elif call.name in ("min", "max") and len(call.args) == 1 and needs_rank(call.args[0]):
