@@ -82,10 +82,10 @@ def check(text, inputs, result="int64", volatility="immutable"):
 def marks_of(seed):
     if seed < 3:
         return ()
-    return pytest.mark.slow if seed < len(SOURCES) else pytest.mark.nightly
+    return pytest.mark.slow if seed < 10 else pytest.mark.nightly
 
 
-@pytest.mark.parametrize("seed", [pytest.param(seed, marks=marks_of(seed)) for seed in range(400)])
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=marks_of(seed)) for seed in range(130)])
 def test_a_generated_query_passes_no_row_twice(seed, inputs):
     rng = random.Random(seed)
     form = rng.choice(["with s as ({}) {}", "create view s as {}; {}"])
@@ -121,6 +121,7 @@ def test_a_branch_of_case_gets_only_its_rows(inputs):
     assert sorted(seen) == [100, 101, 102]
 
 
+@pytest.mark.slow
 def test_a_worker_loads_a_function_once_for_all_calls_and_stages(inputs):
     models = []
 

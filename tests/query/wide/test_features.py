@@ -65,6 +65,7 @@ def test_only_unchanged_columns_keep_their_features(text, tmp_path):
     assert features_in(run(text, inputs, workers=1).table.schema) == CASES[text]
 
 
+@pytest.mark.slow
 def test_features_pass_from_memory_through_a_table_into_files(tmp_path):
     with laminar.Context(inputs={"t": table_with(PETS)}, workers=1) as context:
         context.sql("create table kept as select label as pet, grid, id as label from t")

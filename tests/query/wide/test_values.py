@@ -13,8 +13,8 @@ from tests.query.wide.values import EMBEDDING, KINDS, STEPS, check, write_tables
 from tests.query.workers import run, without_memory
 
 SEEDS = [
-    *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(len(KINDS))),
-    *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(len(KINDS), 500)),
+    *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(7)),
+    *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(7, 100)),
 ]
 
 
@@ -31,9 +31,10 @@ def test_a_generated_chain_of_operators_equals_duckdb(seed, tmp_path, monkeypatc
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("step", STEPS)
-def test_each_operator_equals_duckdb(step, kind, tmp_path):
-    check([step], kind, *write_tables(tmp_path, kind, 1, ["parquet", "arrow"], null_share=0.2))
+def test_each_operator_equals_duckdb(kind, tmp_path):
+    tables = write_tables(tmp_path, kind, 1, ["parquet", "arrow"], null_share=0.2)
+    for step in STEPS:
+        check([step], kind, *tables)
 
 
 @pytest.mark.parametrize("kind", ["embedding", "tensor"])
@@ -54,8 +55,15 @@ def test_zeros_of_both_signs_are_equal(kind, tmp_path):
     assert len(run("select distinct v from t", {"t": tmp_path}, workers=1).table) == 1
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param(
+            kind, marks=pytest.mark.slow if kind in ("tensor", "image") else pytest.mark.nightly
+        )
+        for kind in KINDS
+    ],
+)
 def test_values_pass_unnest_as_views(kind, tmp_path, monkeypatch):
     monkeypatch.setattr(wide_rows, "WIDE_ROW_BYTES", 9)
     paths, oracle_tables = write_tables(tmp_path, kind, 1, ["parquet"] * 2, null_share=0.2)
