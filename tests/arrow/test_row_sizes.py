@@ -32,6 +32,7 @@ def test_a_row_takes_its_values_and_a_few_offsets(kind):
     assert 0 < overhead.min() <= overhead.max() <= 16
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(schemas(), SEEDS)
 def test_rows_of_any_type_are_measured_and_sliced(schema, rng):
