@@ -12,7 +12,6 @@ files in the plan, and gives each task the feeds that create them:
 from __future__ import annotations
 
 import os
-import pickle
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
@@ -34,11 +33,13 @@ from laminar.batch.worker.partitioned_input import verified_keys
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
+from laminar.io.schema import unpack_schema
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query.engine import Engine, with_types
 from laminar.query.inputs.store import write_arrow
 from laminar.query.inputs.tables import Table
 from laminar.query.memory import split_batch
+from laminar.query.worker.row_widths import RowWidths
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote
 
@@ -89,6 +90,7 @@ class Workspace(NamedTuple):
     """The prefix of the file names of the loaded plan."""
     cleanup: ExitStack
     """Deletes the files when the task ends or, for broadcasts, when the plan is closed."""
+    widths: RowWidths
 
     def new_file(self, name: str) -> Path:
         """Return the path for a file that the plan names, and schedule its deletion."""
@@ -122,10 +124,7 @@ def _split_into_rows(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBat
             yield batch.slice(row, 1)
 
 
-@lru_cache(64)
-def _unpickle_schema(pickled: bytes) -> pa.Schema:
-    schema: pa.Schema = pickle.loads(pickled)
-    return schema
+_unpack_schema: Final = lru_cache(64)(unpack_schema)
 
 
 class Piece(NamedTuple):
@@ -148,8 +147,8 @@ class Fetch:
     name: str
     source: Input
     partitions: range | None
-    pickled_schema: bytes
-    """The schema, pickled once for all tasks: that takes longer than for the rest of a task."""
+    packed_schema: str
+    """The schema, packed once for all tasks: that takes longer than for the rest of a task."""
     batch_bytes: int
     """The size of the file's batches, or 0 to give each row a batch of its own."""
     piece: Piece | None = None
@@ -158,7 +157,7 @@ class Fetch:
     @property
     def schema(self) -> pa.Schema:
         """The columns that the plan reads, which are the first ones of the fetched rows."""
-        return _unpickle_schema(self.pickled_schema)
+        return _unpack_schema(self.packed_schema)
 
     @property
     def portion(self) -> Portion:
@@ -178,7 +177,7 @@ class Fetch:
     def prepare(self, workspace: Workspace) -> None:
         batches = self.batches(workspace.attempt)
         if self.batch_bytes:
-            batches = _resize_batches(batches, self.batch_bytes)
+            batches = workspace.widths.observe(_resize_batches(batches, self.batch_bytes))
         else:
             batches = _split_into_rows(batches)
         typed_batches = (with_types(batch, self.schema) for batch in batches)
@@ -211,8 +210,12 @@ class Convert:
         path = workspace.new_file(self.name)
         splits = self.table.plan.splits
         read_ahead = self.start(attempt) if self.reads_ahead else None
+
+        def observe(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+            return workspace.widths.observe(attempt.cancellable(batches))
+
         self.table.convert(
-            workspace.engine, splits, self.columns, path, attempt.cancellable, self.rows, read_ahead
+            workspace.engine, splits, self.columns, path, observe, self.rows, read_ahead
         )
 
 
