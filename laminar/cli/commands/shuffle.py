@@ -62,15 +62,15 @@ def prepare_process() -> None:
 def worker_options(arguments: argparse.Namespace) -> WorkerOptions:
     """Parse the workers' options. Raises :class:`~laminar.errors.ConfigError`."""
     renamed = {"memory_limit_bytes": "memory_limit", "capacity_timeout_s": "capacity_timeout"}
-    names = (field.name for field in dataclasses.fields(WorkerOptions))
+    # Resources are for Python functions, which no command calls.
+    names = {field.name for field in dataclasses.fields(WorkerOptions)} - {"resources"}
     return WorkerOptions(**{name: getattr(arguments, renamed.get(name, name)) for name in names})
 
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
     """The options that size the workers."""
-    return Sizing(
-        arguments.workers, arguments.threads, arguments.memory_limit, arguments.partitions
-    )
+    open_files = arguments.partitions if arguments.seed is None else 1
+    return Sizing(arguments.workers, arguments.threads, arguments.memory_limit, open_files)
 
 
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
@@ -88,6 +88,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
         writing=writing,
         partitions=arguments.partitions,
         hash=arguments.hash,
+        seed=arguments.seed,
         sizing=sizing_of(arguments),
         **size._asdict(),
         output_format=arguments.format,
