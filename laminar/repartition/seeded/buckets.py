@@ -26,6 +26,9 @@ from laminar.repartition.seeded.partitioner import part_numbers, part_of
 BUFFERS: Final = 4
 """A buffer takes no rows while it is spilled, so several take turns."""
 
+PARTS_MAX: Final = 16
+"""A few wide rows at the start of a bucket must not cut its other rows into thousands of parts."""
+
 
 class Buckets:
     """Rows are added by one thread at a time, and then read by any. Methods raise ``SpillError``.
@@ -81,7 +84,7 @@ class Buckets:
         """Divide a bucket whose first rows, ``held``, already fill the memory."""
         row_bytes = sum(map(size_of, held)) / sum(map(len, held))
         wanted_parts = 2 * len(positions) * row_bytes / self._bucket_bytes_max
-        parts = max(2, min(len(positions), round(wanted_parts)))
+        parts = max(2, min(len(positions), round(wanted_parts), PARTS_MAX))
         with closing(self._pool.buffer(held[0].schema)) as buffer:
             while (batch := held.pop() if held else next(unread, None)) is not None:
                 numbers = part_numbers(numbers_of(batch), positions, parts)
