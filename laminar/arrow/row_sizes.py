@@ -14,6 +14,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.arrow.nested_types import any_type
 from laminar.partition.gather import is_view
 from laminar.partition.hashing import null_mask, raw_values
 
@@ -23,6 +24,8 @@ MEASURED_ROWS_MAX: Final = 1 << 17
 """The rows that are measured at a time, which bounds the memory for their sizes."""
 
 _STRIDE_ROWS, _STRIDES_MIN = 64, 16
+_SCANNED_PER_ROW_MAX: Final = 16
+"""Scanning this many offsets takes about as long as looking up one row."""
 _VIEW_BYTES: Final = 16
 _SHORT_OFFSETS: Final = (
     pa.string(),
@@ -34,6 +37,8 @@ _LONG_OFFSETS: Final = (pa.large_string(), pa.large_binary(), pa.large_list(pa.i
 _OFFSET_BYTES: Final = {kind.id: 4 for kind in _SHORT_OFFSETS} | {
     kind.id: 8 for kind in _LONG_OFFSETS
 }
+_LIST_VIEW_IDS: Final = {pa.list_view(pa.int8()).id, pa.large_list_view(pa.int8()).id}
+_VIEW_IDS: Final = _LIST_VIEW_IDS | {pa.string_view().id, pa.binary_view().id}
 
 
 def row_sizes(batch: pa.RecordBatch, *, decoded: bool = False) -> Ints:
@@ -51,6 +56,21 @@ def sizes_at(batch: pa.RecordBatch, rows: Ints) -> Ints:
             for offsets in _variable_offsets(array, edges, decoded=False):
                 sizes += offsets[len(rows) :] - offsets[: len(rows)]
     return sizes
+
+
+def bytes_bound(batch: pa.RecordBatch, rows: Ints) -> int:
+    """An upper bound on the sum of :func:`sizes_at`, which is much faster for flat columns."""
+    longest = 0
+    for index, kind in enumerate(batch.schema.types):
+        if pat.is_primitive(kind) and not pat.is_null(kind):
+            longest += (kind.bit_width + 7) // 8
+            continue
+        is_flat = kind.id in _OFFSET_BYTES and not kind.num_fields
+        if not (is_flat and 0 < len(batch) <= _SCANNED_PER_ROW_MAX * len(rows)):
+            return int(sizes_at(batch, rows).sum())
+        offsets = _stored_offsets(batch.column(index))
+        longest += offsets.itemsize + int((offsets[1:] - offsets[:-1]).max())
+    return longest * len(rows)
 
 
 def byte_offsets(arrays: Iterable[Any], rows: Ints, *, decoded: bool = False) -> Ints:
@@ -96,7 +116,8 @@ def bounded_slices(
     batch: pa.RecordBatch, bytes_max: int, *, decoded: bool = False
 ) -> Iterator[pa.RecordBatch]:
     """The rows in slices of at most ``bytes_max``, or of a single row."""
-    if len(batch) and total_bytes(batch, decoded=decoded) <= bytes_max:
+    is_small = not decoded and _buffers_fit(batch, bytes_max)
+    if len(batch) and (is_small or total_bytes(batch, decoded=decoded) <= bytes_max):
         yield batch
         return
     for start in range(0, len(batch), MEASURED_ROWS_MAX):
@@ -127,6 +148,17 @@ def total_bytes(batch: pa.RecordBatch, *, decoded: bool = False) -> int:
     return int(stop - start)
 
 
+def _buffers_fit(batch: pa.RecordBatch, bytes_max: int) -> bool:
+    """A cheaper check than measuring rows. Views are excluded: many may share one value."""
+    if batch.get_total_buffer_size() > bytes_max:
+        return False
+    return not any(any_type(kind, _shares_values) for kind in batch.schema.types)
+
+
+def _shares_values(kind: pa.DataType) -> bool:
+    return kind.id in _VIEW_IDS
+
+
 def _variable_offsets(array: Any, rows: Ints, decoded: bool) -> Iterator[Any]:
     """The terms of :func:`byte_offsets` besides :func:`least_bytes`."""
     kind = array.type
@@ -134,11 +166,8 @@ def _variable_offsets(array: Any, rows: Ints, decoded: bool) -> Iterator[Any]:
         return
     if isinstance(kind, pa.BaseExtensionType):
         yield from _variable_offsets(array.storage, rows, decoded)
-    elif width := _OFFSET_BYTES.get(kind.id):
-        stored = np.frombuffer(
-            array.buffers()[1], f"i{width}", len(array) + 1, array.offset * width
-        )
-        items = stored.take(rows, mode="clip")
+    elif kind.id in _OFFSET_BYTES:
+        items = _stored_offsets(array).take(rows, mode="clip")
         if kind.num_fields:
             items = byte_offsets([array.values], items.astype(np.int64), decoded=decoded)
         yield items
@@ -147,19 +176,32 @@ def _variable_offsets(array: Any, rows: Ints, decoded: bool) -> Iterator[Any]:
     elif pat.is_struct(kind):
         for index in range(kind.num_fields):
             yield from _variable_offsets(array.field(index), rows, decoded)
-    elif is_view(kind) or (decoded and pat.is_dictionary(kind)):
+    elif _shares_values(kind) or (decoded and pat.is_dictionary(kind)):
         # The values of a sliced list are those of its parent: measure only the ones in use.
         first, last = np.clip([rows.min(), rows.max()], 0, len(array)).tolist()
-        ends = np.cumsum(_referenced_bytes(array[first:last]), dtype=np.int64)
+        ends = np.cumsum(_referenced_bytes(array[first:last], decoded), dtype=np.int64)
         yield np.append(0, ends).take(rows - first, mode="clip")
-    elif kind.num_fields:  # unions, list views and runs: their rows share values in any order
+    elif kind.num_fields:  # unions and runs: their rows share values in any order
         yield rows * array.get_total_buffer_size() // len(array)
 
 
-def _referenced_bytes(array: Any) -> Any:
+def _stored_offsets(array: Any) -> Any:
+    width = _OFFSET_BYTES[array.type.id]
+    return np.frombuffer(array.buffers()[1], f"i{width}", len(array) + 1, array.offset * width)
+
+
+def _referenced_bytes(array: Any, decoded: bool) -> Any:
     """The size of the value that each view or dictionary index refers to."""
+    if not len(array):
+        return np.zeros(0, np.int64)
     if is_view(array.type):
         sizes = raw_values(array, np.int32, 4)[::4]
+    elif array.type.id in _LIST_VIEW_IDS:
+        width = array.offsets.type.byte_width
+        starts = raw_values(array.offsets, f"i{width}").astype(np.int64)
+        edges = np.append(starts, starts + raw_values(array.sizes, f"i{width}"))
+        offsets = byte_offsets([array.values], edges, decoded=decoded)
+        sizes = 2 * width + offsets[len(array) :] - offsets[: len(array)]
     else:
         entries = np.arange(len(array.dictionary) + 2)  # one more, since there may be none
         of_entries = np.diff(byte_offsets([array.dictionary], entries, decoded=True))

@@ -5,6 +5,7 @@ import random
 from dataclasses import replace
 from itertools import product
 
+import duckdb
 import pyarrow as pa
 import pyarrow.csv
 import pyarrow.parquet as pq
@@ -62,6 +63,31 @@ def test_parquet_is_decoded_in_batches_of_bounded_size(tmp_path, kind, repeated,
     )
     # Unlike the size of its rows, this shows if a batch is a slice of a larger one.
     check_batches(path, rows, pa.RecordBatch.get_total_buffer_size)
+
+
+def test_a_long_value_is_found_in_the_dictionary_of_a_later_row_group(tmp_path):
+    short = [f"value {number % 200}" for number in range(2000)]
+    rows = pa.table({"value": [*short, *short, *short[:1000], *["x" * 2000] * 1000]})
+    path = write(rows, tmp_path / "in.parquet", row_group_size=2000)
+    check_batches(path, rows, pa.RecordBatch.get_total_buffer_size)
+
+
+def test_a_dictionary_with_duplicates_is_decoded_in_batches_of_bounded_size(tmp_path):
+    path, text = tmp_path / "in.parquet", "x" * 900
+    query = f"SELECT '{text}'::ENUM('a', 'b', 'c', '{text}') AS value FROM range(3000)"
+    with duckdb.connect() as connection:
+        connection.sql(query).write_parquet(str(path))
+    check_batches(path, pq.read_table(path), pa.RecordBatch.get_total_buffer_size)
+
+
+@pytest.mark.parametrize("name", ["in.parquet", "file.arrow"])
+def test_an_embedding_that_a_file_lacks_is_added_to_small_batches(tmp_path, name):
+    rows = pa.table({"id": range(2000)})
+    logical = rows.schema.append(pa.field("embedding", pa.list_(pa.float32(), 1024)))
+    found, batches = read_batches(write(rows, tmp_path / name), budget=BUDGET, logical=logical)
+    assert found.select(["id"]).equals(rows)
+    assert found["embedding"].null_count == len(rows)
+    assert max(batch.get_total_buffer_size() for batch in batches) <= 2 * BATCH_BYTES
 
 
 def test_values_that_share_prefixes_are_decoded_in_batches_of_bounded_size(tmp_path):

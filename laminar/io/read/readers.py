@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.mapped import MappedFile
 from laminar.arrow.codec import has_dictionaries, size_of
-from laminar.arrow.row_sizes import bounded_slices
+from laminar.arrow.row_sizes import bounded_slices, least_bytes
 from laminar.arrow.unifying import concat
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io import hive
@@ -76,7 +76,11 @@ class Reader:
         self._held = physical if options.where else selected(physical, columns)
         self._projection = set(self._held.names) if columns or options.select else None
         self._row_bytes = row_bytes
+        self._least_row_bytes = max(1, sum(map(least_bytes, self._held.types)))
+        """Includes the columns that a file lacks: a null tensor takes as much as any other."""
+        self._is_nullable = all(field.nullable for field in self._held)
         self._budget = budget
+        self._slice_bytes = max(budget.batch_bytes, LEAF_BYTES_MIN * leaf_count(self._held))
         self._dictionary_columns = [
             field.name
             for field, other in zip(logical, physical, strict=True)
@@ -115,7 +119,7 @@ class Reader:
                     yield from self._combined(held)
                     size = 0
                 held.append((split, batch))
-                size += batch.get_total_buffer_size()
+                size += max(batch.get_total_buffer_size(), len(batch) * self._least_row_bytes)
                 del batch
                 if size >= limit:
                     yield from self._combined(held)
@@ -144,6 +148,7 @@ class Reader:
             "json": self._json,
         }[split.format]
         rows, guard = 0, long_record_guard(self._long_records, self._budget.batch_bytes)
+        rows_max = max(1, self._slice_bytes // self._least_row_bytes)
         with reading(split), guard as self._before_growing:
             if (content := self._content(split, ahead)) is None:
                 batches = read(split, ahead)
@@ -151,7 +156,10 @@ class Reader:
                 batches = simple_rows(content, self._projection, self._budget.batch_bytes)
             for batch in batches:
                 rows += batch.num_rows
-                if batch.num_rows:
+                if batch.num_rows > 2 * rows_max:
+                    for start in range(0, batch.num_rows, rows_max):
+                        yield self._with_constants(batch.slice(start, rows_max), split)
+                elif batch.num_rows:
                     yield self._with_constants(batch, split)
             if split.rows not in (None, rows):
                 raise InputError(
@@ -177,8 +185,10 @@ class Reader:
 
     def _wanted(self, batch: pa.RecordBatch, split: Split) -> pa.RecordBatch:
         """Cast a batch to the physical schema, and apply the filter and the projection."""
+        held = batch
         try:
-            held = conform(arranged(batch, self._held), self._held)
+            if not (self._is_nullable and batch.schema.equals(self._held, check_metadata=True)):
+                held = conform(arranged(batch, self._held), self._held)
         except pa.ArrowInvalid as error:  # the file is valid, but incompatible with the others
             raise InputError(f"{split.source}: {reason(error)}") from error
         if self._options.where is not None:
@@ -207,8 +217,7 @@ class Reader:
     def _sized(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         """Slice an oversized batch."""
         if size_of(batch) > 2 * self._budget.batch_bytes:
-            least = LEAF_BYTES_MIN * leaf_count(batch.schema)
-            yield from bounded_slices(batch, max(least, self._budget.batch_bytes))
+            yield from bounded_slices(batch, self._slice_bytes)
         elif batch.num_rows:
             yield batch
 

@@ -34,8 +34,8 @@ ARRAYS_MAX: Final = 32_768
 """A merge keeps at most so many arrays of runs, and as many of blocks. Arrow's bookkeeping takes up
 to 1 KiB for each, which for thousands of fields is more than their values."""
 
-COPIED_KEY_BYTES_MAX: Final = 64 << 10
-"""Longer first keys of blocks stay in their runs: together they may be all of the data."""
+COPIED_KEY_BYTES_MAX: Final = 4 << 10
+"""Longer first keys of blocks are copied only if they fit into memory: they may be all the data."""
 
 
 class _Block(NamedTuple):
@@ -162,9 +162,11 @@ def _order(
 ) -> list[int]:
     """The :func:`positions` of first keys. Long ones beyond the memory are compared in pairs."""
     long_bytes = 0
-    for batch in firsts:
+    for place, batch in enumerate(firsts):
         if (size := total_bytes(batch)) > COPIED_KEY_BYTES_MAX * len(batch):
             long_bytes += size
+            if long_bytes <= memory_bytes:  # one at a time: each read maps the pages around it
+                firsts[place] = _copied(pa.Table.from_batches([batch]))
             release()
     if long_bytes <= memory_bytes:
         return list(positions(concat(firsts), keys).tolist())

@@ -16,6 +16,7 @@ from laminar.errors import ConfigError, InputError
 from laminar.io.sort_key import SortKey
 from laminar.io.write import external_sort
 from laminar.io.write.external_sort import check_sortable, in_order, merged
+from tests.arrow_memory import reachable_bytes
 
 
 @pytest.mark.parametrize(
@@ -127,3 +128,17 @@ def test_types_without_an_order_are_refused():
     check_sortable(schema, [SortKey("s", descending=True)])
     with pytest.raises(InputError, match=r"'xs' is list<item: int64>: rows cannot be sorted"):
         check_sortable(schema, [SortKey("xs")])
+
+
+def test_a_merge_by_long_keys_does_not_copy_all_of_them():
+    rng, memory_bytes = np.random.default_rng(0), 200_000
+    runs = [pa.table({"key": sorted(rng.bytes(10_000) for _ in range(20))}) for _ in range(10)]
+    before, allocated, found = reachable_bytes(), [], []
+
+    def release():
+        allocated.append(pa.total_allocated_bytes() - before)
+
+    for batch in merged(runs, [SortKey("key")], memory_bytes, release):
+        found += batch["key"].to_pylist()
+    assert found == sorted(pa.concat_tables(runs)["key"].to_pylist())
+    assert max(allocated) <= 3 * memory_bytes

@@ -8,6 +8,7 @@ overfill a batch gets a *profile* from its pages. Profiles affect the batch size
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice, takewhile
 from typing import Any, Final, NamedTuple
 
@@ -16,9 +17,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from laminar.arrow.codec import size_of
-from laminar.arrow.row_sizes import bounded_spans, least_bytes, row_sizes
+from laminar.arrow.row_sizes import bounded_spans, least_bytes, row_sizes, total_bytes
 from laminar.io.memory_budget import BATCH_ROWS_MAX, MIB, PAGE_BYTES, WRITE_BATCH_ROWS
-from laminar.io.nested import leaves
+from laminar.io.nested import leaf_arrays, leaves
 from laminar.io.read.parquet.page_scan import Page, content_of, count_rows, scan_pages
 
 VALUE_BYTES: Final = 8
@@ -36,6 +37,10 @@ be in any few rows of the last one, so each of those counts as at least one step
 SCANNED_PAGE_BYTES: Final = 64 << 10
 SCANNED_PAGES_MIN: Final = 1024
 """Beyond this many pages, the headers are scanned only if the pages have that size on average."""
+
+UNPROFILED_BATCHES_MAX: Final = 8
+"""Profiling a small row group costs a third of decoding it. That is skipped if the planner expects
+one batch, and even rows that all repeat the same values would fill at most this many."""
 
 PROBED_ROWS: Final = 16
 """The first batch, if values share prefixes: nothing but decoding them shows their size."""
@@ -83,6 +88,8 @@ class BatchSizes:
         size = batch.get_total_buffer_size()
         if size > self._batch_bytes:  # it may be a slice, or share a large dictionary
             size = size_of(batch)
+        if size > 2 * self._batch_bytes:  # a slice of views has all values of its parent
+            size = total_bytes(batch)
         self.rows_max = min(BATCH_ROWS_MAX, 2 * len(batch) * self._batch_bytes // max(1, size))
 
 
@@ -100,6 +107,9 @@ class BatchSizer:
             for number, (name, column) in enumerate(zip(names, metadata.schema, strict=False))
             if column.physical_type == "BYTE_ARRAY" or column.max_repetition_level
         ]
+        self._short_entry_bytes: dict[str, float] = {}
+        """By column, the mean entry of the last dictionary that was found to have no long one."""
+        self.has_lists = any(column.max_repetition_level for _, _, column in self._variable)
 
     def sizes(
         self, group: int, columns: Collection[str], least_row_bytes: float = 0, *, scan: bool = True
@@ -140,7 +150,7 @@ class BatchSizer:
         )
         pages = list(islice(unread, 1))
         dictionary = pages.pop() if pages and pages[0].is_dictionary else None
-        if dictionary and not is_large and not self._may_expand(dictionary, values):
+        if dictionary and not is_large and not self._repeats_long_values(chunk, dictionary, values):
             return [Span(rows, max(stored, values * _entry_bytes(dictionary)))]
         pages += unread
         if not values or sum(page.values for page in pages) != values:
@@ -154,9 +164,12 @@ class BatchSizer:
             return self._with_steps(spans)
         indexed_rows = round(sum(span.rows for span in spans[: len(indexed)]))
         indices = sum(page.values for page in indexed)
+        first: list[Span] = []
         if self._repeats_long_values(chunk, dictionary, indices):
-            first = list(self._measured(group, number, indexed_rows, indices))
-        else:
+            # Arrow cannot read every encoding as indices. Damage is reported by the actual read.
+            with suppress(OSError, pa.ArrowException):
+                first = list(self._measured(group, number, indexed_rows, indices, dictionary))
+        if not first:
             first = [Span(indexed_rows, indices * _entry_bytes(dictionary))]
             if dictionary.size_bytes > LARGE_PAGE_BYTES:
                 first = self._with_steps(first)
@@ -214,15 +227,24 @@ class BatchSizer:
             return False
         if size > SHORT_VALUE_BYTES * dictionary.values:
             return True
+        column = chunk.path_in_schema
+        unexplained_bytes = size - dictionary.values * self._short_entry_bytes.get(column, 0)
+        if abs(unexplained_bytes) * (indices - dictionary.values) <= self._batch_bytes:
+            return False
         content = content_of(self._raw, chunk, dictionary)
         if content is None:
             return True
         # The length before each value has bytes that are zero and one that is not.
         blocks = np.frombuffer(content, np.uint8, size - size % SHORT_VALUE_BYTES)
         is_zero = blocks.reshape(-1, SHORT_VALUE_BYTES) == 0
-        return bool((is_zero.any(axis=1) == is_zero.all(axis=1)).any())
+        if (is_zero.any(axis=1) == is_zero.all(axis=1)).any():
+            return True
+        self._short_entry_bytes[column] = _entry_bytes(dictionary)
+        return False
 
-    def _measured(self, group: int, number: int, rows: int, values: int) -> Iterator[Span]:
+    def _measured(
+        self, group: int, number: int, rows: int, values: int, dictionary: Page
+    ) -> Iterator[Span]:
         """Read the first ``rows`` of a column as indices, and add up the lengths they refer to."""
         options: Any = {"read_dictionary": [number], "buffer_size": PAGE_BYTES, "pre_buffer": False}
         reader: Any = pq.ParquetFile(
@@ -231,6 +253,11 @@ class BatchSizer:
         step = max(1, BATCH_ROWS_MAX * rows // values)
         for batch in reader.iter_batches(max(1, min(step, rows)), [group], [number], False):
             sizes = row_sizes(batch, decoded=True)
+            entries = getattr(next(leaf_arrays(batch.columns)), "dictionary", None)
+            if entries and len(entries) < dictionary.values:
+                # Arrow has removed duplicates, so an index may refer to any entry.
+                longest = row_sizes(pa.record_batch([entries], [""])).max()
+                sizes = np.maximum(sizes, longest)
             for span in bounded_spans(sizes, self._batch_bytes // 8):
                 yield Span(span.stop - span.start, int(sizes[span].sum()))
             rows -= len(batch)
@@ -239,10 +266,21 @@ class BatchSizer:
             reader.set_batch_size(min(step, rows))
 
 
+def is_small(group: Any, batch_bytes: int) -> bool:
+    """Whether a row group is within :data:`UNPROFILED_BATCHES_MAX`."""
+    return bool(group.num_rows * group.total_byte_size <= UNPROFILED_BATCHES_MAX * batch_bytes)
+
+
 def sized_batches(
-    file: Any, group: int, columns: Sequence[str] | None, sizes: BatchSizes
+    file: Any, group: int, columns: Sequence[str] | None, sizes: BatchSizes | None
 ) -> Iterator[pa.RecordBatch]:
-    """One row group of a ``ParquetFile``, which must have no other reader meanwhile."""
+    """One row group of a ``ParquetFile``, which must have no other reader meanwhile.
+
+    Without ``sizes``, it is read at once.
+    """
+    if sizes is None:
+        yield from file.read_row_group(group, columns, use_threads=False).to_batches()
+        return
     for batch in file.iter_batches(sizes.next_rows(), [group], columns, use_threads=False):
         sizes.advance(batch)
         yield batch

@@ -101,9 +101,9 @@ class ParquetInput:
         return categories.collect(self._scan(self._file, names) if names else ())
 
     def batches(
-        self, group: int, sizes: BatchSizes, columns: Sequence[str] | None, target: pa.Schema
+        self, group: int, sizes: BatchSizes | None, columns: Sequence[str] | None, target: pa.Schema
     ) -> Iterator[pa.RecordBatch]:
-        """One row group in batches of ``sizes``, for a checked cast to the schema ``target``."""
+        """One row group in batches of ``sizes`` or whole, for a checked cast to ``target``."""
         names = self.schema_arrow.names if columns is None else columns
         used = set(target.names).intersection(names)
         precise = [name for name in self.precise_columns if name in used]
@@ -132,7 +132,9 @@ class ParquetInput:
     def _nanos(self) -> pq.ParquetFile:
         return self._open(metadata=self.metadata, coerce_int96_timestamp_unit="ns")
 
-    def _decoded(self, group: int, sizes: BatchSizes, columns: Any) -> Iterator[pa.RecordBatch]:
+    def _decoded(
+        self, group: int, sizes: BatchSizes | None, columns: Any
+    ) -> Iterator[pa.RecordBatch]:
         batches = sized_batches(self._file, group, columns, copy(sizes))
         first = next(batches, None)
         if first is not None and self._has_shifted_indices(group, first):

@@ -11,11 +11,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from laminar.arrow.buffer.table_spill import TableSpill
-from laminar.arrow.row_sizes import least_bytes
 from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.access.read_ahead import ReadAhead
-from laminar.io.read.parquet.batch_sizes import BatchSizer, BatchSizes, file_batches
+from laminar.io.read.parquet.batch_sizes import BatchSizer, BatchSizes, file_batches, is_small
 from laminar.io.read.parquet.footer import chunk_ranges, footer_of, parsed, selectable
 from laminar.io.read.parquet.pages import pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
@@ -46,8 +45,6 @@ class RowGroupReader:
         self._dictionary_columns = dictionary_columns
         self._budget = budget
         self._folder = folder
-        self._least_row_bytes = sum(map(least_bytes, held.types))
-        """Includes the columns that a file lacks: a null tensor takes as much as any other."""
         self._open: tuple[InputFile, ParquetInput, BatchSizer] | None = None
 
     def batches(self, split: Split, ahead: ReadAhead, row_bytes: float) -> Iterator[pa.RecordBatch]:
@@ -68,6 +65,7 @@ class RowGroupReader:
         if selectable(columns):
             wanted = set(self._held.names)
             columns = [stored[name] for name in stored if name in wanted]
+        expected_rows = self._budget.batch_rows(row_bytes)
         for group in split.pieces:  # one at a time: dictionaries differ between row groups
             metadata = file.metadata.row_group(group)
             if metadata.total_byte_size > PAGES_BYTES_MIN:
@@ -81,14 +79,16 @@ class RowGroupReader:
                 fits = sum(map(len, chunks)) <= self._budget.ahead_bytes - 2 * ahead.size_bytes
                 source.remote.prefetch(chunks if fits else ())
                 scan = fits
-            least = max(self._least_row_bytes, 0 if scan else row_bytes)
+            least = 0 if scan else row_bytes
             sizes = partial(sizer.sizes, group, least_row_bytes=least, scan=scan)
             bundles = self._bundles(source, metadata, columns)
             if len(bundles) > 1:
                 batches = self._by_bundle(file, group, bundles, target, sizes)
             else:
                 names = bundles[0] if len(bundles[0]) < len(file.schema_arrow) else None
-                batches = file.batches(group, sizes(columns), names, target)
+                may_fit = 0 < metadata.num_rows <= expected_rows and not sizer.has_lists
+                is_whole = may_fit and is_small(metadata, self._budget.batch_bytes)
+                batches = file.batches(group, None if is_whole else sizes(columns), names, target)
             batches = file.indexed(batches, group)
             yield from scanner.rows(group, batches, self._logical) if scanner else batches
 
@@ -183,7 +183,6 @@ def simple_rows(
     file = pq.ParquetFile(source, page_checksum_verification=True, pre_buffer=False)
     names = file.schema_arrow.names if wanted is not None else []
     columns = [name for name in names if name in wanted] if wanted and selectable(names) else None
-    group = file.metadata.row_group(0)
-    if group.num_rows * group.total_byte_size > 4 * batch_bytes:  # each row may repeat one value
+    if not is_small(file.metadata.row_group(0), batch_bytes):
         return file_batches(source, file, columns, batch_bytes)
     return file.read(columns, use_threads=False).to_batches()
