@@ -68,3 +68,13 @@ def test_hopping_windows_repeat_a_wide_aggregate():
     stream = keyed(LEFT).window(50, every=1).aggregate(longest=("text", "max"))
     found = bounded_output(stream, (LEFT, rows(text=[TEXT])))
     assert found["longest"].to_pylist() == [TEXT] * 50
+
+
+@pytest.mark.parametrize("window", ["window", "session"])
+@pytest.mark.parametrize("is_top", [False, True])
+def test_many_windows_of_wide_rows_close_at_once(window, is_top):
+    windows = getattr(keyed(LEFT), window)(60)
+    stream = windows.top(1, "time") if is_top else windows.aggregate(text=("text", "max"))
+    found = bounded_output(stream, (LEFT, rows(key=range(50), text=[TEXT] * 50)))
+    assert sorted(found["key"].to_pylist()) == list(range(50))
+    assert found["text"].to_pylist() == [TEXT] * 50

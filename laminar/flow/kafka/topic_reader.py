@@ -20,6 +20,7 @@ from laminar.errors import InputError
 from laminar.flow.connectors.sources import START_OVER, Backlog, Item
 from laminar.flow.kafka.clients import UNKNOWN_TOPIC, Outage, is_mock, is_transient
 from laminar.flow.kafka.subscription import Subscription
+from laminar.flow.operators.grouping import BATCH_BYTES_MAX, bounded
 from laminar.state.snapshot import Json
 
 _log = logging.getLogger(__name__)
@@ -97,6 +98,8 @@ class TopicReader:
         self._requests = ThreadPoolExecutor(1, "kafka-metadata")
         self._answers: dict[str, Future[TopicInfo]] = {}
         self._refresh_at = 0.0
+        self._poll_messages = BATCH_MESSAGES
+        """Fewer after wide messages. Until then, the client's queue bounds the bytes of a poll."""
 
     def items(self) -> Iterator[Item | None]:
         """See :meth:`.Source.read`."""
@@ -123,7 +126,7 @@ class TopicReader:
     def _poll(self) -> Iterator[Item]:
         ends_at, timeout_s = time.monotonic() + BURST_S, POLL_S
         while True:
-            messages = self._consumer.consume(BATCH_MESSAGES, timeout_s)
+            messages = self._consumer.consume(self._poll_messages, timeout_s)
             is_full, timeout_s = len(messages) == BATCH_MESSAGES, 0
             yield from self._process(messages)
             del messages  # the next ones reuse their memory
@@ -140,8 +143,13 @@ class TopicReader:
             if sum(len(run) for _, run in runs) < len(messages):
                 wanted = [messages[index] for _, run in runs for index in run]
             batch = self._decoder.batch(wanted)
+            fitting = len(batch) * BATCH_BYTES_MAX // max(1, batch.get_total_buffer_size())
+            self._poll_messages = max(1, min(BATCH_MESSAGES, fitting))
             for split, run in runs:
-                yield self._advance(split, messages[run[-1]].offset() + 1, batch[: len(run)])
+                stop = run.start
+                for part in bounded([batch[: len(run)]]):
+                    stop += len(part)
+                    yield self._advance(split, messages[stop - 1].offset() + 1, part)
                 batch = batch[len(run) :]
         for event in events:
             yield from self._handle(event)

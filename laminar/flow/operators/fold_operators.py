@@ -11,6 +11,7 @@ from laminar.flow.operators.expiry import Expiry
 from laminar.flow.operators.grouping import (
     Flags,
     Ints,
+    bounded,
     group,
     joined,
     run_heads,
@@ -84,7 +85,7 @@ class AtEnd(Operator):
 
     def fire(self) -> Batches:
         """See :class:`Operator`."""
-        return self._reducer.drain() if self.watermark == END_OF_TIME else ()
+        return bounded(self._reducer.drain()) if self.watermark == END_OF_TIME else ()
 
 
 def _running_counts(ids: Ints, flags: Flags) -> Ints:

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.codec import single_batch, size_of
-from laminar.arrow.row_sizes import bounded_spans, sizes_at
+from laminar.arrow.row_sizes import bounded_slices, bounded_spans, bytes_bound, sizes_at
 from laminar.arrow.unifying import concat
 from laminar.partition.equality import equal_values
 from laminar.partition.gather import array_of, gather, gather_rows, ranges, valid_rows
@@ -213,6 +213,8 @@ def expand(starts: Ints, counts: Ints) -> Iterator[tuple[Ints, Ints]]:
 
 def gather_spans(*gathers: tuple[pa.RecordBatch, Ints]) -> Iterable[slice]:
     """Divide rows that will be gathered side by side, each from a batch, into bounded batches."""
+    if 0 < sum(bytes_bound(batch, rows) for batch, rows in gathers) <= BATCH_BYTES_MAX:
+        return [slice(None)]
     sizes = sizes_at(*gathers[0])
     for batch, rows in gathers[1:]:
         sizes += sizes_at(batch, rows)
@@ -275,6 +277,15 @@ def joined(
         rows += len(batch)
         size += batch_bytes
     yield from concatenated(waiting)
+
+
+def bounded(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    """The rows of ``batches``, in slices of at most ``BATCH_BYTES_MAX`` or of a single row."""
+    for batch in batches:
+        if batch.get_total_buffer_size() <= BATCH_BYTES_MAX:
+            yield batch
+        else:
+            yield from bounded_slices(batch, BATCH_BYTES_MAX)
 
 
 def concatenated(batches: Sequence[pa.RecordBatch]) -> list[pa.RecordBatch]:

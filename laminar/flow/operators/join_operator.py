@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from laminar.arrow.row_sizes import bounded_spans, least_bytes, row_sizes, sizes_at
+from laminar.arrow.row_sizes import bounded_spans, bytes_bound, least_bytes, row_sizes, sizes_at
 from laminar.arrow.unifying import concat
 from laminar.errors import ConfigError, SchemaError
 from laminar.flow.operators.base import Batches, Operator, States
@@ -181,24 +181,34 @@ class AsofJoin(_Join):
         times, within = self._left.instants(left), self._join.within_us
         low = None if within is None else times.plus(-within)
         matches = list(self._right.latest(left, low, times))
-        right_sizes = np.full(left.num_rows, self._null_bytes)
         numbers, found = np.full((2, left.num_rows), -1)
         for number, match in enumerate(matches):
             numbers[match.keys], found[match.keys] = number, match.rows
-            right_sizes[match.keys] = sizes_at(match.stored, match.rows)
         order = np.argsort(times.micros, kind="stable")  # by time, then by arrival
         if not self._join.left or self._join.right_columns is None:
             order = order[numbers[order] >= 0]
-        for span in bounded_spans((row_sizes(left) + right_sizes)[order], BATCH_BYTES_MAX):
-            rows = order[span]
+        for rows in self._divided(left, order, matches):
             yield self._joined(left, rows, matches, numbers[rows], found[rows])
+
+    def _divided(self, left: pa.RecordBatch, rows: Ints, matches: list[Match]) -> list[Ints]:
+        """The ``rows`` of ``left`` in parts that fit into a batch together with their matches."""
+        size = bytes_bound(left, rows) + len(rows) * self._null_bytes
+        size += sum(bytes_bound(match.stored, match.rows) for match in matches)
+        if len(rows) and size <= BATCH_BYTES_MAX:
+            return [rows]
+        right_sizes = np.full(left.num_rows, self._null_bytes)
+        for match in matches:
+            right_sizes[match.keys] = sizes_at(match.stored, match.rows)
+        sizes = (row_sizes(left) + right_sizes)[rows]
+        return [rows[span] for span in bounded_spans(sizes, BATCH_BYTES_MAX)]
 
     def _joined(
         self, left: pa.RecordBatch, rows: Ints, matches: list[Match], numbers: Ints, found: Ints
     ) -> pa.RecordBatch:
         """The ``rows`` of ``left``, each with a row ``found`` in the match of its number, or -1."""
         parts: list[pa.RecordBatch] = []
-        by_match = np.argsort(numbers, kind="stable")
+        narrow = (numbers + 1).astype(np.min_scalar_type(len(matches)))
+        by_match = np.argsort(narrow, kind="stable")  # a radix sort up to 16 bits
         for places in np.split(by_match, np.flatnonzero(run_starts(numbers[by_match]))[1:]):
             number, own = numbers[places[0]], gather_rows(left, rows[places])
             if number < 0:

@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from laminar.flow.operators.base import Batches, Operator, States, remove, rows_before
 from laminar.flow.operators.grouping import (
+    bounded,
     column,
     group,
     integers,
@@ -61,7 +62,7 @@ class Sessions(Operator):
         if len(ends):
             for results in self._reducer.pop(matching(plain(ends.rows()).select(ends.by))):
                 end = plain(ends.get(results))[WINDOW_END]
-                yield by_window(with_column(results, WINDOW_END, end))
+                yield from bounded([by_window(with_column(results, WINDOW_END, end))])
 
     def _assign(self, rows: pa.RecordBatch) -> list[pa.RecordBatch]:
         """Add rows to their sessions; returns the sessions that a later one has superseded."""

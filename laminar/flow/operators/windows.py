@@ -23,6 +23,7 @@ from laminar.flow.operators.evolution import conformed
 from laminar.flow.operators.grouping import (
     BATCH_BYTES_MAX,
     Ints,
+    bounded,
     column,
     group,
     integers,
@@ -165,7 +166,7 @@ class Windows(Operator):
         limit = self.output_watermark
         if limit > self._fired_to:
             self._fired_to = limit
-            yield from self._close(limit)
+            yield from bounded(self._close(limit))
 
     def _add(self, batch: pa.RecordBatch) -> None:
         self._reducer.update(batch)

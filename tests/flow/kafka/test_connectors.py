@@ -12,7 +12,9 @@ from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from laminar import flow
 from laminar.errors import ConfigError, NewerFormatError, OutputError
 from laminar.flow import kafka
-from tests.flow.kafka.topics import consume
+from laminar.flow.kafka import topic_reader
+from laminar.flow.operators import grouping
+from tests.flow.kafka.topics import consume, produce
 
 UNUSED = "127.0.0.1:1"
 
@@ -32,6 +34,21 @@ def test_round_trip_on_the_mock_cluster_of_librdkafka(servers, tmp_path):
     items = filter(None, source.read(dict.fromkeys(source.splits())))
     rows = pa.Table.from_batches(batch for *_, batch in items)
     assert rows.drop(["timestamp"]).to_pydict() == {"key": [b"k"] * 2, "value": [b"1", None]}
+
+
+def test_wide_messages_are_read_in_bounded_batches_with_exact_positions(servers, monkeypatch):
+    for module in (grouping, topic_reader):
+        monkeypatch.setattr(module, "BATCH_BYTES_MAX", 100_000)
+    values = [b"narrow"] * 500 + [bytes([number]) * 30_000 for number in range(80)] + [None] * 500
+    produce(servers, "t", values)
+    source, _ = kafka.source(servers, "t", endless=False).planned()
+    found = []
+    for _, position, batch in filter(None, source.read({"0": None})):
+        if len(batch):
+            found += batch["value"].to_pylist()
+            assert batch.nbytes <= 101_000
+            assert position[0] == len(found)
+    assert found == values
 
 
 def test_equal_keys_share_a_partition_in_all_commits(servers, tmp_path):
