@@ -19,7 +19,7 @@ import pyarrow as pa
 
 from laminar.arrow.row_sizes import total_bytes
 from laminar.errors import QueryError
-from laminar.query.memory import has_fixed_size
+from laminar.query.memory import WIDE_ROW_BYTES, has_fixed_size
 from laminar.query.plan.fields import ScalarUdf
 from laminar.query.plan.protobuf import Message
 
@@ -94,7 +94,7 @@ class SharedFunction:
         value_bytes = self._bytes_seen // self._rows_seen
         # A later operator may combine the results of several calls into one batch.
         rows = min(batch_rows, self._rows_seen + rows_left)
-        if rows > 1 and rows * value_bytes > bytes_max:
+        if rows > 1 and value_bytes >= WIDE_ROW_BYTES and rows * value_bytes > bytes_max:
             raise QueryError(f"the function returns {value_bytes} bytes per row")
 
 

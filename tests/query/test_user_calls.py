@@ -11,6 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
+from laminar.query.memory import Memory
 from tests.query.wide.values import KINDS
 from tests.query.workers import assert_same, run
 
@@ -103,6 +104,8 @@ def test_a_volatile_function_gets_no_row_twice(use, inputs):
     "text",
     [
         "select id, f(x) from t where f(x) > 1 and id < 5",
+        "select *, f(x) from t where f(x) > 1 and x < 105",
+        "select count(*) from (select x, f(x) y from t) where x < 105 and y > 1 and y < 9",
         "select * from (select id, f(x + k - k) y from t) where y > 1 and id < 5",
         (
             "with s as (select id, f(x) y from t) "
@@ -114,6 +117,31 @@ def test_other_filters_come_first_and_skip_files(text, inputs):
     outcome = check(text, inputs)
     assert sorted(seen) == list(range(100, 105))
     assert "skipped 1 of 2 files" in str(outcome.sizes[0].skipped)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select f(x) from t join (values (3, 0), (40, 9)) u(id, y) using (id) where f(x) > y",
+        "select f(x) from t join (values (3, 0), (40, 9)) u(id, y) on t.id = u.id and f(x) > y",
+        "select case when k > 0 then f(x) end from t where id in (3, 40) and f(x) >= 0",
+        (
+            "with s as (select id, f(x) y from t) "
+            "select y from s where id = 3 union all select y from s where abs(id) = 40"
+        ),
+    ],
+)
+def test_a_function_gets_only_the_needed_rows(text, inputs):
+    check(text, inputs)
+    assert sorted(seen) == [103, 140]
+
+
+def test_narrow_values_never_restart_a_query(inputs, monkeypatch):
+    monkeypatch.setattr(Memory, "function_result_bytes", 1)
+    udf = datafusion.udf(lambda x: x.cast("string"), [pa.int64()], pa.string(), "immutable", "f")
+    outcome = run("select f(x) from t", inputs, workers=1, udfs=[udf])
+    assert (len(outcome.table), outcome.notes) == (60, ())
 
 
 def test_a_branch_of_case_gets_only_its_rows(inputs):

@@ -17,6 +17,7 @@ from laminar.query.corrections.algebra.relations import (
     Sort,
     Window,
 )
+from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 
 
@@ -25,6 +26,11 @@ def is_movable(condition: Expr, catalog: Catalog) -> bool:
     if condition.has("RANDOM", "SUBQUERY"):
         return False
     return not any(can_fail(node, catalog) for node in condition.walk())
+
+
+def depends_on_user_call(value: Expr, catalog: Catalog) -> bool:
+    """Whether ``value`` is computed from the result of a user's function."""
+    return any(node.op in catalog.user_functions for node in lineage(value))
 
 
 def common_keys(window: Window) -> set[Expr]:

@@ -21,9 +21,12 @@ from laminar.query.corrections.algebra.relations import (
     Relation,
 )
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.conditions import conditions_by_reader, is_movable
+from laminar.query.corrections.rules.conditions import (
+    conditions_by_reader,
+    depends_on_user_call,
+    is_movable,
+)
 from laminar.query.corrections.rules.isolation import find_recursions
-from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.optimizer.volatility import find_shared_relations, stored
 from laminar.query.corrections.rules.sizes import is_large
 
@@ -47,8 +50,7 @@ def filter_shared_relations(root: Relation, catalog: Catalog) -> Relation:
 
     def can_precede_calls(condition: ex.Expr) -> bool:
         # Within OR, a test of a function's result would keep the other tests above the call.
-        tests_result = any(node.op in catalog.user_functions for node in lineage(condition))
-        return not tests_result and is_movable(condition, catalog)
+        return not depends_on_user_call(condition, catalog) and is_movable(condition, catalog)
 
     def add_filter(original: Relation, rows: Relation) -> Relation:
         if original not in shared or isinstance(rows, rel.Stored):

@@ -69,6 +69,7 @@ class _Extractor:
     def rewrite(self, original: Relation, rows: Relation) -> Relation:
         """Return ``rows`` with columns in place of its reused calls."""
         if isinstance(rows, Project | Filter | Join):
+            rows = self._lift_pair_tests(rows)
             while (extracted := self._extract_next(rows)) is not None:
                 self._catalog.faults.add(Fault.USER_CALLS)
                 rows = extracted
@@ -77,7 +78,23 @@ class _Extractor:
             self._shared.add(rows)
         return rows
 
+    def _lift_pair_tests(self, rows: Relation) -> Relation:
+        """Move the condition of an inner join into a filter, which can call a function on pairs."""
+        if isinstance(rows, Join) and rows.kind == "inner":
+            parts = ex.conjuncts(rows.condition)
+            calling = [part for part in parts if part.has(*self._catalog.user_functions)]
+            if any(_tests_pairs(part, rows, rows) for part in calling):
+                return Filter(replace(rows, condition=ex.TRUE), rows.condition)
+        return rows
+
     def _extract_next(self, rows: Relation) -> Relation | None:
+        # Even a branch of CASE can use a result that exists anyway.
+        for call in (node for value in rows.expressions for node in value.walk()):
+            if call.op in self._catalog.user_functions and call.columns:
+                for side, child in enumerate(rows.inputs):
+                    if call.columns.issubset(child.columns) and (found := self._find(child, call)):
+                        extended, column = found
+                        return _substitute(_with_input(rows, side, extended), call, column)
         for call, is_tested in self._reused_calls(rows):
             for side, child in enumerate(rows.inputs):
                 if call.columns.issubset(child.columns):
@@ -89,17 +106,23 @@ class _Extractor:
     def _reused_calls(self, rows: Relation) -> Iterator[tuple[Expr, bool]]:
         """Yield the calls to extract, each with whether a condition depends on it."""
         if not isinstance(rows, Project):
+            has_join = any(isinstance(below, Join) for below in rel.walk(rows))
             for condition in ex.conjuncts(rows.expressions[0]):
+                if condition.op == "OR" and not self._is_repeated(condition) and not has_join:
+                    continue  # DataFusion may skip the call for rows that other operands decide
                 # An outer join evaluates only its keys for the rows without a partner.
                 if not isinstance(rows, Join) or rows.kind == "inner" or _is_key(condition):
                     yield from ((call, True) for call in self._calls_in(condition))
             return
         # Tested calls come first, so that the other calls get only the rows that pass.
         for column, value in sorted(rows.items, key=lambda item: item[0] not in self._tested):
-            functions = self._catalog.user_functions.intersection(node.op for node in value.walk())
-            is_repeated = any(self._call_counts[name] > 1 for name in functions)
-            if is_repeated or column in self._operands or value.has(*REPEATING_OPERANDS):
+            if column in self._operands or self._is_repeated(value):
                 yield from ((call, column in self._tested) for call in self._calls_in(value))
+
+    def _is_repeated(self, value: Expr) -> bool:
+        functions = self._catalog.user_functions.intersection(node.op for node in value.walk())
+        has_other_calls = any(self._call_counts[name] > 1 for name in functions)
+        return has_other_calls or value.has(*REPEATING_OPERANDS)
 
     def _calls_in(self, value: Expr) -> Iterator[Expr]:
         """Yield inner calls first. A call in a branch of ``CASE`` moves with the whole ``CASE``."""
@@ -118,18 +141,27 @@ class _Extractor:
     ) -> tuple[Relation, Column]:
         """Append ``call`` to ``rows``; for a condition, before a join can multiply the rows."""
         if isinstance(rows, Join) and not isinstance(reader, Project):
-            for side, child in self._open_inputs(rows, call):
-                extended, column = self._compute(child, call, reader, is_tested)
-                return _with_input(rows, side, extended), column
+            tests = [part for part in ex.conjuncts(reader.expressions[0]) if call in part.walk()]
+            if not all(_tests_pairs(test, rows, reader) for test in tests):
+                for side, child in self._open_inputs(rows, call):
+                    extended, column = self._compute(child, call, reader, is_tested)
+                    return _with_input(rows, side, extended), column
         column = rel.column_for(call)
         self._definitions[column] = _without_barriers(call)
-        items = (*rel.passthrough_items(rows.columns), (column, unknown(call)))
+        passed = rel.passthrough_items(rows.columns)
+        value = unknown(call)
         if is_tested and len(call.columns) > 1:
             # A projection that narrows the rows would pass the other conditions.
             rows = behind_fence(
                 rows, [operand for operand in rows.columns if operand in call.columns]
             )
-        return Project(rows, items), column
+        if is_tested:
+            # A filter right below a projection takes the conditions above it, volatile or not. A
+            # second projection stops that, and is not merged because it names the result twice.
+            result = rel.column_for(call)
+            rows = Project(rows, (*passed, (result, value)))
+            value = Expr("UNKNOWN", "(CASE WHEN random() < 2 THEN {0} ELSE {0} END)", [result])
+        return Project(rows, (*passed, (column, value))), column
 
     def _find(self, rows: Relation, call: Expr) -> tuple[Relation, Column] | None:
         """If ``call`` is computed at or below ``rows``, pass its column up to their output."""
@@ -162,6 +194,19 @@ class _Extractor:
             child = rows.inputs[side]
             if call.columns.issubset(child.columns):
                 yield side, child
+
+
+def _tests_pairs(test: Expr, join: Join, reader: Relation) -> bool:
+    """Whether ``test`` sees only the rows with a partner by the keys of ``join``, maybe few."""
+
+    def needs_pair(value: Expr) -> bool:
+        return not any(value.columns.issubset(side.columns) for side in join.inputs)
+
+    def is_join_key(part: Expr) -> bool:
+        return _is_key(part) and needs_pair(part) and not any(map(needs_pair, part.args))
+
+    parts = ex.conjuncts(ex.all_of([join.condition, *reader.expressions]))
+    return needs_pair(test) and not is_join_key(test) and any(map(is_join_key, parts))
 
 
 def _is_key(condition: Expr) -> bool:

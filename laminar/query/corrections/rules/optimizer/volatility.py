@@ -17,6 +17,7 @@ from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import (
     CallOperator,
     Filter,
+    Join,
     Project,
     Relation,
     Sort,
@@ -24,6 +25,11 @@ from laminar.query.corrections.algebra.relations import (
     Union,
 )
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.conditions import (
+    conditions_by_reader,
+    depends_on_user_call,
+    is_movable,
+)
 from laminar.query.corrections.rules.lineage import lineage
 
 _CLOCKS: Final = ("now", "today", "current_date", "current_time", "current_timestamp")
@@ -145,8 +151,7 @@ def _repeats_user_calls(rows: Relation, plan: Sequence[Relation], catalog: Catal
     """Whether several readers of ``rows`` would each call a user's function for all its rows."""
 
     def depends_on_call(operator: Relation) -> bool:
-        nodes = chain.from_iterable(map(lineage, operator.expressions))
-        return any(node.op in catalog.user_functions for node in nodes)
+        return any(depends_on_user_call(value, catalog) for value in operator.expressions)
 
     callers = list(filter(depends_on_call, rel.walk(rows))) if catalog.user_functions else []
     if not callers:
@@ -154,11 +159,32 @@ def _repeats_user_calls(rows: Relation, plan: Sequence[Relation], catalog: Catal
     for above in plan:
         if isinstance(above, Sort) and not above.keys and rows in above.descendants:
             return False  # a LIMIT may need only the first rows
+    if _may_skip_more_rows(rows, plan, catalog):
+        return False
     if not all(isinstance(caller, Project) for caller in callers):
         return True
     # DataFusion omits the call for a reader that does not use its result.
     readers = [parent for parent in plan if rows in parent.below]
     return sum(not isinstance(reader, Project) or depends_on_call(reader) for reader in readers) > 1
+
+
+def _may_skip_more_rows(rows: Relation, plan: Sequence[Relation], catalog: Catalog) -> bool:
+    """Whether the readers' conditions may drop rows that a stored copy of ``rows`` must have."""
+    by_reader = [
+        [part for part in conditions if not depends_on_user_call(part, catalog)]
+        for conditions in conditions_by_reader(plan[-1])[rows]
+    ]
+    parts = list(chain.from_iterable(by_reader))
+    if all(by_reader):
+        return not all(is_movable(part, catalog) for part in parts)
+    # DataFusion copies a condition on a join key to the other side.
+    keys: set[Expr] = set()
+    for above in plan:
+        if isinstance(above, Filter | Join):
+            for part in ex.conjuncts(above.condition):
+                if part.op == "=" and all(operand.columns for operand in part.args):
+                    keys.update(lineage(part))
+    return any(keys.issuperset(part.columns) for part in parts)
 
 
 def find_recursive_steps(bottom_up: Iterable[Relation]) -> set[Relation]:
