@@ -41,12 +41,9 @@ class Fault(Enum):
     ONE_TASK = "work that would put a large table into one task"
     REPEATED = "a large join that would be computed several times"
     USER_CALLS = "a Python function that would be called several times for a row"
-    WIDE_UNNEST = "a wide value that unnest would copy for a whole list at once"
 
 
-COST_FAULTS: Final = frozenset(
-    {Fault.ONE_TASK, Fault.REPEATED, Fault.USER_CALLS, Fault.WIDE_UNNEST}
-)
+COST_FAULTS: Final = frozenset({Fault.ONE_TASK, Fault.REPEATED, Fault.USER_CALLS})
 """With only these faults, the user's text is right, and only costs more."""
 
 

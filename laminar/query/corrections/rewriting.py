@@ -251,7 +251,7 @@ def rewrite(
         root = _apply_rules(_RULES, root, catalog)
         for rule in _QUERY_RULES:
             root = rule(root, catalog)
-        root = prune_columns(wide_rows.unnest_beside_views(root, widths, catalog))
+        root = prune_columns(root)
         shared_relations = volatility.find_shared_relations(root, catalog)
         *shared_texts, result_text = text.write_queries(root, shared_relations)
         narrowed = narrowed_tables(root, shared_relations, catalog, engine)

@@ -69,7 +69,8 @@ class Download:
         with waiting_for_store():
             folder = self.start(workspace.attempt).result()
         for name, _ in self.files:
-            (folder / name).rename(workspace.new_file(name))
+            path = (folder / name).rename(workspace.new_file(name))
+            workspace.widths.unread.append((path, None, self.columns))
 
     @contextmanager
     def _copy_in_background(self, attempt: Attempt) -> Iterator[Future[Path]]:

@@ -181,7 +181,8 @@ class Fetch:
         else:
             batches = _split_into_rows(batches)
         typed_batches = (with_types(batch, self.schema) for batch in batches)
-        write_arrow(workspace.new_file(self.name), self.schema, typed_batches)
+        path = workspace.widths.fetched[self.name] = workspace.new_file(self.name)
+        write_arrow(path, self.schema, typed_batches)
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,6 +237,7 @@ class Link:
         workspace.links.add(link, os.path.abspath(source))
         workspace.cleanup.callback(workspace.links.remove, link)
         checksums.verify(source, self.columns, self.offsets)
+        workspace.widths.unread.append((link, self.offsets, self.columns))
 
 
 @dataclass(frozen=True, slots=True)

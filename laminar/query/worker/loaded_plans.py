@@ -11,6 +11,7 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import count
+from pathlib import Path
 from threading import Condition, Lock
 from typing import Any, NamedTuple
 
@@ -37,6 +38,10 @@ class LoadedPlan:
     plan: Any = None
     batch_rows: int = 0
     """The batch size that suits the rows of the plan's broadcasts."""
+    broadcasts: dict[str, Path] = field(default_factory=dict)
+    """The files of the plan's broadcasts, by their names in the plan."""
+    repeated_scans: set[str] | None = None
+    """The scanned columns in which tasks look for wide values, once that is known."""
     cleanup: ExitStack = field(default_factory=ExitStack)
     """Deletes the files of the plan's broadcasts."""
     lock: Lock = field(default_factory=Lock)

@@ -5,34 +5,48 @@ The planner cannot know the size of a ``string_agg``, or that one row in a milli
 
 from __future__ import annotations
 
+import math
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from laminar.arrow.row_sizes import byte_offsets, row_sizes
+from laminar.io.schema import physical_type
 from laminar.query.memory import BATCH_EXCESS_MAX, WIDE_ROW_BYTES, Memory
+from laminar.query.plan import columns, properties, scans
 from laminar.query.plan import operators as ops
+from laminar.query.plan.expressions import as_column
 from laminar.query.plan.fields import Kind
+from laminar.query.plan.repeats import may_be_wide, repeated_columns
+from laminar.query.worker.scanned_widths import uneven_batches
 
 _STRIDE_ROWS: Final = 32
 """Single rows are measured only if a run of this many could hold a wide one."""
 
 _OUTLIER_BYTES_MIN: Final = BATCH_EXCESS_MAX * WIDE_ROW_BYTES
-_REPEATING: Final = (*ops.JOINS, Kind.UNNEST, Kind.WINDOW, Kind.SCALAR_SUBQUERIES)
+_SAMPLED_KEYS: Final = 16_384
 
 
 @dataclass(slots=True)
 class RowWidths:
     """The sizes of the rows of some input files. Narrow rows may be omitted."""
 
+    fetched: dict[str, Path] = field(default_factory=dict)
+    """The files with rows of earlier stages, by their names in the plan."""
+    unread: list[tuple[Path, range | None, tuple[str, ...]]] = field(default_factory=list)
+    """The Parquet files that DataFusion will scan, with the byte range and the columns of each."""
     mean_bytes: float = 0
     """The largest mean of one file."""
     widest_bytes: int = 0
     outlier_bytes: int = 0
     """The total size of the wide rows."""
+    _widest_values: Counter[str] = field(default_factory=Counter)
 
     def observe(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Measure the batches of one file, and yield them unchanged."""
@@ -50,14 +64,66 @@ class RowWidths:
         if sizes.max() >= _OUTLIER_BYTES_MIN:
             sizes = row_sizes(batch)
             self.widest_bytes = max(self.widest_bytes, int(sizes.max()))
-            self.outlier_bytes += int(sizes[sizes >= _OUTLIER_BYTES_MIN].sum())
+            if outlier_bytes := int(sizes[sizes >= _OUTLIER_BYTES_MIN].sum()):
+                self.outlier_bytes += outlier_bytes
+                self._measure_values(batch)
         return int(sizes.sum())
+
+    def _measure_values(self, batch: pa.RecordBatch) -> None:
+        for position, name in enumerate(batch.schema.names):
+            size = int(row_sizes(batch.select([position]), decoded=True).max(initial=0))
+            if size >= max(WIDE_ROW_BYTES, self._widest_values[name]):
+                self._widest_values[name] = size
+
+    def repeated_scans(self, plan: ops.Plan) -> set[str]:
+        """The scanned columns of variable size that a join or ``unnest`` may repeat."""
+        names = set()
+        if ops.contains(plan, *ops.JOINS, Kind.UNNEST):
+            for scan in ops.walk_operators(plan):
+                if scan.kind in ops.FILE_SCANS:
+                    wide = {name for name, kind in columns.file_columns(scan) if may_be_wide(kind)}
+                    names |= wide.intersection(scans.scanned_columns(scan))
+        return repeated_columns(plan, names, self._has_frequent_key)
+
+    def measure_scans(self, names: set[str]) -> None:
+        """Find the widest values of some columns of the ``unread`` files."""
+        for path, offsets, scanned in self.unread:
+            if wanted := names.intersection(scanned):
+                for batch in uneven_batches(path, offsets, wanted):
+                    self._measure_values(batch)
 
     def batch_rows(self, planned_rows: int, plan: ops.Plan, memory: Memory) -> int:
         """Return ``planned_rows``, unless such batches of ``plan`` would be much too large."""
-        row_bytes = self.mean_bytes
-        has_many_outliers = self.outlier_bytes > BATCH_EXCESS_MAX * memory.batch_bytes
-        if self.outlier_bytes and (has_many_outliers or ops.contains(plan, *_REPEATING)):
-            row_bytes = max(row_bytes, self.widest_bytes / BATCH_EXCESS_MAX)
+        repeated = repeated_columns(plan, set(self._widest_values), self._has_frequent_key)
+        widest_bytes = sum(self._widest_values[name] for name in repeated)
+        if self.outlier_bytes > BATCH_EXCESS_MAX * memory.batch_bytes:
+            widest_bytes = max(widest_bytes, self.widest_bytes)
+        row_bytes = max(self.mean_bytes, widest_bytes / BATCH_EXCESS_MAX)
         rows = memory.fit_batch_rows(planned_rows, row_bytes)
         return rows if 2 * rows <= planned_rows else planned_rows
+
+    def _has_frequent_key(self, join: ops.Operator, side: int) -> bool:
+        """Whether a row of the other side may have many partners. Only fetched rows can tell."""
+        rows = join.inputs[side]
+        names = self.fetched.keys() & rows.files if isinstance(rows, ops.Read) else ()
+        if len(names) != 1:
+            return True
+        [name] = names
+        with pa.memory_map(str(self.fetched[name])) as file:
+            table = pa.ipc.open_file(file).read_all()
+            keys = filter(None, map(as_column, properties.join_keys(join, side)))
+            are_frequent = (_has_frequent_value(table.column(key.position)) for key in keys)
+            return len(table) > BATCH_EXCESS_MAX and all(are_frequent)
+
+
+def _has_frequent_value(values: Any) -> bool:
+    stride = math.ceil(len(values) / _SAMPLED_KEYS)
+    try:
+        if stride > 1:
+            # Arrow cannot take views, and would concatenate the chunks.
+            kind = physical_type(values.type)
+            values = pa.chunked_array([chunk.cast(kind)[::stride] for chunk in values.chunks])
+        count: int = pc.max(values.value_counts().field("counts")).as_py()
+    except pa.ArrowNotImplementedError:
+        return True
+    return (count - 1) * stride >= BATCH_EXCESS_MAX

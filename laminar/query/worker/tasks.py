@@ -27,7 +27,7 @@ from laminar.errors import QueryError
 from laminar.query.engine import Engine, plan_metrics, with_types
 from laminar.query.engine_errors import engine_errors
 from laminar.query.job import QueryPlan
-from laminar.query.memory import Memory
+from laminar.query.memory import WIDE_ROW_BYTES, Memory
 from laminar.query.plan import building, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
@@ -42,6 +42,7 @@ from laminar.query.worker.loaded_plans import LoadedPlan, LoadedPlans, PlanReque
 from laminar.query.worker.output_steps import apply_step
 from laminar.query.worker.row_widths import RowWidths
 from laminar.query.worker.single_task import fetch_shared, run_script
+from laminar.query.worker.unnest_views import with_views
 from laminar.support.task_clock import in_phase
 
 
@@ -168,36 +169,40 @@ class StageWork:
         with in_phase("fetching"):  # the task waits for memory for its broadcast tables
             loaded = cleanup.enter_context(state.plans.acquire(request, partition, attempt.check))
 
-        def prepare(
-            feeds: tuple[Feed, ...], owner: ExitStack, widths: RowWidths, batch_rows: int
-        ) -> int:
-            """Write the files of ``feeds``, and return the batch size that suits their rows."""
+        def prepare(feeds: tuple[Feed, ...], owner: ExitStack) -> RowWidths:
+            widths = RowWidths(dict(loaded.broadcasts))
             workspace = Workspace(attempt, engine, state.links, loaded.prefix, owner, widths)
             for feed in feeds:
                 with in_phase("fetching" if isinstance(feed, Fetch) else "reading"):
                     feed.prepare(workspace)
-            return widths.batch_rows(batch_rows, bound.plan, self.memory)
+            return widths
 
-        def load(batch_rows: int) -> Any:
-            plan = building.with_batch_rows(bound.plan, self.planned_batch_rows, batch_rows)
-            return engine.load(_encode_plan(plan, engine, loaded.prefix))
-
+        load = partial(self._load, bound.plan, engine, loaded.prefix)
         with in_phase("fetching" if bound.shared else "computing"), loaded.lock:
             if loaded.plan is None:
-                loaded.batch_rows = prepare(
-                    bound.shared, loaded.cleanup, RowWidths(), self.batch_rows
-                )
+                widths = prepare(bound.shared, loaded.cleanup)
+                loaded.broadcasts = widths.fetched
+                loaded.batch_rows = widths.batch_rows(self.batch_rows, bound.plan, self.memory)
                 loaded.plan = load(loaded.batch_rows)
 
-        widths = RowWidths()
-        batch_rows = prepare(task.feeds, cleanup, widths, loaded.batch_rows)
-        if batch_rows < loaded.batch_rows and not bound.shared:  # no hash table is built twice
+        widths = prepare(task.feeds, cleanup)
+        _measure_scans(widths, loaded, bound.plan)
+        batch_rows = widths.batch_rows(loaded.batch_rows, bound.plan, self.memory)
+        # A plan for this task alone builds the hash tables of the broadcasts again.
+        copies_bytes = bound.broadcast_bytes * (self.memory.threads + 1)
+        if batch_rows < loaded.batch_rows and copies_bytes <= self.memory.broadcast_bytes:
             loaded = LoadedPlan(request, loaded.prefix, load(batch_rows))
         has_huge_rows = max(self.row_bytes, widths.widest_bytes) > self.memory.merged_row_bytes_max
         if has_huge_rows and ops.contains(bound.plan, Kind.SORT, Kind.AGGREGATE):
             cleanup.enter_context(engine.larger_share(attempt.check))
         cleanup.callback(self._record_metrics, loaded, attempt, spills)
         return engine.execute(loaded.plan, partition, batch_rows)
+
+    def _load(self, plan: Plan, engine: Engine, prefix: str, batch_rows: int) -> Any:
+        if batch_rows < self.planned_batch_rows or self.row_bytes >= WIDE_ROW_BYTES:
+            plan = with_views(plan, engine)
+        plan = building.with_batch_rows(plan, self.planned_batch_rows, batch_rows)
+        return engine.load(_encode_plan(plan, engine, prefix))
 
     def _record_metrics(self, loaded: LoadedPlan, attempt: Attempt, spills: list[int]) -> None:
         """Charge an attempt with the spills and scan time of its plan since the last call."""
@@ -257,6 +262,19 @@ def _plan_request(attempt: Attempt, task: Task, bound: BoundPlan) -> PlanRequest
         broadcast_bytes=bound.broadcast_bytes,
         only_scans=not _fetches(task.feeds),
     )
+
+
+def _measure_scans(widths: RowWidths, loaded: LoadedPlan, plan: Plan) -> None:
+    if not widths.unread:
+        return
+    if widths.fetched != loaded.broadcasts:  # the keys of this task say nothing about other tasks
+        names = widths.repeated_scans(plan)
+    elif loaded.repeated_scans is None:
+        names = loaded.repeated_scans = widths.repeated_scans(plan)
+    else:
+        names = loaded.repeated_scans
+    with in_phase("reading"):
+        widths.measure_scans(names)
 
 
 def _fetches(feeds: tuple[Feed, ...]) -> list[Fetch]:

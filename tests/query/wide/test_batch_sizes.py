@@ -35,3 +35,17 @@ def test_batches_of_wide_rows_follow_bytes(text, batches_of):
 def test_unread_columns_and_long_constants_leave_batches_large(batches_of):
     text = "select repeat('*', length((id * 99999)::text)) from t where array_has($ids, id)"
     assert list(map(len, batches_of(text))) == [100]
+
+
+@pytest.mark.parametrize(("copies", "batch_rows"), [(1, 100), (100, 5)])
+def test_a_rare_wide_value_shrinks_batches_if_a_join_repeats_it(
+    copies, batch_rows, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(Memory, "batch_bytes", BATCH_BYTES)
+    inputs = {name: tmp_path / f"{name}.parquet" for name in "tu"}
+    texts = ["x" * 100_000, *map(str, range(4999))]
+    pq.write_table(pa.table({"id": range(5000), "text": texts}), inputs["t"])
+    pq.write_table(pa.table({"id": [number // copies for number in range(100)]}), inputs["u"])
+    result = run("select text from u join t using (id)", inputs, workers=1).table
+    assert len(result) == 100
+    assert max(map(len, result.to_batches())) == batch_rows

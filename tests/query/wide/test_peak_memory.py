@@ -31,6 +31,18 @@ QUERIES = {
     "cross join": ("select n.id, v from numbers n, images i where i.id = 1", 300),
     "subquery": ("select id, (select v from outlier where id = 0) v from numbers", 300),
     "unnest": ("select v, unnest(range(300)) n from images where id = 1", 300),
+    "unnest beside an outlier": (
+        "select v, unnest(range(case id when 0 then 300 else 1 end)) n from outlier",
+        60_300,
+    ),
+    "probing outlier": (
+        "select n.id, v from (select id, k / 9 z from numbers) n join outlier o on o.id = z",
+        300,
+    ),
+    "outlier in a nested loop": (
+        "select n.id, v from numbers n join outlier o on o.id * 1000 <= n.id",
+        300,
+    ),
     "repeat": ("select repeat('ab', 1000000 + id) v from numbers", 300),
     "series": ("select rpad(value::text, 2000000, 'x') v from range(300)", 300),
     "string_agg": (
@@ -42,7 +54,7 @@ QUERIES = {
     "compressed": ("select * from compressed order by id desc", 300),
     "skewed": ("select * from skewed order by id desc", 100_240),
 }
-QUICK = ("join of an outlier", "function")
+QUICK = ("join of an outlier", "unnest beside an outlier", "function")
 
 
 def render(ids):

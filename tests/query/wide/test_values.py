@@ -6,9 +6,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-import laminar
-from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules import wide_rows
+from laminar.query.worker import tasks
 from tests.query.wide.values import EMBEDDING, KINDS, STEPS, check, write_tables
 from tests.query.workers import run, without_memory
 
@@ -65,9 +63,8 @@ def test_zeros_of_both_signs_are_equal(kind, tmp_path):
     ],
 )
 def test_values_pass_unnest_as_views(kind, tmp_path, monkeypatch):
-    monkeypatch.setattr(wide_rows, "WIDE_ROW_BYTES", 9)
+    monkeypatch.setattr(tasks, "WIDE_ROW_BYTES", 0)
     paths, oracle_tables = write_tables(tmp_path, kind, 1, ["parquet"] * 2, null_share=0.2)
     text = "select id, 1 + unnest(range(k)) k, v from t"
     found = check([text], kind, paths, oracle_tables)
     assert found["v"].type == (EMBEDDING if kind == "required" else KINDS[kind].type)
-    assert Fault.WIDE_UNNEST.value in laminar.sql(text, paths, explain=True)

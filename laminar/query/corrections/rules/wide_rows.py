@@ -1,4 +1,4 @@
-"""Estimates the size of a query's widest rows, and keeps ``unnest`` from copying wide values.
+"""Estimates the size of a query's widest rows.
 
 DataFusion counts its batches in rows, so the size of a row must be known before the query runs.
 """
@@ -7,21 +7,18 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable
 from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.row_sizes import least_bytes
-from laminar.io.nested import is_bytes, is_text, map_children, storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, Subquery
-from laminar.query.corrections.algebra.relations import Project, Relation, Source
-from laminar.query.corrections.faults import Fault, UncheckedError
-from laminar.query.corrections.rules.equality.canonical import is_plain_list
+from laminar.query.corrections.algebra.relations import Relation, Source
+from laminar.query.corrections.faults import UncheckedError
 from laminar.query.corrections.rules.scalars.casts import CASTS
 from laminar.query.corrections.rules.sizes import scanned_table
 from laminar.query.inputs.profiles import estimate_table, widest_row_bytes, widest_values
@@ -164,74 +161,3 @@ def _may_be_wide(catalog: Catalog) -> bool:
 
 def _scalar_bytes(scalar: Any) -> int:
     return 0 if scalar is None else int(pa.repeat(scalar, 1).get_total_buffer_size())
-
-
-def unnest_beside_views(root: Relation, widths: Widths, catalog: Catalog) -> Relation:
-    """Pass wide values through ``unnest`` as views.
-
-    DataFusion repeats a row for all elements of its list before it cuts the result into batches. A
-    text of 1 MB with 100,000 words would take 100 GB::
-
-        before: SELECT text, unnest(words) FROM t
-        after:  SELECT arrow_cast(view, 'Utf8'), word
-                FROM (SELECT view, unnest(words) AS word
-                      FROM (SELECT arrow_cast(text, 'Utf8View') AS view, words FROM t))
-    """
-
-    def rewrite(rows: Relation) -> Relation:
-        if not isinstance(rows, Project) or not rows.unnests:
-            return rows
-        parts = list(dict.fromkeys(part for value in rows.expressions for part in _parts_of(value)))
-        wide = [part for part in parts if widths.of(part) >= WIDE_ROW_BYTES]
-        casts = {part: view for part in wide if (view := _as_view(part, catalog))}
-        if not casts:
-            return rows
-        catalog.faults.add(Fault.WIDE_UNNEST)
-        below, view_columns = rel.append_columns(rows.input, casts.values())
-        views: dict[Expr, Expr] = dict(zip(casts, view_columns, strict=True))
-        unnested = rel.renamed(below, [views.get(part, part) for part in parts])
-        outputs: dict[Expr, Expr] = dict(zip(parts, unnested.columns, strict=True))
-        for part in casts:
-            data_type = storage(catalog.type_of(part))
-            outputs[part] = ex.cast(outputs[part], catalog.type_name(data_type))
-        return rows.with_inputs(unnested).mapped(lambda value: value.replaced(outputs))
-
-    return rel.transformed(root, rewrite) if widths.row_bytes >= WIDE_ROW_BYTES else root
-
-
-def _parts_of(value: Expr) -> Iterable[Expr]:
-    """Yield what is computed before or by ``unnest``: the calls, and the values beside them."""
-    if value.op in _UNNESTS or not value.has(*_UNNESTS):
-        if not value.is_constant:
-            yield value
-        return
-    for operand in value.args:
-        yield from _parts_of(operand)
-
-
-def _as_view(value: Expr, catalog: Catalog) -> Expr | None:
-    """Cast ``value`` to views, if a cast can restore its type."""
-    data_type = catalog.type_of(value)
-    if isinstance(data_type, pa.BaseExtensionType) and not catalog.user_functions:
-        data_type = data_type.storage_type  # only functions need it before the result restores it
-    if _view_type(data_type) == data_type:
-        return None
-    try:
-        view = ex.cast(value, catalog.type_name(_view_type(data_type)))
-        restored_type = catalog.type_of(ex.cast(view, catalog.type_name(data_type)))
-    except UncheckedError:  # arrow_cast cannot spell every type
-        return None
-    return view if restored_type == data_type else None
-
-
-def _view_type(data_type: Any) -> Any:
-    """The type with the same values, of which a repeated one is not copied."""
-    if is_text(data_type):
-        return pa.string_view()
-    if is_bytes(data_type):
-        return pa.binary_view()
-    if is_plain_list(data_type):
-        return pa.large_list_view(data_type.value_field)
-    if pat.is_struct(data_type):
-        return map_children(data_type, lambda _, field: field.with_type(_view_type(field.type)))
-    return data_type
