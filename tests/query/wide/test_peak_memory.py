@@ -21,6 +21,7 @@ QUERIES = {
     "small top-k": ("select * from videos order by id desc limit 3", 3),
     "filter": ("select * from images where id % 5 > 0", 192),
     "distinct": ("select distinct * from images", 240),
+    "distinct embeddings": ("select distinct v from vectors", 100_000),
     "distinct on": ("select distinct on (id) * from images", 240),
     "max_by": ("select id / 2, max_by(v, id) from videos group by 1", 50),
     "window": ("select *, row_number() over (partition by k order by id) from images", 240),
@@ -54,6 +55,7 @@ QUERIES = {
     "compressed": ("select * from compressed order by id desc", 300),
     "skewed": ("select * from skewed order by id desc", 100_240),
 }
+TABLES = ("numbers", "images", "videos", "vectors", "outlier", "repeated", "compressed", "skewed")
 QUICK = ("join of an outlier", "unnest beside an outlier", "function")
 
 
@@ -80,6 +82,9 @@ def write_input(name, path):
         write(path, [[{"bytes": rng.bytes(2_000_000), "path": "a"} for _ in range(10)]] * 24)
     elif name == "videos":
         write(path, [[rng.bytes(5_000_000) for _ in range(20)]] * 5)
+    elif name == "vectors":
+        vectors = pa.FixedSizeListArray.from_arrays(rng.random(25_600_000, np.float32), 256)
+        pq.write_table(pa.table({"v": vectors}), path, row_group_size=5000)
     elif name == "outlier":
         write(path, [[rng.bytes(2_000_000), *[b"x"] * 60_000]])
     elif name == "repeated":
@@ -94,7 +99,7 @@ def write_input(name, path):
 def run_query(name, folder, out, threads):
     text, _ = QUERIES[name]
     inputs = {}
-    for table in ("numbers", "images", "videos", "outlier", "repeated", "compressed", "skewed"):
+    for table in TABLES:
         if table in text:
             inputs[table] = folder / f"{table}.parquet"
             if not inputs[table].exists():

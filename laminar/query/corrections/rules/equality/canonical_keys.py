@@ -10,6 +10,7 @@ from typing import Final
 
 import pyarrow.types as pat
 
+from laminar.io.nested import storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call
@@ -22,7 +23,8 @@ from laminar.query.corrections.algebra.relations import (
     Relation,
     Sort,
 )
-from laminar.query.corrections.rules.equality.canonical import canonical
+from laminar.query.corrections.faults import UncheckedError
+from laminar.query.corrections.rules.equality.canonical import canonical, is_plain_list
 
 _COMPARING_AGGREGATES: Final = ("median", "approx_distinct", "percentile_cont", "quantile_cont")
 """Aggregates that compare the values of their first argument even without ``DISTINCT``."""
@@ -91,7 +93,11 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
     calls = list(regrouped.calls)
     results: dict[Column, Expr] = dict(new_keys)
     for key in aggregate.keys:
-        if catalog.type_of(new_keys[key]) != catalog.type_of(key):
+        if catalog.type_of(new_keys[key]) == catalog.type_of(key):
+            continue
+        if restored := _restore_embedding(new_keys[key], key, catalog):
+            results[key] = restored
+        else:
             # The result needs the original type, so any member represents the group. The CASE
             # keeps the key null in the grouping sets that omit it.
             member, member_call = Call("first_value", (key,)).with_result_column()
@@ -100,3 +106,17 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
             results[key] = ex.case(is_grouped, member) if aggregate.sets else member
     items = tuple((output, results.get(output, output)) for output in aggregate.columns)
     return Project(replace(regrouped, calls=tuple(calls)), items)
+
+
+def _restore_embedding(canonical_key: Expr, key: Column, catalog: Catalog) -> Expr | None:
+    """Cast a canonical list back, because ``first_value`` of many lists runs out of memory."""
+    key_type = catalog.type_of(key)
+    # Only a function needs an extension type before the result restores it.
+    data_type = key_type if catalog.user_functions else storage(key_type)
+    if not is_plain_list(data_type):
+        return None
+    try:
+        restored = ex.cast(canonical_key, catalog.type_name(data_type))
+        return restored if catalog.type_of(restored) == data_type else None
+    except UncheckedError:  # arrow_cast cannot spell every type
+        return None
