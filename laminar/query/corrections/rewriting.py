@@ -193,6 +193,7 @@ _RULES: Final = (
     calls.correct_calls,
     totals.hide_inner_statistics,
     canonical_keys.canonicalize_keys,
+    nested_order.order_first_lists,
     null_safe_joins.expand_null_safe_keys,
     frames.replace_unsupported_frames,
     # This rule comes last, because any other rule may have repeated an operand.

@@ -22,6 +22,7 @@ QUERIES = {
     "filter": ("select * from images where id % 5 > 0", 192),
     "distinct": ("select distinct * from images", 240),
     "distinct embeddings": ("select distinct v from vectors", 100_000),
+    "first embeddings": ("select first_value(v) v from vectors group by id", 100_000),
     "distinct on": ("select distinct on (id) * from images", 240),
     "max_by": ("select id / 2, max_by(v, id) from videos group by 1", 50),
     "window": ("select *, row_number() over (partition by k order by id) from images", 240),
@@ -84,7 +85,7 @@ def write_input(name, path):
         write(path, [[rng.bytes(5_000_000) for _ in range(20)]] * 5)
     elif name == "vectors":
         vectors = pa.FixedSizeListArray.from_arrays(rng.random(25_600_000, np.float32), 256)
-        pq.write_table(pa.table({"v": vectors}), path, row_group_size=5000)
+        pq.write_table(pa.table({"id": range(100_000), "v": vectors}), path, row_group_size=5000)
     elif name == "outlier":
         write(path, [[rng.bytes(2_000_000), *[b"x"] * 60_000]])
     elif name == "repeated":

@@ -8,7 +8,7 @@ import pytest
 
 from laminar.query.worker import tasks
 from tests.query.wide.values import EMBEDDING, KINDS, STEPS, check, write_tables
-from tests.query.workers import run, without_memory
+from tests.query.workers import assert_same, duckdb_alone, run, without_memory
 
 SEEDS = [
     *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(7)),
@@ -68,3 +68,21 @@ def test_values_pass_unnest_as_views(kind, tmp_path, monkeypatch):
     text = "select id, 1 + unnest(range(k)) k, v from t"
     found = check([text], kind, paths, oracle_tables)
     assert found["v"].type == (EMBEDDING if kind == "required" else KINDS[kind].type)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select v, count(*) from t group by v",
+        "select count(distinct v) from t",
+        "select a.id, b.id other from t a join t b using (v)",
+        "select id, v = [[0.0, 1.0]], v is distinct from null from t",
+    ],
+)
+def test_zeros_are_equal_in_lists_of_lists(text, tmp_path):
+    values = [[[0.0, 1]], [[-0.0, 1]], [[0.0], [1]], [[-0.0, 1], None], [[]], [], [None], None]
+    column = pa.array(values, KINDS["array2d"].type)
+    pq.write_table(pa.table({"id": range(8), "v": column}), tmp_path / "t.parquet")
+    inputs = {"t": tmp_path}
+    assert_same(run(text, inputs, workers=1).table, duckdb_alone(text, inputs), ordered=False)

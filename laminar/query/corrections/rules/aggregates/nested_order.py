@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.io.nested import children, storage
+from laminar.io.nested import children, is_list, storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Key
@@ -15,6 +17,9 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Project, Relation
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.barriers import unknown
+
+_DISTINCT_ON: Final = re.compile(r"\bdistinct\s+on\b")
 
 
 def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
@@ -79,6 +84,37 @@ def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
     below, new_calls = rel.with_arguments(below, calls)
     items = tuple((output, results.get(output, output)) for output in rows.columns)
     return Project(replace(rows, input=below, calls=new_calls), items)
+
+
+def order_first_lists(rows: Relation, catalog: Catalog) -> Relation:
+    """Give ``first_value`` of a list an order, without which many groups run out of memory.
+
+    ::
+
+        before: SELECT first_value(v) FROM t GROUP BY id
+        after:  SELECT first_value(v ORDER BY unknown(0)) FROM t GROUP BY id
+    """
+
+    def has_lists(value: Expr) -> bool:
+        return is_list(storage(catalog.type_of(value)))
+
+    if isinstance(rows, rel.Window) and _DISTINCT_ON.search(catalog.text):
+        if any(map(has_lists, rows.input.columns)):
+            catalog.faults.add(Fault.AGGREGATE)  # DataFusion runs DISTINCT ON as first_value
+        return rows
+    if not isinstance(rows, Aggregate) or not rows.keys or "first_value" in catalog.user_functions:
+        return rows
+    ordered = {
+        output: replace(call, order=(Key(unknown(ex.number(0))),))
+        for output, call in rows.calls
+        if call.name == "first_value" and not (call.order or call.distinct)
+        if any(map(has_lists, call.args))
+    }
+    if not ordered:
+        return rows
+    catalog.faults.add(Fault.AGGREGATE)
+    below, calls = rel.with_arguments(rows.input, list((dict(rows.calls) | ordered).items()))
+    return replace(rows, input=below, calls=calls)
 
 
 def _is_comparable(data_type: pa.DataType, *, is_field: bool = False) -> bool:

@@ -63,6 +63,32 @@ def canonical(value: Expr, catalog: Catalog) -> Expr:
     return value
 
 
+def equality_key(value: Expr, catalog: Catalog) -> Expr:
+    """Like :func:`canonical`, but also for lists of lists of floats, whose order it does not keep.
+
+    Their key has all floats in one list, and a copy with booleans for the shape and the nulls.
+    ``array_transform`` would be simpler, but it fails once DataFusion moves it to wider rows.
+    """
+    depth = float_list_depth(catalog.type_of(value))
+    if depth < 2:
+        return canonical(value, catalog)
+    floats = value
+    for _ in range(depth - 1):
+        floats = ex.call("flatten", ex.call("array_compact", floats))  # a null may hide values
+    shape = ex.cast(value, "List(" * depth + "Boolean" + ")" * depth)
+    key = ex.call("struct", canonical(floats, catalog), shape)
+    return ex.case(ex.postfix("IS NOT NULL", value), key)
+
+
+def float_list_depth(data_type: pa.DataType) -> int:
+    """The levels of lists around a float; 0 for other types."""
+    depth = 0
+    while is_plain_list(stored := storage(data_type)):
+        data_type = stored.field(0).type
+        depth += 1
+    return depth if pat.is_floating(data_type) else 0
+
+
 def length_in_nanoseconds(value: Expr, catalog: Catalog) -> Expr:
     """Return the canonical form of an interval, or of a duration or literal compared with one."""
     data_type = catalog.type_of(value)

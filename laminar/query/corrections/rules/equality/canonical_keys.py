@@ -24,7 +24,11 @@ from laminar.query.corrections.algebra.relations import (
     Sort,
 )
 from laminar.query.corrections.faults import UncheckedError
-from laminar.query.corrections.rules.equality.canonical import canonical, is_plain_list
+from laminar.query.corrections.rules.equality.canonical import (
+    canonical,
+    equality_key,
+    is_plain_list,
+)
 
 _COMPARING_AGGREGATES: Final = ("median", "approx_distinct", "percentile_cont", "quantile_cont")
 """Aggregates that compare the values of their first argument even without ``DISTINCT``."""
@@ -61,11 +65,11 @@ def _canonicalize_call(call: Call, catalog: Catalog) -> Call:
     compares_argument = call.distinct or call.name in _COMPARING_AGGREGATES
     if compares_argument and arguments and not arguments[0].is_constant:
         if call.name == "count":
-            arguments[0] = canonical(arguments[0], catalog)
+            arguments[0] = equality_key(arguments[0], catalog)
         else:
             arguments[0] = _canonical_if_float(arguments[0], catalog)
 
-    partition = tuple(canonical(key, catalog) for key in call.partition)
+    partition = tuple(equality_key(key, catalog) for key in call.partition)
 
     # Sort keys can also serve as values: of the aggregate, or of the bounds of the frame.
     is_distinct_aggregate = call.distinct and call.frame is None
@@ -83,7 +87,7 @@ def _canonical_if_float(value: Expr, catalog: Catalog) -> Expr:
 
 
 def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation:
-    canonical_values = [canonical(key, catalog) for key in aggregate.keys]
+    canonical_values = [equality_key(key, catalog) for key in aggregate.keys]
     input_rows, canonical_columns = rel.append_columns(aggregate.input, canonical_values)
     new_keys = dict(zip(aggregate.keys, canonical_columns, strict=True))
     if all(key is new_key for key, new_key in new_keys.items()):
@@ -109,11 +113,11 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
 
 
 def _restore_embedding(canonical_key: Expr, key: Column, catalog: Catalog) -> Expr | None:
-    """Cast a canonical list back, because ``first_value`` of many lists runs out of memory."""
+    """Cast a canonical list back, which saves keeping a member of each group."""
     key_type = catalog.type_of(key)
     # Only a function needs an extension type before the result restores it.
     data_type = key_type if catalog.user_functions else storage(key_type)
-    if not is_plain_list(data_type):
+    if not is_plain_list(data_type) or not is_plain_list(catalog.type_of(canonical_key)):
         return None
     try:
         restored = ex.cast(canonical_key, catalog.type_name(data_type))

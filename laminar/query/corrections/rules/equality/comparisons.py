@@ -13,6 +13,8 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.equality.canonical import (
     canonical,
+    equality_key,
+    float_list_depth,
     has_nested_floats,
     length_in_nanoseconds,
     with_length,
@@ -21,6 +23,7 @@ from laminar.query.corrections.rules.lineage import is_source_column, lineage
 
 _CHOICES: Final = ("nullif", "greatest", "least")
 """Functions that compare their arguments to choose a result."""
+_EQUALITIES: Final = ("=", "<>", "IS DISTINCT FROM", "IS NOT DISTINCT FROM", "IN")
 _NAN_FREE_OPERATORS: Final = (
     *("COLUMN", "NUMBER", "SUBQUERY", "UNION", "CASE"),
     *("+", "-", "*", "avg", "sum"),
@@ -46,6 +49,11 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
     if not (is_choice or is_comparison) or node.op in catalog.user_functions:
         return node
     operand_types = [catalog.type_of(operand) for operand in node.args]
+    depths = {float_list_depth(kind) for kind in operand_types if not pat.is_null(kind)}
+    if len(depths) == 1 and min(depths) > 1:
+        if node.op in _EQUALITIES:
+            return node.with_args(equality_key(operand, catalog) for operand in node.args)
+        return _expand_nullif(node, catalog) if node.op == "nullif" else node
     if not any(map(_needs_canonical_form, operand_types)):
         return node
 
