@@ -70,7 +70,7 @@ class SharedFunction:
             if self._function is None:
                 self._function = pickle.loads(self.packed.pickled)
         if self._limits is None or not arguments or len(arguments[0]) <= 1:
-            return self._function(*arguments)
+            return _copy_result(self._function(*arguments))
         rows_left = len(arguments[0])
         results = []
         while rows_left:
@@ -78,16 +78,14 @@ class SharedFunction:
             result = self._function(
                 *(_copy_rows(argument, rows_left, count) for argument in arguments)
             )
-            if not isinstance(result, pa.Array) and hasattr(result, "__arrow_c_array__"):
-                result = pa.array(result)
+            result = _copy_result(result)
             if not isinstance(result, pa.Array):
                 return result  # DataFusion reports the mistake
             rows_left -= count
             self._rows_seen += count
             self._bytes_seen += _size_of(result)
             self._check_size(rows_left, *self._limits)
-            # A copy, because the next call may return the same buffers with other values.
-            results.append(pa.concat_arrays([result]) if rows_left else result)
+            results.append(result)
         return results[0] if len(results) == 1 else pa.concat_arrays(results)
 
     def _check_size(self, rows_left: int, batch_rows: int, bytes_max: int) -> None:
@@ -96,6 +94,13 @@ class SharedFunction:
         rows = min(batch_rows, self._rows_seen + rows_left)
         if rows > 1 and value_bytes >= WIDE_ROW_BYTES and rows * value_bytes > bytes_max:
             raise QueryError(f"the function returns {value_bytes} bytes per row")
+
+
+def _copy_result(result: Any) -> Any:
+    """The function's next call may return the same buffers with other values."""
+    if not isinstance(result, pa.Array) and hasattr(result, "__arrow_c_array__"):
+        result = pa.array(result)
+    return pa.concat_arrays([result]) if isinstance(result, pa.Array) else result
 
 
 def _copy_rows(array: Any, rows_left: int, count: int) -> Any:
