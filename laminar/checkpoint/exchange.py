@@ -10,13 +10,13 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from types import TracebackType
-from typing import Self
+from typing import Final, Self
 
 import anyio
 import pyarrow as pa
 from anyio.lowlevel import checkpoint
 
-from laminar.arrow.codec import ArrowData
+from laminar.arrow.codec import ArrowData, size_of
 from laminar.arrow.unifying import concat
 from laminar.checkpoint.in_flight import RowsInFlight, Run
 from laminar.checkpoint.participant_driver import ParticipantDriver
@@ -26,6 +26,9 @@ from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.state.snapshot import Captured, Json
 from laminar.wire.messages import Barrier, Data
+
+COALESCED_BYTES: Final = 16 << 20
+"""A batch of this size is not extended, however few its rows are."""
 
 
 class JobExchange:
@@ -149,8 +152,10 @@ class JobExchange:
 
         Coalescing amortizes the per-batch overhead.
         """
-        batches, count = [rows], rows.num_rows
-        while count < most and self._next is None and not self._in_flight:
+        batches, count, size = [rows], rows.num_rows, size_of(rows)
+        while (
+            count < most and size < COALESCED_BYTES and self._next is None and not self._in_flight
+        ):
             self._next = self._exchange.next_here()
             if self._next is None:
                 break
@@ -158,6 +163,7 @@ class JobExchange:
             if isinstance(message, Data) and message.batch.schema == rows.schema:
                 batches.append(message.batch)
                 count += message.batch.num_rows
+                size += size_of(message.batch)
                 self._next = None
         return rows if len(batches) == 1 else concat(batches)
 
