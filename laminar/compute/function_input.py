@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -12,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.partition_buffer import BufferPool
-from laminar.arrow.buffer.segments import Segment, Step, segments_of, slices
+from laminar.arrow.buffer.segments import Segment, Step, joined, segments_of, sized, slices
 from laminar.arrow.codec import size_of
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.readers import RepeatableReader
@@ -25,6 +26,7 @@ from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.batch.worker.partitioned_input import verified_keys
 from laminar.compute.plan import InputPlan, with_select
 from laminar.errors import FunctionError, InputError, LaminarError
+from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.memory_budget import BATCH_BYTES_MAX, MIB
 from laminar.io.read.plan import Split, runs_of
 from laminar.io.read.text.long_records import PROCESS_LOCK
@@ -38,6 +40,9 @@ SAMPLED_ROWS: Final = 50_000
 
 DECODED_ROWS: Final = 2048
 """Rows decoded at a time to measure their size."""
+
+DECODED_COLUMN_BYTES: Final = 512 << 10
+"""The fixed cost of decoding a column of a batch is about that of copying this much."""
 
 FETCHED_SHARE: Final = 8
 """A partition up to this fraction of the memory limit is fetched before the function is called,
@@ -64,18 +69,23 @@ class Argument:
     fits: bool = False
     _error: LaminarError | None = None
 
-    def reader(self) -> pa.RecordBatchReader:
-        """What the function gets."""
+    def reader(self, text: DecodedText) -> pa.RecordBatchReader:
+        """What the function gets. The reader records in ``text`` what it decodes."""
         if self.fits:
             self.rows = list(self.rows()).copy
         return RepeatableReader(
-            self.schema, self._batches, lambda why: FunctionError(f"input {self.name!r} {why}")
+            self.schema,
+            partial(self._batches, text),
+            lambda why: FunctionError(f"input {self.name!r} {why}"),
         )
 
-    def _batches(self) -> Iterator[pa.RecordBatch]:
+    def _batches(self, text: DecodedText) -> Iterator[pa.RecordBatch]:
         try:
             for batch in filter(len, self.rows()):
-                yield from conform_in_slices(batch, self.schema, BATCH_BYTES_MAX)
+                for decoded in conform_in_slices(batch, self.schema, BATCH_BYTES_MAX):
+                    if decoded.num_rows == batch.num_rows:
+                        text.remember(batch, decoded)
+                    yield decoded
         except LaminarError as error:
             self._error = error
             raise
@@ -176,13 +186,21 @@ class FunctionInput:
             )
             size = round(count * self._layout.row_bytes)
         else:
-            rows = partial(attempt.read, outputs)
+            rows = partial(self._from_outputs, attempt, outputs)
             if count * self._layout.row_bytes > limit:
                 size = max(size, sum(map(self._decoded_bytes, rows())))
         if size > limit and (warning := self._hot_key(partition, rows(), count, size)):
             attempt.warn(warning)
         fits = share.source is not None and FETCHED_SHARE * size <= limit
         return Argument(self._name, self.schema, size, rows, fits)
+
+    def _from_outputs(
+        self, attempt: Attempt, outputs: Sequence[ShuffleOutput]
+    ) -> Iterator[pa.RecordBatch]:
+        """The rows of ``outputs``, in batches that are large enough to decode efficiently."""
+        decoded_columns = sum(map(operator.ne, self.held_schema.types, self.schema.types))
+        batch_bytes = min(BATCH_BYTES_MAX // 2, DECODED_COLUMN_BYTES * decoded_columns)
+        return joined(sized(attempt.read(outputs)), Concatenator(self.held_schema), batch_bytes)
 
     def _decoded_bytes(self, batch: pa.RecordBatch) -> int:
         """The size that the function sees."""

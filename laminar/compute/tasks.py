@@ -6,13 +6,16 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from threading import Semaphore
 from typing import Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 from xxhash import xxh3_128_digest
 
+from laminar.arrow.buffer.blocks import BLOCK_BYTES
 from laminar.arrow.codec import size_of
+from laminar.arrow.readers import RepeatableReader
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import Output
@@ -22,10 +25,12 @@ from laminar.batch.worker.results import durable_output
 from laminar.compute.function import PackedFunction, Query
 from laminar.compute.function_input import Argument, FunctionInput, Share
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
+from laminar.compute.results.detaching import detached
 from laminar.compute.results.metadata import ResultMetadata
 from laminar.compute.results.returned import call_function, has_parts, result_batches
 from laminar.compute.results.writing import ResultSink
 from laminar.errors import SpillError
+from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
 from laminar.partition.hash_names import HashName
@@ -38,6 +43,9 @@ Call: TypeAlias = Callable[[dict[str, pa.RecordBatchReader]], object]
 
 WORKING_SET: Final = 4
 """A function is assumed to need this multiple of its input; buffers spill to make room."""
+
+COLUMN_BYTES: Final = 96 << 10
+"""Each column of a block has a fixed cost to store and read, which is small at this size."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,10 +93,12 @@ class ReadWork:
     def run(self, attempt: Attempt, splits: Sequence[Split]) -> Output:
         """A file that has changed is refused, so a second run gives the same rows."""
         source = FunctionInput(self.spec, self.input, self.hash, attempt.job.buffers())
+        block_bytes = min(BLOCK_BYTES, COLUMN_BYTES * len(source.schema))
+        hints = WriteHints(are_immutable=True, neighbours=self.neighbours, block_bytes=block_bytes)
         with attempt.job.shared.setdefault(ReadWork, Semaphore(self.readers)):
             handle = attempt.write(
                 self._counted(attempt, source, splits),
-                WriteHints(are_immutable=True, neighbours=self.neighbours),
+                hints,
                 by=self.spec.by,
                 partitions=self.spec.partitions,
                 hash=self.hash,
@@ -167,16 +177,21 @@ class CallWork:
         )
         if pool.memory_bytes < held:
             pa.default_memory_pool().release_unused()
-        readers = {function_input.name: function_input.reader() for function_input in opened}
+        text = DecodedText()
+        readers = {argument.name: argument.reader(text) for argument in opened}
         attempt.check()
         try:
             result = call_function(function, partial(call, readers), partition)
             batches = result_batches(function, result, partition)
             if isinstance(function, Query):
                 return self.sink.write(attempt, partition, batches, may_differ=False)
+            if isinstance(result, Iterator) and not isinstance(result, RepeatableReader):
+                batches = chain.from_iterable(detached(part, text.last_batch) for part in batches)
             metadata = ResultMetadata(argument.schema for argument in opened)
             batches = map(metadata.applied, batches)
-            return self.sink.write(attempt, partition, batches, may_differ=has_parts(result))
+            return self.sink.write(
+                attempt, partition, batches, may_differ=has_parts(result), text=text
+            )
         finally:
             for function_input in opened:
                 function_input.close()

@@ -133,6 +133,16 @@ def test_a_class_is_constructed_once_on_each_worker_for_one_small_file(batch_row
     assert SHARED["calls"] == {"small": 3}
 
 
+def test_all_workers_share_the_rows_that_a_filter_finds_in_one_file(on_threads, tmp_path):
+    for number in range(20):
+        pq.write_table(ROWS.slice(5 * number, 5), tmp_path / f"{number:02}.parquet")
+    summary = laminar.map_batches(
+        recorded, list(tmp_path.iterdir()), where="id * 1 < 5", workers=2, out=tmp_path / "out"
+    )
+    assert summary.rows == 5
+    assert len(list((tmp_path / "out").iterdir())) >= 2
+
+
 @pytest.mark.slow
 def test_a_cached_loader_of_the_script_loads_once_per_worker():
     assert subprocess.run([sys.executable, "-c", SCRIPT], check=False).returncode == 0

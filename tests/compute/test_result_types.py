@@ -5,6 +5,7 @@ import random
 from functools import partial
 
 import deltalake
+import numpy as np
 import pandas as pd
 import polars as pl
 import pyarrow as pa
@@ -134,6 +135,7 @@ def pictures(label=LABEL):
         (lambda rows: pa.table(rows).select(["label"]), {"label": LABEL}),
         (lambda rows: pa.table(rows).set_column(1, "label", [["cat"] * 4]), {"image": IMAGE}),
         (lambda rows: pa.table({"guess": [1]}, metadata=entry(guess=LABEL)), {"guess": LABEL}),
+        (lambda rows: pa.table(rows).replace_schema_metadata(entry()), {}),
         (Query("select 1 - label as label, image as picture from rows"), {"picture": IMAGE}),
         (Query("select label from rows union all select id from rows"), {}),
     ],
@@ -163,3 +165,95 @@ def test_class_names_that_differ_between_files_are_dropped_with_a_note(tmp_path)
     summary = laminar.map_batches(lambda batch: batch, files, workers=1, out=tmp_path / "out")
     assert features_in(tmp_path / "out") == {"image": IMAGE}
     assert "feature of column 'label'" in summary.notes[0]
+
+
+def run_as(job, function, **options):
+    """Calls ``function`` for each four of the ids, with all results in one partition."""
+    options |= {"workers": 1, "partitions": 1}
+    if job == "map_batches":
+        return laminar.map_batches(function, IDS, batch_rows=4, **options)
+
+    def generator(rows):
+        yield from map(function, rows.read_all().sort_by("id").to_batches(4))
+
+    return laminar.map_partitions(generator, {"rows": IDS}, by="id", **options)
+
+
+both_jobs = pytest.mark.parametrize("job", ["map_batches", "map_partitions"])
+
+
+@both_jobs
+def test_a_function_may_reuse_its_output_buffer(job):
+    buffer = np.zeros((4, 1))
+
+    def predict(batch):
+        buffer[:, 0] = batch["id"]
+        tensors = pa.FixedShapeTensorArray.from_numpy_ndarray(buffer)
+        return batch.append_column("score", pa.array(buffer[:, 0])).append_column("vector", tensors)
+
+    expected = [{"id": number, "score": number, "vector": [number]} for number in range(24)]
+    assert run_as(job, predict).read_all().to_pylist() == expected
+
+
+@both_jobs
+def test_the_categories_of_all_batches_may_exceed_the_indices_of_one(job, tmp_path):
+    def label(batch):
+        first = 25 * batch["id"][0].as_py()
+        return pd.DataFrame({"label": pd.Categorical(map(str, range(first, first + 100)))})
+
+    run_as(job, label, out=tmp_path / "out")
+    assert pq.read_table(tmp_path / "out")["label"].to_pylist() == list(map(str, range(600)))
+
+
+@both_jobs
+def test_the_order_of_categories_is_not_taken_from_a_batch_of_nulls(job, tmp_path):
+    def grade(last_order, batch):
+        first = batch["id"][0].as_py()
+        order = last_order if first == 20 else ["low", "high"]
+        grades = pd.Categorical(["high", "low"], order, ordered=True)
+        return pd.DataFrame({"grade": grades if first else [None]})
+
+    run_as(job, partial(grade, ["low", "high"]), sort_by="grade", out=tmp_path / "out")
+    found = pq.read_table(tmp_path / "out")["grade"].to_pylist()
+    assert found == 5 * ["low"] + 5 * ["high"] + [None]
+    with pytest.raises(FunctionError, match="give all batches the same categories"):
+        run_as(job, partial(grade, ["high", "low"]), sort_by="grade", out=tmp_path / "other")
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize(
+    "values",
+    [
+        pa.array([["x"]], pa.large_list(pa.string())),
+        pa.array([[("x", 1)]], pa.map_(pa.string(), pa.int8())),
+    ],
+)
+def test_empty_lists_take_another_layout(values, partitions):
+    def tag(batch):
+        return pa.table({"tags": values if batch["id"][0].as_py() == 8 else [[]]})
+
+    result = laminar.map_batches(tag, IDS, batch_rows=8, partitions=partitions, workers=1)
+    assert result.read_all()["tags"].to_pylist() == [[], *values.to_pylist(), []]
+
+
+def test_a_null_struct_may_have_a_union():
+    union = pa.UnionArray.from_sparse(pa.array([0, 0], pa.int8()), [pa.array([1, 2])])
+    rows = pa.table({"s": pa.StructArray.from_arrays([union], ["u"], mask=pa.array([True, False]))})
+    assert run_as("map_batches", lambda _: rows).read_all().to_pylist() == 6 * rows.to_pylist()
+
+
+@both_jobs
+def test_metadata_that_a_file_cannot_have_is_reported(job, tmp_path):
+    def tag(batch):
+        first = batch["id"][0].as_py()
+        column = {"encoding": "WKB", "geometry_types": ["Polygon" if first else "Point"]}
+        geo = json.dumps({"primary_column": "shape", "columns": {"shape": column}})
+        return pa.table({"shape": [b""]}, metadata={"geo": geo, "raw": b"\xff", "id": str(first)})
+
+    notes = run_as(job, tag, out=tmp_path / "out").notes
+    assert len(notes) == 2
+    assert "'raw', which is not UTF-8" in " ".join(notes)
+    assert "'id' differs between batches" in " ".join(notes)
+    assert len(pl.read_parquet(tmp_path / "out")) == 6
+    geo = json.loads(pq.read_table(tmp_path / "out").schema.metadata[b"geo"])
+    assert geo["columns"]["shape"]["geometry_types"] == []

@@ -20,7 +20,9 @@ from laminar.batch.output.results import TaskFiles, describe_columns
 from laminar.batch.planner.output.replacing import replaced_partition
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.spec import JobSpec
+from laminar.batch.worker.result_categories import categories_of, check_categories
 from laminar.errors import JobError, OutputError
+from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.hive import file_schema
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
@@ -56,11 +58,15 @@ class ResultWriter:
         self._layouts: dict[object, tuple[Layout, tuple[str, ...]]] = {}
         """By the columns and the metadata of a result: its layout, and the notes for the user."""
         self._physical_schemas = cache(_physical_schemas)
-        self._encodings: dict[str, tuple[int, Encoding]] = {}
-        """By packed schema: the rows of the sample that chose the encoding, and that encoding."""
+        self._encodings: dict[object, tuple[int, Encoding]] = {}
+        """By layout: the rows of the sample that chose the encoding, and that encoding."""
 
     def write(
-        self, partition: int, attempt_id: str, batches: Iterator[pa.RecordBatch]
+        self,
+        partition: int,
+        attempt_id: str,
+        batches: Iterator[pa.RecordBatch],
+        text: DecodedText | None = None,
     ) -> Callable[[], TaskFiles]:
         """Write batches of one schema to files that have ``attempt_id`` in their names.
 
@@ -82,7 +88,11 @@ class ResultWriter:
                 return partial(TaskFiles, notes=(f"an empty result was not written: {error}",))
         layout, notes = self._layouts[key]
 
-        row_groups = self._collect_row_groups(partition, chain([first_batch], batches), layout)
+        batches = chain([first_batch], batches)
+        if text is not None and (encoded := self._encoded_names(text, first_batch)):
+            layout = replace(layout, dictionary_columns=encoded)
+            batches = map(partial(text.with_encoded, encoded), batches)
+        row_groups = self._collect_row_groups(partition, batches, layout)
         del first_batch
         file_name = part_name(partition, attempt_id, self._spec.output_format)
         written_files = self._write_row_groups(file_name, row_groups, layout)
@@ -95,16 +105,27 @@ class ResultWriter:
 
         return flush
 
+    def _encoded_names(self, text: DecodedText, batch: pa.RecordBatch) -> tuple[str, ...]:
+        """The text columns to write from their dictionaries, if the rows go straight to Parquet."""
+        writing = self._spec.writing
+        if self._spec.output_format != "parquet" or writing.arranges or writing.table:
+            return ()
+        return tuple(text.encoded_columns(batch))
+
     def _write_row_groups(
         self, file_name: str, row_groups: Iterator[pa.Table], layout: Layout
     ) -> Sequence[Written]:
         row_group: pa.Table | None = next(row_groups)
+        if row_group and layout.categories:
+            categories = {name: categories_of(row_group[name]) for name in layout.categories}
+            layout = replace(layout, categories=categories)
         encoding = self._choose_encoding(layout, row_group)
         budget = self._budget
         limits = WriterBudget(budget.footers_bytes, budget.holding_bytes, budget.holding_bytes)
         output = PartitionOutput(self._files, file_name, encoding, limits, self._spec.writing)
         while row_group:
             if self._spec.writing.arranges:
+                check_categories(row_group, layout.categories)
                 output.write(combine_chunks(row_group))  # each batch becomes a sorted run
             else:
                 output.write(row_group, last=True)
@@ -120,13 +141,16 @@ class ResultWriter:
         """
         rows = 0 if row_group is None else row_group.num_rows
         sample_rows = min(SAMPLE_ROWS, rows)
-        if rows < OWN_ENCODING_ROWS and layout.schema in self._encodings:
-            previous_sample_rows, previous_encoding = self._encodings[layout.schema]
+        key = (layout.schema, layout.dictionary_columns, *layout.categories.values())
+        if rows < OWN_ENCODING_ROWS and key in self._encodings:
+            previous_sample_rows, previous_encoding = self._encodings[key]
             if sample_rows <= 2 * previous_sample_rows:
                 return previous_encoding
         dictionaries = dictionary_columns(row_group.slice(0, sample_rows)) if row_group else ()
-        encoding = replace(encoding_of(self._spec, layout), dictionaries=dictionaries)
-        self._encodings[layout.schema] = (sample_rows, encoding)
+        encoding = replace(
+            encoding_of(self._spec, layout), dictionaries=dictionaries, is_mixed=False
+        )
+        self._encodings[key] = (sample_rows, encoding)
         return encoding
 
     def _collect_row_groups(
@@ -141,7 +165,9 @@ class ResultWriter:
         """
         derived = self._spec.writing.derived
         derived_names = tuple(column.name for column in derived)
-        schema, schema_without_derived = self._physical_schemas(layout.schema, derived_names)
+        schema, schema_without_derived = self._physical_schemas(
+            layout.schema, layout.dictionary_columns, derived_names
+        )
         pending: list[pa.RecordBatch] = []
         pending_bytes = 0
         for batch in filter(len, batches):
@@ -164,9 +190,11 @@ class ResultWriter:
         return size_bytes >= min(self._budget.holding_bytes, bytes_for_columns)
 
 
-def _physical_schemas(packed: str, derived: tuple[str, ...]) -> tuple[pa.Schema, pa.Schema]:
+def _physical_schemas(
+    packed: str, encoded: tuple[str, ...], derived: tuple[str, ...]
+) -> tuple[pa.Schema, pa.Schema]:
     """The physical schema of a result, with and without its ``derived`` columns."""
-    physical = physical_schema(unpack_schema(packed), ())
+    physical = physical_schema(unpack_schema(packed), encoded)
     return physical, without(physical, derived)
 
 

@@ -21,6 +21,7 @@ from laminar.batch.protocol import FilePiece, Output
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError
+from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.memory_budget import Budget
 from laminar.io.naming import STAGED
 from laminar.io.target import File
@@ -36,6 +37,7 @@ def write_files(
     budget: Budget,
     partition: int,
     batches: Iterator[pa.RecordBatch],
+    text: DecodedText | None = None,
 ) -> Callable[[], TaskFiles]:
     """Write the ``batches`` of one partition with the job's output options.
 
@@ -56,7 +58,7 @@ def write_files(
                 attempt.job.shared[folder] = writer
         attempt_id = f"{destination.run_id}{attempt.number:x}"
         flush = writer.write(
-            partition, attempt_id, attempt.cancellable(timed("computing", batches))
+            partition, attempt_id, attempt.cancellable(timed("computing", batches)), text
         )
         if writes_directly:
             return flush

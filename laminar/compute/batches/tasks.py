@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from laminar.arrow.codec import copied, size_of
 from laminar.arrow.concatenation import Concatenator
 from laminar.batch.driver.call_policy import BACKOFF_S
 from laminar.batch.protocol import Retrying
@@ -25,13 +24,16 @@ from laminar.compute.batches.slices import Slice
 from laminar.compute.function import BatchFunction, PackedFunction
 from laminar.compute.function_input import FunctionInput
 from laminar.compute.plan import InputPlan
+from laminar.compute.results.detaching import detached
 from laminar.compute.results.metadata import ResultMetadata
+from laminar.compute.results.result_type import with_wide_indices
 from laminar.compute.results.returned import call_function, result_batches
 from laminar.compute.results.writing import ResultSink
 from laminar.errors import FunctionError, JobError
+from laminar.io.memory_budget import BATCH_BYTES_MAX
 from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.read.plan import Split
-from laminar.io.schema import conform
+from laminar.io.schema import conform_in_slices
 from laminar.support.backoff import backoff_s
 
 BATCHES_IN_MEMORY: Final = 16
@@ -97,7 +99,8 @@ class BatchWork:
             batches = with_batch_rows(batches, concatenator, loaded.batch_rows, bytes_max)
         for batch in attempt.cancellable(batches):
             for result in self._call(attempt, partial(loaded.call, batch), task.partition):
-                yield loaded.metadata.applied(_without_unused_rows(result, batch))
+                for part in detached(with_wide_indices(result, batch.schema), batch):
+                    yield loaded.metadata.applied(part)
             attempt.count(rows_read=batch.num_rows)
 
     def _call(
@@ -129,7 +132,7 @@ def _rows_of(task: SliceTask, source: FunctionInput) -> Iterator[pa.RecordBatch]
     rows = 0
     for batch in row_range(source.from_files(task.splits), task.part.skipped_rows, task.part.rows):
         rows += batch.num_rows
-        yield conform(batch, source.schema)
+        yield from conform_in_slices(batch, source.schema, BATCH_BYTES_MAX)
     if task.part.rows is not None:
         for split in task.splits:  # the reader checks a file only at the end of its split
             check_unchanged(split)
@@ -138,14 +141,6 @@ def _rows_of(task: SliceTask, source: FunctionInput) -> Iterator[pa.RecordBatch]
                 f"row count mismatch in {task.splits[0].source}: {task.part.rows:,} planned, "
                 f"{rows:,} read; nothing was published"
             )
-
-
-def _without_unused_rows(result: pa.RecordBatch, given: pa.RecordBatch) -> pa.RecordBatch:
-    """A short slice of the input would keep all of that in memory until it is written."""
-    is_short = 0 < 2 * result.num_rows < given.num_rows
-    if is_short and result.get_total_buffer_size() > 2 * size_of(result):
-        return copied(result)
-    return result
 
 
 def _pause(attempt: Attempt, seconds: float) -> None:

@@ -6,13 +6,13 @@ name and type of an input column keeps that column's Hugging Face feature.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import pyarrow as pa
 
-from laminar.io.dialects import pandas
-from laminar.io.dialects.hugging_face import features_of, with_features
+from laminar.io.dialects import geo, hugging_face, pandas
+from laminar.io.dialects.hugging_face import denies_features, features_of, with_features
 from laminar.io.nested import children, is_bytes, is_text, storage
 
 
@@ -46,7 +46,7 @@ class ResultMetadata:
         entries.pop(pandas.KEY, None)
         stated = features_of(schema)
         features = {}
-        for field in schema:
+        for field in () if denies_features(schema) else schema:
             if (feature := self._feature_of(field, stated.get(field.name))) is not None:
                 features[field.name] = feature
         return with_features(schema.with_metadata(entries), features)
@@ -61,6 +61,44 @@ class ResultMetadata:
         if fitting and all(feature == fitting[0] for feature in fitting):
             return fitting[0]
         return None
+
+
+def for_one_file(
+    batches: Iterable[pa.RecordBatch], warn: Callable[[str], None]
+) -> Iterator[pa.RecordBatch]:
+    """Check batches whose file gets the metadata of the first one with rows."""
+    first: pa.Schema | None = None
+    reported: set[bytes] = set()
+    for batch in map(_without_geometry_summary, batches):
+        if batch.num_rows:
+            first = first or batch.schema
+            for key in _changed_keys(first, batch.schema) - reported:
+                reported.add(key)
+                warn(
+                    f"warning: the metadata {key.decode(errors='replace')!r} differs between "
+                    "batches of the result, and a file has only that of its first batch: set the "
+                    "same metadata on all batches, or return it as a column"
+                )
+        yield batch
+
+
+def _without_geometry_summary(batch: pa.RecordBatch) -> pa.RecordBatch:
+    entries: Any = batch.schema.metadata or {}
+    if geo.KEY not in entries:
+        return batch
+    return batch.replace_schema_metadata(entries | {geo.KEY: geo.for_any_rows(entries[geo.KEY])})
+
+
+def _changed_keys(first: pa.Schema, later: pa.Schema) -> set[bytes]:
+    changed_entries = (later.metadata or {}).items() - (first.metadata or {}).items()
+    keys = {key for key, _ in changed_entries}
+    if hugging_face.KEY in keys:
+        # A column without values has another type, and gets its feature with its final type.
+        same_types = [field.name for field in later if field in first]
+        ours, theirs = features_of(first), features_of(later)
+        if all(ours.get(name) == theirs.get(name) for name in same_types):
+            keys.remove(hugging_face.KEY)
+    return keys
 
 
 def _shape(kind: Any) -> object:

@@ -15,7 +15,9 @@ from typing import Any
 
 import pyarrow as pa
 
+from laminar.arrow.codec import has_dictionaries
 from laminar.io.conversion.cast import cast
+from laminar.io.dialects.categories import widened
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.nested import (
     Field,
@@ -25,9 +27,11 @@ from laminar.io.nested import (
     leaves,
     map_child_arrays,
     map_children,
+    map_fields,
     paths_of,
     walk,
 )
+from laminar.io.schema import conform
 
 
 class TypeConflictError(Exception):
@@ -93,6 +97,18 @@ def with_common_metadata(schema: pa.Schema, own: pa.Schema, other: pa.Schema) ->
     return with_features(schema, features_of(other) | features_of(own))
 
 
+def with_wide_indices(result: pa.RecordBatch, given: pa.Schema) -> pa.RecordBatch:
+    """Widen the indices of new categoricals: pandas sizes them for the values of one batch."""
+    if not has_dictionaries(result.schema):
+        return result
+    given_types = {path: field.type for path, field in walk(given)}
+
+    def widen(path: FieldPath, field: Field) -> Field:
+        return field if given_types.get(path) == field.type else widened(field)
+
+    return conform(result, map_fields(result.schema, widen))
+
+
 def has_null_type(fields: pa.Schema | list[Field]) -> bool:
     """Whether any of the fields, at any depth, has Arrow's null type."""
     return any(pa.types.is_null(leaf.type) for leaf in leaves(fields))
@@ -120,9 +136,22 @@ class _Merger:
             field = theirs if pa.types.is_null(ours.type) else ours
         elif path in self.our_valueless:
             field = theirs
+        elif _is_untyped_list(theirs.type) and _has_any_length(ours.type):
+            field = ours
+        elif _is_untyped_list(ours.type) and _has_any_length(theirs.type):
+            field = theirs
         else:
             return None
         return field.with_nullable(ours.nullable or theirs.nullable)
+
+
+def _is_untyped_list(kind: Any) -> bool:
+    is_list = pa.types.is_list(kind) or pa.types.is_large_list(kind)
+    return is_list and pa.types.is_null(kind.value_type)
+
+
+def _has_any_length(kind: Any) -> bool:
+    return pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_map(kind)
 
 
 def _have_same_layout(kind: Any, other: Any) -> bool:
@@ -139,9 +168,18 @@ def _valueless_paths(path: FieldPath, array: Any) -> Iterator[FieldPath]:
     if array.null_count == len(array):
         for own_path, _ in walk([pa.field(path[-1], array.type)]):
             yield (*path[:-1], *own_path)
-    elif array.type.num_fields:
+    elif array.type.num_fields and _can_flatten(array):
         for name, child in zip(children(array.type), child_arrays(array), strict=False):
             yield from _valueless_paths((*path, name), child)
+
+
+def _can_flatten(array: Any) -> bool:
+    """Pyarrow aborts if it passes the nulls of a struct on to a field that has no bitmap."""
+    if not (array.null_count and pa.types.is_struct(array.type)):
+        return True
+    return not any(
+        isinstance(field.type, pa.UnionType | pa.RunEndEncodedType) for field in array.type
+    )
 
 
 def retyped(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
@@ -158,6 +196,8 @@ def _retyped_array(array: Any, field: Field) -> Any:
         return array
     if array.null_count == len(array):
         return pa.nulls(len(array), kind)
+    if _is_untyped_list(array.type) and pa.types.is_map(kind):
+        return pa.array(array.to_pylist(), kind)
     if not _have_same_layout(array.type, kind):
         return cast(array, kind)  # a file has stored the values in another type
     inner = dict(zip(children(kind).values(), child_arrays(array), strict=True))

@@ -13,7 +13,9 @@ from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.results import write_files
+from laminar.compute.results.metadata import for_one_file
 from laminar.compute.results.settling import TypeSettler
+from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.memory_budget import divide
 from laminar.io.schema import unpack_schema
 
@@ -36,6 +38,7 @@ class ResultSink:
         batches: Iterator[pa.RecordBatch],
         *,
         may_differ: bool,
+        text: DecodedText | None = None,
     ) -> Callable[[], TaskFiles]:
         """See ``write_files``. The batches ``may_differ`` unless they are from one stream."""
         limit = self.destination.spec.memory_limit_bytes
@@ -43,6 +46,8 @@ class ResultSink:
         settler = TypeSettler(
             partition, limit // HELD_SHARE, attempt.job.buffers().spill_dir, known
         )
+        if may_differ:
+            batches = for_one_file(batches, attempt.warn)
         settled = settler.settled(batches, may_differ=may_differ)
-        flush = write_files(attempt, self.destination, divide(limit, 1), partition, settled)
+        flush = write_files(attempt, self.destination, divide(limit, 1), partition, settled, text)
         return partial(settler.describe, flush)

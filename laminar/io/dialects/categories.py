@@ -45,6 +45,13 @@ def widened(field: Field) -> Field:
     return field.with_type(pa.dictionary(wide_index(kind), kind.value_type, kind.ordered))
 
 
+def overflows(field: Field, array: Any) -> bool:
+    """Whether the dictionary of ``array`` is too long for the indices of the leaf ``field``."""
+    if not (is_open(field) and isinstance(array, pa.DictionaryArray)):
+        return False
+    return len(array.dictionary) - 1 > _capacity(field.type)
+
+
 def declared(field: Field) -> tuple[str, ...]:
     """The categories of a polars Enum, stored as ``LENGTH;TEXT`` each; empty for other fields."""
     found, rest = [], tag(field, POLARS_ENUM)

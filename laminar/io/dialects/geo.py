@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -35,6 +36,18 @@ def describe(schema: pa.Schema, stated: Mapping[str, Any], notes: list[str]) -> 
     newest = max(stated.values(), key=lambda file_entry: file_entry.get("version", ""))
     primary = newest["primary_column"] if newest["primary_column"] in columns else min(columns)
     return newest | {"primary_column": primary, "columns": columns}
+
+
+def for_any_rows(entry: bytes) -> bytes:
+    """``entry`` without what it says about particular rows: their extent and geometry types."""
+    try:
+        parsed = json.loads(entry)
+        for column in parsed["columns"].values():
+            column.pop("bbox", None)
+            column["geometry_types"] = []
+    except (AttributeError, LookupError, TypeError, ValueError):
+        return entry  # an application's own entry of that name
+    return json.dumps(parsed).encode()
 
 
 def _column(name: str, entries: Mapping[str, Any], schema: pa.Schema, notes: list[str]) -> Any:

@@ -23,6 +23,12 @@ def features_of(schema: pa.Schema) -> dict[str, Any]:
     return {name: value for name, value in entry["info"]["features"].items() if name in names}
 
 
+def denies_features(schema: pa.Schema) -> bool:
+    """Whether ``schema`` has an entry that lists no features at all."""
+    entry = _entry_of(schema)
+    return entry is not None and not entry["info"]["features"]
+
+
 def with_features(schema: pa.Schema, features: Mapping[str, Any]) -> pa.Schema:
     """``schema`` with exactly these ``features``. An application's own entry is left alone."""
     metadata: Any = dict(schema.metadata or {})

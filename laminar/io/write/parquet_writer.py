@@ -12,9 +12,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from laminar.io.dialects import logical_types
+from laminar.io.dialects import categories, logical_types
 from laminar.io.dialects.metadata import LENGTH_MAX, NAN_COUNTS, for_file
-from laminar.io.nested import Field, children, is_list, leaf_arrays, leaves, storage, tag
+from laminar.io.nested import (
+    Field,
+    children,
+    is_list,
+    leaf_arrays,
+    leaves,
+    map_fields,
+    storage,
+    tag,
+)
 from laminar.io.schema import stored_metadata
 from laminar.io.write.long_values import in_pages
 
@@ -29,6 +38,7 @@ class WriterSetup:
         self.logical = for_file(logical)
         self.metadata = stored_metadata(self.logical)
         self.table_columns = list(leaves(logical)) if for_table else []
+        self.has_open_categories = bool(categories.open_columns(logical))
         self.is_annotated = any(map(logical_types.name_of, leaves(logical)))
         self.open: Any = partial(pq.ParquetWriter, schema=physical, store_schema=False, **options)
 
@@ -39,6 +49,7 @@ class ParquetWriter:
     def __init__(self, sink: Any, setup: WriterSetup) -> None:
         self._sink = sink
         self._setup = setup
+        self._has_overflowed = False
         self._nans: Counter[int] = Counter()
         self._relay: Any = _Relay(sink) if setup.is_annotated else None
         self._writer = setup.open(self._relay or sink)
@@ -46,6 +57,9 @@ class ParquetWriter:
     def write(self, rows: pa.Table) -> None:
         """Append one row group."""
         self._writer.write_table(in_pages(rows), row_group_size=max(1, rows.num_rows))
+        for batch in rows.to_batches() if self._setup.has_open_categories else ():
+            fields, arrays = leaves(self._setup.logical), leaf_arrays(batch.columns)
+            self._has_overflowed |= any(map(categories.overflows, fields, arrays))
         for batch in rows.to_batches() if self._setup.table_columns else ():
             for number, array in enumerate(leaf_arrays(batch.columns)):
                 if pa.types.is_floating(array.type):
@@ -55,6 +69,9 @@ class ParquetWriter:
     def close(self) -> None:
         """Write the footer."""
         metadata: Any = dict(self._setup.metadata)
+        if self._has_overflowed:  # the categories of several batches need wider indices
+            wide = map_fields(self._setup.logical, lambda _, field: categories.widened(field))
+            metadata = stored_metadata(wide)
         if self._nans:
             metadata[NAN_COUNTS] = json.dumps(self._nans)
         self._writer.add_key_value_metadata(metadata)

@@ -100,6 +100,8 @@ class Encoding:
     """The sort order of the written rows."""
     for_table: bool = False
     """Write statistics and NaN counts for all columns; a table copies them into its log."""
+    is_mixed: bool = True
+    """Whether the rows come straight from a shuffle; see :func:`_with_statistics`."""
 
     @cached_property
     def column_chunks(self) -> int:
@@ -319,7 +321,7 @@ def _with_statistics(encoding: Encoding) -> list[str]:
     return [
         held.name
         for field, held in zip(encoding.logical, encoding.physical, strict=True)
-        if field.type == held.type or not pa.types.is_dictionary(held.type)
+        if field.type == held.type or not (encoding.is_mixed and pa.types.is_dictionary(held.type))
         if is_ordered(field)
     ]
 

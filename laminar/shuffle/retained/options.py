@@ -37,6 +37,8 @@ class WriteHints(NamedTuple):
     """Whether the batches never change, so that they can be kept without a copy."""
     neighbours: int = 1
     """The number of consecutive partitions that a reader fetches at once."""
+    block_bytes: int = 512 << 10
+    """The bytes to collect per partition, which become a block without concatenation."""
 
 
 class WriteOptions(NamedTuple):

@@ -7,7 +7,6 @@ output's buffer sorts each step by partition, and encodes a run whenever it has 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 import pyarrow as pa
 
@@ -20,9 +19,6 @@ from laminar.shuffle.partitioned.routing import Routing
 from laminar.shuffle.retained.handle import Layout, ShuffleOutput
 from laminar.shuffle.retained.options import WriteHints
 from laminar.shuffle.retained.output import Output, run_bytes
-
-STEP_PARTITION_BYTES: Final = 512 << 10
-"""A step's target size per partition, at which the rows become a block without concatenation."""
 
 
 class RowWriter:
@@ -41,7 +37,7 @@ class RowWriter:
             routing,
             schema,
             output.pool.memory_limit_bytes,
-            partition_bytes=STEP_PARTITION_BYTES,
+            partition_bytes=hints.block_bytes,
             are_immutable=hints.are_immutable,
         )
         self._run_bytes = run_bytes(output.pool)

@@ -61,20 +61,33 @@ def result_layout(spec: JobSpec, first_batch: pa.RecordBatch) -> tuple[Layout, t
         is_ordered_categorical = getattr(schema.field(sort_column).type, "ordered", False)
         if is_ordered_categorical:
             column: Any = first_batch.column(sort_column)
-            categories[sort_column] = column.dictionary.cast(pa.string()).to_pylist()
+            categories[sort_column] = tuple(column.dictionary.cast(pa.string()).to_pylist())
 
     notes = check_result_types(spec, schema)
     if table is None:
         notes += name_notes(schema, writing.partition_by)
     else:
         notes += untyped_notes(schema)
-    if first_batch.schema.metadata:
-        metadata: Any = first_batch.schema.metadata | (schema.metadata or {})
-        schema = schema.with_metadata(metadata)
+    metadata: Any = {}
+    for key, value in (first_batch.schema.metadata or {}).items():
+        if _is_utf8(key) and _is_utf8(value):
+            metadata[key] = value
+        else:
+            note = (
+                f"dropped the result's metadata {key.decode(errors='replace')!r}, which is not "
+                "UTF-8, so that most readers would refuse the files: encode it as base64"
+            )
+            notes += (note,)
+    if metadata:
+        schema = schema.with_metadata(metadata | (schema.metadata or {}))
     layout = Layout(
         pack_schema(schema), dictionary_columns=(), row_bytes=0.0, categories=categories
     )
     return layout, notes
+
+
+def _is_utf8(text: bytes) -> bool:
+    return text.decode(errors="ignore").encode() == text
 
 
 def _with_existing_type(field: pa.Field[Any], existing: pa.Schema) -> pa.Field[Any]:
