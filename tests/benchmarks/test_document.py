@@ -52,7 +52,7 @@ def test_the_pages_and_the_readme_are_those_of_the_saved_results():
         assert "No result" not in text
         if path.parent.name == "benchmarks":
             assert not re.search(r"\b(targets?|(earlier|previous) release)\b", text)
-    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 9
+    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 10
 
 
 def test_no_result_or_bottleneck_outlives_its_contest():

@@ -84,6 +84,7 @@ def test_the_command_has_the_same_options():
     assert {other_names.get(name, name) for name in options} == known - {
         "csv",
         "on_progress",
+        "resources",
         "staging",
     } | csv_options
     _, typed = typing.get_overloads(laminar.run_shuffle)

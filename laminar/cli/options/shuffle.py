@@ -68,6 +68,8 @@ def register(add_parser: Adder) -> None:
         "CSV: --by '\"a, b\",c'. With only --partition-by, the rows of a folder are in one "
         "partition",
     )
+    add("--partitions", type=int, default=16, metavar="N", help="number of partitions (default 16)")
+    add_job_options(shuffle)
     add(
         "--seed",
         type=int,
@@ -75,8 +77,6 @@ def register(add_parser: Adder) -> None:
         help="instead of --by: put the rows in a random order, in partitions of equal size; the "
         "same files and seed always give the same order",
     )
-    add("--partitions", type=int, default=16, metavar="N", help="number of partitions (default 16)")
-    add_job_options(shuffle)
     add(
         "--hash",
         default="laminar",

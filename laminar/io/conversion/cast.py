@@ -12,7 +12,7 @@ from laminar.io.conversion.exact import exactly, may_fit
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.dialects.variant import unshred
 from laminar.io.nested import Field, child_arrays, children, is_list, map_child_arrays
-from laminar.partition.gather import bitmap_of, gather, is_view, valid_rows
+from laminar.partition.gather import bitmap_of, valid_rows
 
 
 def cast(array: Any, kind: Any) -> Any:
@@ -21,18 +21,8 @@ def cast(array: Any, kind: Any) -> Any:
         return array
     if _is_widening(array, kind):
         return _widened(array, kind)
-    if is_view(kind) and _has_short_dictionary(array):  # the views share the dictionary's values
-        indices = array.indices.cast(pa.int64())
-        positions = np.frombuffer(indices.buffers()[1], np.int64, len(array), 8 * indices.offset)
-        return gather(_convert(array.dictionary, kind), positions)
     _check_required(array, kind)
     return _convert(array, kind)
-
-
-def _has_short_dictionary(array: Any) -> bool:
-    if not isinstance(array, pa.DictionaryArray) or array.null_count:
-        return False
-    return array.dictionary.get_total_buffer_size() < len(array)
 
 
 def _is_widening(array: Any, kind: Any) -> bool:
@@ -81,8 +71,8 @@ def _convert(array: Any, kind: Any) -> Any:
         array = array.cast(kind.value_type).dictionary_encode()
     if is_variant(kind) and "typed_value" in children(array.type).keys() - children(kind).keys():
         array = unshred(array)
-    has_views = pa.types.is_list_view(array.type) or pa.types.is_large_list_view(array.type)
-    if (has_views or pa.types.is_fixed_size_list(array.type)) and array.type.id != kind.id:
+    is_view = pa.types.is_list_view(array.type) or pa.types.is_large_list_view(array.type)
+    if (is_view or pa.types.is_fixed_size_list(array.type)) and array.type.id != kind.id:
         array = _with_offsets(array)
     if pa.types.is_large_list(array.type) and pa.types.is_list(kind):
         array = array.cast(pa.list_(array.type.value_field))
