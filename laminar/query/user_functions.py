@@ -19,6 +19,8 @@ import pyarrow as pa
 
 from laminar.arrow.row_sizes import total_bytes
 from laminar.errors import QueryError
+from laminar.io.conversion.cast import cast
+from laminar.io.nested import paths_of
 from laminar.query.memory import WIDE_ROW_BYTES, has_fixed_size
 from laminar.query.plan.fields import ScalarUdf
 from laminar.query.plan.protobuf import Message
@@ -41,8 +43,8 @@ class PackedFunction(NamedTuple):
     key: str
     name: str
     pickled: bytes
-    has_fixed_size: bool
-    """Whether the size of a result follows from its type."""
+    result_schema: bytes
+    """A serialized schema, whose only field is the declared result."""
 
 
 class SharedFunction:
@@ -51,6 +53,7 @@ class SharedFunction:
     def __init__(self, packed: PackedFunction) -> None:
         self.packed = packed
         self._function: Callable[..., Any] | None = None
+        self._result_type = pa.ipc.read_schema(pa.py_buffer(packed.result_schema)).types[0]
         self._lock = Lock()
         self._limits: tuple[int, int] | None = None
         self._rows_seen = 0
@@ -61,7 +64,7 @@ class SharedFunction:
 
     def limit_results(self, batch_rows: int, bytes_max: int) -> None:
         """Make calls fail if ``batch_rows`` of their values would exceed ``bytes_max``."""
-        if not self.packed.has_fixed_size:
+        if not has_fixed_size(self._result_type):
             self._limits = batch_rows, bytes_max
 
     def __call__(self, *arguments: Any) -> Any:
@@ -70,7 +73,7 @@ class SharedFunction:
             if self._function is None:
                 self._function = pickle.loads(self.packed.pickled)
         if self._limits is None or not arguments or len(arguments[0]) <= 1:
-            return _copy_result(self._function(*arguments))
+            return _copy_result(self._function(*arguments), self._result_type)
         rows_left = len(arguments[0])
         results = []
         while rows_left:
@@ -78,7 +81,7 @@ class SharedFunction:
             result = self._function(
                 *(_copy_rows(argument, rows_left, count) for argument in arguments)
             )
-            result = _copy_result(result)
+            result = _copy_result(result, self._result_type)
             if not isinstance(result, pa.Array):
                 return result  # DataFusion reports the mistake
             rows_left -= count
@@ -96,11 +99,21 @@ class SharedFunction:
             raise QueryError(f"the function returns {value_bytes} bytes per row")
 
 
-def _copy_result(result: Any) -> Any:
+def _copy_result(result: Any, declared: pa.DataType) -> Any:
     """The function's next call may return the same buffers with other values."""
     if not isinstance(result, pa.Array) and hasattr(result, "__arrow_c_array__"):
         result = pa.array(result)
-    return pa.concat_arrays([result]) if isinstance(result, pa.Array) else result
+    if not isinstance(result, pa.Array):
+        return result
+    if result.type != declared and _may_be_inferred(result.type, declared):
+        result = cast(result, declared)
+    return pa.concat_arrays([result])
+
+
+def _may_be_inferred(found: pa.DataType, declared: pa.DataType) -> bool:
+    """A few rows may have only nulls or empty lists, or lack a field."""
+    found_paths, declared_paths = (paths_of(pa.schema({"": kind})) for kind in (found, declared))
+    return pa.types.is_null(found) or (pa.types.is_nested(found) and found_paths <= declared_paths)
 
 
 def _copy_rows(array: Any, rows_left: int, count: int) -> Any:
@@ -133,7 +146,7 @@ def share(udfs: Iterable[Any]) -> Iterator[tuple[Any, PackedFunction | None]]:
         inputs = list(pa.ipc.read_schema(pa.py_buffer(input_schema)))
         [result] = pa.ipc.read_schema(pa.py_buffer(result_schema))
         key = uuid.uuid4().hex
-        packed = PackedFunction(key, name, pickled(function), has_fixed_size(result.type))
+        packed = PackedFunction(key, name, pickled(function), result_schema)
         yield ScalarUDF(name, function_for(packed), inputs, result, volatility), packed
 
 

@@ -137,6 +137,62 @@ def test_a_function_gets_only_the_needed_rows(text, inputs):
     assert sorted(seen) == [103, 140]
 
 
+GUARDED = [
+    "select y from (select k, inverse(k) y from t) where ok(k)",
+    "select y, ok(n) from (select k * 2 n, 60 % k y from t) where ok(n)",
+    "select y from (select ok(k) o, y from (select k, inverse(k) y from t)) where o",
+    "select k, sum(inverse(k)) from t group by k having ok(k)",
+    "select y from (select k, inverse(k) y from t union all select k, id from t) where ok(k)",
+    *(
+        "with s as (select k, ok(k) o, inverse(k) y from t) "
+        f"select y from s where {guard} union all select y + 1 from s where {guard}"
+        for guard in ("o", "ok(k)")
+    ),
+]
+PADDED = [
+    use.format(f"t a {kind} join t b on filled({side}.k) = {other}.id + 2", f"filled({side}.k)")
+    for kind in ("left", "right", "full")
+    for side, other in ("ba", "ab")
+    for use in ("select a.id, {1} from {0}", "select a.id from {0} where {1} = 7")
+]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        GUARDED[0],
+        PADDED[0],
+        *(pytest.param(text, marks=pytest.mark.slow) for text in GUARDED[1:] + PADDED[1:]),
+    ],
+)
+def test_saving_calls_changes_no_result(text, inputs):
+    functions = [
+        ("ok", lambda k: pc.not_equal(k, 0), pa.bool_(), "k <> 0"),
+        ("inverse", lambda k: pc.divide(60, k), pa.int64(), "60 // k"),
+        ("filled", lambda k: k.fill_null(7), pa.int64(), "coalesce(k, 7)"),
+    ]
+    with duckdb.connect() as oracle:
+        oracle.register("t", ROWS)
+        udfs = []
+        for name, function, result_type, macro in functions:
+            udfs.append(datafusion.udf(function, [pa.int64()], result_type, "immutable", name))
+            oracle.sql(f"create macro {name}(k) as {macro}")
+        expected = oracle.sql(text).to_arrow_table()
+    assert_same(run(text, inputs, workers=1, udfs=udfs).table, expected, ordered=False)
+
+
+@pytest.mark.parametrize(
+    ("early", "late"), [(None, "x"), ([], ["x"]), ([1], [0.5]), ({"a": None}, {"a": "x"})]
+)
+def test_the_first_rows_need_not_show_the_result_type(early, late, inputs):
+    def tag(ids):
+        return pa.array([early if number % 30 < 20 else late for number in ids.to_pylist()])
+
+    udf = datafusion.udf(tag, [pa.int64()], pa.scalar(late).type, "immutable", "tag")
+    result = run("select id, tag(id) y from t", inputs, workers=1, udfs=[udf]).table
+    assert result.sort_by("id")["y"].to_pylist() == tag(ROWS["id"]).to_pylist()
+
+
 def test_narrow_values_never_restart_a_query(inputs, monkeypatch):
     monkeypatch.setattr(Memory, "function_result_bytes", 1)
     udf = datafusion.udf(lambda x: x.cast("string"), [pa.int64()], pa.string(), "immutable", "f")

@@ -6,7 +6,7 @@ DataFusion takes every function for cheap, but a Python function may run a model
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Sequence, Set
 from dataclasses import replace
 from typing import Final
 
@@ -17,6 +17,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import behind_fence, unknown
+from laminar.query.corrections.rules.conditions import filtered_inputs, has_untested_risk
 from laminar.query.corrections.rules.lineage import lineage_columns
 from laminar.query.corrections.rules.optimizer.volatility import REPEATING_OPERANDS
 
@@ -99,6 +100,8 @@ class _Extractor:
             for side, child in enumerate(rows.inputs):
                 if call.columns.issubset(child.columns):
                     found = self._find(child, call)
+                    if not found and is_tested and self._is_distant_guard(child, call.columns):
+                        continue
                     extended, column = found or self._compute(child, call, rows, is_tested)
                     return _substitute(_with_input(rows, side, extended), call, column)
         return None
@@ -146,6 +149,10 @@ class _Extractor:
                 for side, child in self._open_inputs(rows, call):
                     extended, column = self._compute(child, call, reader, is_tested)
                     return _with_input(rows, side, extended), column
+        if is_tested and isinstance(rows, Project) and self._can_precede(rows, call):
+            values: dict[Expr, Expr] = dict(rows.items)
+            extended, column = self._compute(rows.input, call.replaced(values), reader, is_tested)
+            return replace(rows, input=extended, items=(*rows.items, (column, column))), column
         column = rel.column_for(call)
         self._definitions[column] = _without_barriers(call)
         passed = rel.passthrough_items(rows.columns)
@@ -159,24 +166,58 @@ class _Extractor:
             # A filter right below a projection takes the conditions above it, volatile or not. A
             # second projection stops that, and is not merged because it names the result twice.
             result = rel.column_for(call)
+            self._tested |= {result, column}
             rows = Project(rows, (*passed, (result, value)))
             value = Expr("UNKNOWN", "(CASE WHEN random() < 2 THEN {0} ELSE {0} END)", [result])
         return Project(rows, (*passed, (column, value))), column
 
+    def _can_precede(self, rows: Project, call: Expr) -> bool:
+        """Whether to test ``call`` below a projection, which then gets only the rows that pass."""
+        for column, value in rows.items:
+            is_earlier_test = value.args and column in self._definitions and column in self._tested
+            if is_earlier_test or value.has("unnest", "unnest_outer"):
+                return False
+            if column in call.columns and not (value.columns and self._can_be_inlined(value)):
+                return False
+        return rows not in self._shared
+
+    def _can_be_inlined(self, value: Expr) -> bool:
+        return not value.has("UNKNOWN", "RANDOM", "SUBQUERY", *self._catalog.user_functions)
+
+    def _is_distant_guard(
+        self, rows: Relation, operands: Set[Column], *, is_far: bool = False
+    ) -> bool:
+        """Whether only DataFusion can move a test of ``operands`` below a fallible expression.
+
+        ``is_far`` means that ``rows`` is below an operator that :meth:`_compute` cannot pass.
+        """
+        is_far = is_far or rows in self._shared or not isinstance(rows, Project | Join)
+        if isinstance(rows, Project):
+            values = [value for column, value in rows.items if column in operands]
+            if not all(map(self._can_be_inlined, values)):
+                return False
+            if is_far and has_untested_risk(rows, self._tested, self._catalog):
+                return True
+            operands = set().union(*(value.columns for value in values))
+        return any(
+            self._is_distant_guard(child, columns, is_far=is_far)
+            for child, columns in filtered_inputs(rows, operands)
+        )
+
     def _find(self, rows: Relation, call: Expr) -> tuple[Relation, Column] | None:
         """If ``call`` is computed at or below ``rows``, pass its column up to their output."""
         call = _without_barriers(call)
-        for column in rows.columns:
-            if self._definitions.get(column) == call:
-                return rows, column
-        if isinstance(rows, Project):
+        if isinstance(rows, Project):  # an outer join may have such a column too, but pads it
+            for column in rows.columns:
+                if self._definitions.get(column) == call:
+                    return rows, column
             values: dict[Expr, Expr] = dict(rows.items)
             call = call.replaced(values)
         for side, child in self._open_inputs(rows, call):
             if (found := self._find(child, call)) is None:
                 continue
             extended, column = found
-            if isinstance(rows, Project):
+            if isinstance(rows, Project) and column not in rows.columns:
                 return replace(rows, input=extended, items=(*rows.items, (column, column))), column
             return _with_input(rows, side, extended), column
         return None

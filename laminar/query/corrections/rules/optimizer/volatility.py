@@ -28,9 +28,10 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.conditions import (
     conditions_by_reader,
     depends_on_user_call,
+    has_untested_risk,
     is_movable,
 )
-from laminar.query.corrections.rules.lineage import lineage
+from laminar.query.corrections.rules.lineage import lineage, lineage_columns
 
 _CLOCKS: Final = ("now", "today", "current_date", "current_time", "current_timestamp")
 _ORDER_INDEPENDENT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
@@ -170,9 +171,12 @@ def _repeats_user_calls(rows: Relation, plan: Sequence[Relation], catalog: Catal
 
 def _may_skip_more_rows(rows: Relation, plan: Sequence[Relation], catalog: Catalog) -> bool:
     """Whether the readers' conditions may drop rows that a stored copy of ``rows`` must have."""
+    all_conditions = conditions_by_reader(plan[-1])[rows]
+    if all(all_conditions) and _has_user_guard(rows, ex.all_of(chain(*all_conditions)), catalog):
+        return True
     by_reader = [
         [part for part in conditions if not depends_on_user_call(part, catalog)]
-        for conditions in conditions_by_reader(plan[-1])[rows]
+        for conditions in all_conditions
     ]
     parts = list(chain.from_iterable(by_reader))
     if all(by_reader):
@@ -185,6 +189,23 @@ def _may_skip_more_rows(rows: Relation, plan: Sequence[Relation], catalog: Catal
                 if part.op == "=" and all(operand.columns for operand in part.args):
                     keys.update(lineage(part))
     return any(keys.issuperset(part.columns) for part in parts)
+
+
+def _has_user_guard(rows: Relation, condition: Expr, catalog: Catalog) -> bool:
+    """Whether a user's function in ``condition`` may keep rows from a fallible part of ``rows``."""
+    if not depends_on_user_call(condition, catalog):
+        return False
+    tested = lineage_columns(condition)
+    for below in reversed(list(rel.walk(rows))):
+        if isinstance(below, Filter | Join):
+            tested |= below.condition.columns
+        elif isinstance(below, Project):
+            if has_untested_risk(below, tested, catalog):
+                return True
+            for column, value in below.items:  # the lineage lacks the columns of extracted calls
+                if column in tested:
+                    tested |= value.columns
+    return False
 
 
 def find_recursive_steps(bottom_up: Iterable[Relation]) -> set[Relation]:
