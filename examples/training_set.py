@@ -3,7 +3,7 @@
     python examples/training_set.py FOLDER [--embed]
 
 With ``--embed``, a real model adds an embedding to each document. That downloads 90 MB, and needs
-``pip install onnxruntime tokenizers huggingface_hub``.
+``pip install onnxruntime 'tokenizers>=1' huggingface_hub``.
 """
 
 import argparse
@@ -67,11 +67,12 @@ class Embedder:
     def __init__(self) -> None:
         import onnxruntime
         from huggingface_hub import hf_hub_download
-        from tokenizers import Tokenizer
+        from tokenizers import Padding, Tokenizer, Truncation
 
-        self.tokenizer = Tokenizer.from_file(hf_hub_download(self.MODEL, "tokenizer.json"))
-        self.tokenizer.enable_truncation(128)
-        self.tokenizer.enable_padding()
+        tokenizer = Tokenizer.from_file(hf_hub_download(self.MODEL, "tokenizer.json"))
+        tokenizer.truncation = Truncation(max_length=128)
+        tokenizer.padding = Padding()
+        self.tokenizer = tokenizer.compile()
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = 1  # every core has a worker
         weights = hf_hub_download(self.MODEL, "onnx/model.onnx")
@@ -79,8 +80,8 @@ class Embedder:
 
     def __call__(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         encoded = self.tokenizer.encode_batch(texts_of(batch))
-        tokens = np.array([text.ids for text in encoded])
-        mask = np.array([text.attention_mask for text in encoded])
+        tokens = np.array([text.ids for text in encoded], np.int64)
+        mask = np.array([text.attention_mask for text in encoded], np.int64)
         inputs = {"input_ids": tokens, "attention_mask": mask, "token_type_ids": 0 * tokens}
         sums = (self.session.run(None, inputs)[0] * mask[..., None]).sum(axis=1, dtype=np.float32)
         vectors = sums / np.linalg.norm(sums, axis=1, keepdims=True)

@@ -45,4 +45,4 @@ def test_features_survive_a_chain_of_jobs(datasets, tmp_path):
     laminar.run_shuffle(tmp_path / "mapped", seed=1, partitions=2, out=tmp_path / "out")
     loaded = datasets.load_dataset("parquet", data_dir=str(tmp_path / "out"), split="train")
     assert loaded.features == features
-    assert list(loaded.sort("id")) == rows[1:8]
+    assert sorted(loaded, key=lambda row: row["id"]) == rows[1:8]
