@@ -25,7 +25,7 @@ from laminar.batch.worker.results import durable_output
 from laminar.compute.function import PackedFunction, Query
 from laminar.compute.function_input import Argument, FunctionInput, Share
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
-from laminar.compute.results.detaching import detached
+from laminar.compute.results.detaching import Detacher
 from laminar.compute.results.metadata import ResultMetadata
 from laminar.compute.results.returned import call_function, has_parts, result_batches
 from laminar.compute.results.writing import ResultSink
@@ -186,6 +186,7 @@ class CallWork:
             if isinstance(function, Query):
                 return self.sink.write(attempt, partition, batches, may_differ=False)
             if isinstance(result, Iterator) and not isinstance(result, RepeatableReader):
+                detached = Detacher().detached
                 batches = chain.from_iterable(detached(part, text.last_batch) for part in batches)
             metadata = ResultMetadata(argument.schema for argument in opened)
             batches = map(metadata.applied, batches)

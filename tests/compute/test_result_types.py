@@ -188,10 +188,13 @@ def test_a_function_may_reuse_its_output_buffer(job):
 
     def predict(batch):
         buffer[:, 0] = batch["id"]
+        batch = batch.append_column("code", pa.DictionaryArray.from_arrays(range(4), buffer[:, 0]))
         tensors = pa.FixedShapeTensorArray.from_numpy_ndarray(buffer)
         return batch.append_column("score", pa.array(buffer[:, 0])).append_column("vector", tensors)
 
-    expected = [{"id": number, "score": number, "vector": [number]} for number in range(24)]
+    expected = [
+        {"id": number, "code": number, "score": number, "vector": [number]} for number in range(24)
+    ]
     assert run_as(job, predict).read_all().to_pylist() == expected
 
 
@@ -218,6 +221,18 @@ def test_the_order_of_categories_is_not_taken_from_a_batch_of_nulls(job, tmp_pat
     assert found == 5 * ["low"] + 5 * ["high"] + [None]
     with pytest.raises(FunctionError, match="give all batches the same categories"):
         run_as(job, partial(grade, ["high", "low"]), sort_by="grade", out=tmp_path / "other")
+
+
+@pytest.mark.parametrize("orders", [("zy", "yx"), ("yx", "zyx")])
+def test_batches_may_have_parts_of_one_order(orders, tmp_path):
+    def grade(batch):
+        order = list(orders[batch["id"][0].as_py() > 0])
+        return pd.DataFrame({"grade": pd.Categorical(order, order, ordered=True)})
+
+    run_as("map_batches", grade, sort_by="grade", out=tmp_path / "out")
+    grades = pd.read_parquet(tmp_path / "out")["grade"]
+    assert list(grades.cat.categories) == ["z", "y", "x"]
+    assert list(grades) == sorted(orders[0] + 5 * orders[1], reverse=True)
 
 
 @pytest.mark.parametrize("partitions", [1, 3])

@@ -20,7 +20,7 @@ from laminar.batch.output.results import TaskFiles, describe_columns
 from laminar.batch.planner.output.replacing import replaced_partition
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.spec import JobSpec
-from laminar.batch.worker.result_categories import categories_of, check_categories
+from laminar.batch.worker.result_categories import categories_of, with_categories
 from laminar.errors import JobError, OutputError
 from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.hive import file_schema
@@ -125,7 +125,7 @@ class ResultWriter:
         output = PartitionOutput(self._files, file_name, encoding, limits, self._spec.writing)
         while row_group:
             if self._spec.writing.arranges:
-                check_categories(row_group, layout.categories)
+                row_group = with_categories(row_group, layout.categories)
                 output.write(combine_chunks(row_group))  # each batch becomes a sorted run
             else:
                 output.write(row_group, last=True)

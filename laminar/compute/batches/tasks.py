@@ -24,7 +24,7 @@ from laminar.compute.batches.slices import Slice
 from laminar.compute.function import BatchFunction, PackedFunction
 from laminar.compute.function_input import FunctionInput
 from laminar.compute.plan import InputPlan
-from laminar.compute.results.detaching import detached
+from laminar.compute.results.detaching import Detacher
 from laminar.compute.results.metadata import ResultMetadata
 from laminar.compute.results.result_type import with_wide_indices
 from laminar.compute.results.returned import call_function, result_batches
@@ -97,9 +97,10 @@ class BatchWork:
             bytes_max = self.spec.memory_limit_bytes // BATCHES_IN_MEMORY
             concatenator = Concatenator(loaded.source.schema)
             batches = with_batch_rows(batches, concatenator, loaded.batch_rows, bytes_max)
+        detacher = Detacher()
         for batch in attempt.cancellable(batches):
             for result in self._call(attempt, partial(loaded.call, batch), task.partition):
-                for part in detached(with_wide_indices(result, batch.schema), batch):
+                for part in detacher.detached(with_wide_indices(result, batch.schema), batch):
                     yield loaded.metadata.applied(part)
             attempt.count(rows_read=batch.num_rows)
 
