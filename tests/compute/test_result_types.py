@@ -223,7 +223,7 @@ def test_the_order_of_categories_is_not_taken_from_a_batch_of_nulls(job, tmp_pat
         run_as(job, partial(grade, ["high", "low"]), sort_by="grade", out=tmp_path / "other")
 
 
-@pytest.mark.parametrize("orders", [("zy", "yx"), ("yx", "zyx")])
+@pytest.mark.parametrize("orders", [("zy", "yx"), ("yx", "zyx"), ("yx", "zy")])
 def test_batches_may_have_parts_of_one_order(orders, tmp_path):
     def grade(batch):
         order = list(orders[batch["id"][0].as_py() > 0])
@@ -233,6 +233,17 @@ def test_batches_may_have_parts_of_one_order(orders, tmp_path):
     grades = pd.read_parquet(tmp_path / "out")["grade"]
     assert list(grades.cat.categories) == ["z", "y", "x"]
     assert list(grades) == sorted(orders[0] + 5 * orders[1], reverse=True)
+
+
+@pytest.mark.parametrize("kind", [pa.timestamp("ms", "Europe/Berlin"), pa.duration("ms")])
+def test_sorted_categories_need_not_be_parsed_from_text(kind, tmp_path):
+    values = pa.array([0, -3 * 10**12], kind)
+    rows = pa.table({"grade": pa.DictionaryArray.from_arrays([1, 0], values, ordered=True)})
+    options = {"sort_by": "grade", "out": tmp_path / "out", "output_format": "arrow"}
+    run_as("map_batches", lambda _: rows, **options)
+    (path,) = options["out"].iterdir()
+    found = pa.ipc.open_file(path).read_all()["grade"].cast(kind).combine_chunks()
+    assert found == values.take(6 * [0] + 6 * [1])
 
 
 @pytest.mark.parametrize("partitions", [1, 3])

@@ -14,6 +14,7 @@ import pytest
 import laminar
 from laminar import flow
 from laminar.io.memory_budget import FIXED_PART_BYTES, MIB, divide
+from laminar.io.read.parquet.batch_sizes import file_batches
 from laminar.io.read.parquet.page_scan import count_rows, scan_pages
 from tests.inputs.wide_rows import KINDS, skewed_rows, training_rows
 from tests.io.read.test_readers import read as read_batches
@@ -210,3 +211,12 @@ def test_a_worker_stays_within_its_memory_limit(tmp_path, kind, repeated, job):
     summary = run(job, source, tmp_path / "out", workers=1, memory_limit_bytes=limit)
     assert summary.rows == len(rows)
     assert summary.peak_rss_bytes <= limit + FIXED_PART_BYTES
+
+
+@pytest.mark.parametrize("encoding", ["PLAIN", "DELTA_BYTE_ARRAY", "DELTA_LENGTH_BYTE_ARRAY"])
+def test_a_small_row_group_is_one_batch_in_any_encoding(encoding, tmp_path):
+    rows = pa.record_batch({"name": list(map(str, range(20_000)))})
+    path = tmp_path / "names.parquet"
+    pq.write_table(pa.table(rows), path, use_dictionary=False, column_encoding=encoding)
+    with pa.OSFile(str(path)) as raw:
+        assert list(file_batches(raw, pq.ParquetFile(raw), None, 1 << 20)) == [rows]

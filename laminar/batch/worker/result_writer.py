@@ -20,7 +20,7 @@ from laminar.batch.output.results import TaskFiles, describe_columns
 from laminar.batch.planner.output.replacing import replaced_partition
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.batch.request.spec import JobSpec
-from laminar.batch.worker.result_categories import categories_of, with_categories
+from laminar.batch.worker.result_categories import as_text, categories_of, with_categories
 from laminar.errors import JobError, OutputError
 from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.hive import file_schema
@@ -116,16 +116,15 @@ class ResultWriter:
         self, file_name: str, row_groups: Iterator[pa.Table], layout: Layout
     ) -> Sequence[Written]:
         row_group: pa.Table | None = next(row_groups)
-        if row_group and layout.categories:
-            categories = {name: categories_of(row_group[name]) for name in layout.categories}
-            layout = replace(layout, categories=categories)
+        orders = {name: categories_of(row_group[name]) for name in layout.categories if row_group}
+        layout = replace(layout, categories={name: as_text(orders[name]) for name in orders})
         encoding = self._choose_encoding(layout, row_group)
         budget = self._budget
         limits = WriterBudget(budget.footers_bytes, budget.holding_bytes, budget.holding_bytes)
         output = PartitionOutput(self._files, file_name, encoding, limits, self._spec.writing)
         while row_group:
             if self._spec.writing.arranges:
-                row_group = with_categories(row_group, layout.categories)
+                row_group = with_categories(row_group, orders)
                 output.write(combine_chunks(row_group))  # each batch becomes a sorted run
             else:
                 output.write(row_group, last=True)

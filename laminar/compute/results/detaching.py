@@ -43,6 +43,8 @@ class Detacher:
 
     def _with_own_dictionaries(self, path: FieldPath, array: Any) -> Any:
         kind = array.type
+        if isinstance(array, pa.ExtensionArray):
+            return kind.wrap_array(self._with_own_dictionaries(path, array.storage))
         if pa.types.is_dictionary(kind):
             copy = self._dictionaries.get(path)
             if copy is None or not _have_same_bits(copy, array.dictionary):

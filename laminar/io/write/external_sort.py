@@ -71,7 +71,9 @@ def positions(rows: pa.RecordBatch, keys: Sequence[SortKey]) -> Positions:
         if pa.types.is_dictionary(column.type):
             column = column.dictionary_decode()
         if key.categories:
-            column = pc.index_in(column, pa.array(key.categories).cast(column.type))
+            column = pc.index_in(
+                column.cast(pa.large_string()), pa.array(key.categories, pa.large_string())
+            )
         if key.nulls_first:  # Arrow sorts nulls last
             columns.append(column.is_valid())
             descending.append(False)

@@ -43,7 +43,7 @@ UNPROFILED_BATCHES_MAX: Final = 8
 one batch, and even rows that all repeat the same values would fill at most this many."""
 
 PROBED_ROWS: Final = 16
-"""The first batch, if values share prefixes: nothing but decoding them shows their size."""
+"""The rows to measure, if values share prefixes: nothing but decoding them shows their size."""
 
 
 class Span(NamedTuple):
@@ -72,6 +72,7 @@ class BatchSizes:
         self._batch_bytes = batch_bytes
         self._position = 0
         self.rows_max = BATCH_ROWS_MAX
+        self.needs_probe = False
 
     def next_rows(self) -> int:
         """The number of rows to read next."""
@@ -83,8 +84,12 @@ class BatchSizes:
         return max(1, min(self.rows_max, int(rows + 1e-3)))  # sums of floats may fall short
 
     def advance(self, batch: pa.RecordBatch) -> None:
-        """Account for a batch. If the estimate was too low, its rows bound the next batch."""
+        """Account for a batch that was read."""
         self._position += len(batch)
+        self.measure(batch)
+
+    def measure(self, batch: pa.RecordBatch) -> None:
+        """If the estimate was too low, the rows of ``batch`` bound the next batch."""
         size = batch.get_total_buffer_size()
         if size > self._batch_bytes:  # it may be a slice, or share a large dictionary
             size = size_of(batch)
@@ -132,8 +137,7 @@ class BatchSizer:
                     size = _decoded_bytes(column, chunk.total_uncompressed_size, chunk.num_values)
                     row_bytes += size / rows
         sizes = BatchSizes(rows, max(row_bytes, least_row_bytes), profiles, self._batch_bytes)
-        if shares_prefixes:
-            sizes.rows_max = PROBED_ROWS
+        sizes.needs_probe = shares_prefixes
         return sizes
 
     def _profile(self, group: int, number: int, column: Any, chunk: Any, rows: int) -> list[Span]:
@@ -281,6 +285,10 @@ def sized_batches(
     if sizes is None:
         yield from file.read_row_group(group, columns, use_threads=False).to_batches()
         return
+    if sizes.needs_probe:  # as a batch, these few rows would advance the watermark of a stream
+        rows = min(PROBED_ROWS, sizes.next_rows())
+        for batch in islice(file.iter_batches(rows, [group], columns, use_threads=False), 1):
+            sizes.measure(batch)
     for batch in file.iter_batches(sizes.next_rows(), [group], columns, use_threads=False):
         sizes.advance(batch)
         yield batch
