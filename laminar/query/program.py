@@ -36,6 +36,7 @@ from laminar.batch.worker.user_code import UserCode
 from laminar.errors import ColumnTypeError, QueryError
 from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query.corrections.faults import Fault
 from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.demands import limited_scan
 from laminar.query.distribution.stage_outputs import Size
@@ -137,7 +138,7 @@ class QueryProgram:
         return any(table.schema != schemas[table.name] for table in exact_tables)
 
     async def fallback_after(self, error: QueryError) -> QueryProgram | None:
-        """Return the query with another plan, if this one failed on a time or on wide values."""
+        """Return the query with another plan, if this one may have caused ``error``."""
         session = self.plan.session
         job: SqlJob | None
         if (value_bytes := excessive_value_bytes(error)) > session.function_value_bytes:
@@ -148,6 +149,9 @@ class QueryProgram:
         else:
             job = replace(self.job, session=session).widened_after(error)
             note = "read twice: a time needed microseconds, or time zone rules after 2099"
+        if job is None and Fault.CALL_ORDER in (self.plan.faults or ()):
+            job = replace(self.job, session=replace(session, saves_user_calls=False))
+            note = "restarted with repeated UDF calls: the plan that reuses their results failed"
         if job is None:
             return None
         plan = await anyio.to_thread.run_sync(plan_query, job, self.cache)

@@ -65,6 +65,8 @@ class Session:
     expects_extreme_values: bool = False
     """Whether the plan must rule out an :class:`~laminar.errors.ExtremeValueError`."""
     time_fallback: TimeFallback = TimeFallback.NONE
+    saves_user_calls: bool = True
+    """Whether to reuse the results of Python functions; not after that may have caused an error."""
     function_value_bytes: int = 0
     """The size of the values of a Python function, if an earlier run has found them wide."""
     declared_types: Mapping[str, Mapping[str, pa.DataType]] = field(default_factory=dict)

@@ -141,6 +141,13 @@ GUARDED = [
     "select y from (select k, inverse(k) y from t) where ok(k)",
     "select y, ok(n) from (select k * 2 n, 60 % k y from t) where ok(n)",
     "select y from (select ok(k) o, y from (select k, inverse(k) y from t)) where o",
+    "select * from (select * from (select k, inverse(k) y from t) where ok(k)) where y > 20",
+    "select t.id from t join t u on inverse(t.k) = u.id where ok(t.k)",
+    "select y from (select k, inverse(k) y, unnest([1, 2]) e from t) where ok(k)",
+    (
+        "with s as (select k, inverse(k) y from t) "
+        "select y from (select * from s union all select * from s) where k > 0"
+    ),
     "select k, sum(inverse(k)) from t group by k having ok(k)",
     "select y from (select k, inverse(k) y from t union all select k, id from t) where ok(k)",
     *(
@@ -153,7 +160,10 @@ PADDED = [
     use.format(f"t a {kind} join t b on filled({side}.k) = {other}.id + 2", f"filled({side}.k)")
     for kind in ("left", "right", "full")
     for side, other in ("ba", "ab")
-    for use in ("select a.id, {1} from {0}", "select a.id from {0} where {1} = 7")
+    for use in (
+        "select a.id, {1} from {0}",
+        "select a.id from {0} where filled(a.x) > 0 and filled(b.x) > 0 and {1} = 7",
+    )
 ]
 
 
@@ -179,6 +189,14 @@ def test_saving_calls_changes_no_result(text, inputs):
             oracle.sql(f"create macro {name}(k) as {macro}")
         expected = oracle.sql(text).to_arrow_table()
     assert_same(run(text, inputs, workers=1, udfs=udfs).table, expected, ordered=False)
+
+
+@pytest.mark.parametrize(("condition", "runs"), [("f(x) > 1", 1), ("f(x) > 1 or id = 4", 2)])
+def test_a_failed_query_restarts_only_if_the_order_of_calls_can_matter(condition, runs, inputs):
+    udf = datafusion.udf(lambda x: pc.divide(score(x), 0), [pa.int64()], pa.int64(), "stable", "f")
+    with pytest.raises(laminar.errors.QueryError, match="divide by zero"):
+        run(f"select f(x) from t where x = 103 and ({condition})", inputs, workers=1, udfs=[udf])
+    assert seen == runs * [103]
 
 
 @pytest.mark.parametrize(

@@ -41,9 +41,10 @@ class Fault(Enum):
     ONE_TASK = "work that would put a large table into one task"
     REPEATED = "a large join that would be computed several times"
     USER_CALLS = "a Python function that would be called several times for a row"
+    CALL_ORDER = "calls of a Python function that would be repeated, and in another order"
 
 
-COST_FAULTS: Final = frozenset({Fault.ONE_TASK, Fault.REPEATED, Fault.USER_CALLS})
+COST_FAULTS: Final = frozenset({Fault.ONE_TASK, Fault.REPEATED, Fault.USER_CALLS, Fault.CALL_ORDER})
 """With only these faults, the user's text is right, and only costs more."""
 
 

@@ -74,6 +74,7 @@ class Catalog:
         self.parameters = engine.parameters
         self.expects_extreme_values = engine.session.expects_extreme_values
         self.time_zone = engine.session.time_zone
+        self.saves_user_calls = bool(user_functions) and engine.session.saves_user_calls
         self.time_fallback = engine.session.time_fallback
         self.has_wide_times = TimeFallback.FAR_OPERANDS in self.time_fallback
         self.stored_types = engine.session.declared_types

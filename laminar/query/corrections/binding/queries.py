@@ -126,7 +126,7 @@ def _define_view(view: Node, scope: Scope) -> Scope:
 
 def _can_share_user_calls(view: Relation, catalog: Catalog) -> bool:
     """Whether a view calls a user's function, and one evaluation can serve all references."""
-    if not catalog.user_functions:
+    if not catalog.saves_user_calls:
         return False
     values = [value for rows in rel.walk(view) for value in rows.expressions]
     is_random = any(value.has("RANDOM") for value in values)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Set
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
     Filter,
@@ -32,28 +31,6 @@ def is_movable(condition: Expr, catalog: Catalog) -> bool:
 def depends_on_user_call(value: Expr, catalog: Catalog) -> bool:
     """Whether ``value`` is computed from the result of a user's function."""
     return any(node.op in catalog.user_functions for node in lineage(value))
-
-
-def has_untested_risk(rows: Project, tested: Set[Column], catalog: Catalog) -> bool:
-    """Whether a projection can fail in a column that is not among the ``tested`` ones."""
-    values = [value for column, value in rows.items if column not in tested]
-    return any(can_fail(node, catalog) for value in values for node in value.walk())
-
-
-def filtered_inputs(rows: Relation, tested: Set[Column]) -> Iterator[tuple[Relation, Set[Column]]]:
-    """The inputs into which DataFusion may push a condition, with its columns in each of them."""
-    if isinstance(rows, rel.Union):
-        for branch in rows.branches:
-            renames = dict(zip(rows.columns, branch.columns, strict=True))
-            yield branch, {renames[column] for column in tested}
-        return
-    if isinstance(rows, Window) and not tested <= common_keys(rows):
-        return
-    if isinstance(rows, rel.Stored) or (isinstance(rows, Sort) and rows.drops_rows):
-        return
-    for child in rows.inputs:
-        if tested and tested <= set(child.columns):
-            yield child, tested
 
 
 def common_keys(window: Window) -> set[Expr]:

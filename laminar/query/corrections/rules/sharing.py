@@ -50,7 +50,10 @@ def filter_shared_relations(root: Relation, catalog: Catalog) -> Relation:
 
     def can_precede_calls(condition: ex.Expr) -> bool:
         # Within OR, a test of a function's result would keep the other tests above the call.
-        return not depends_on_user_call(condition, catalog) and is_movable(condition, catalog)
+        if catalog.saves_user_calls and depends_on_user_call(condition, catalog):
+            catalog.faults.add(Fault.CALL_ORDER)
+            return False
+        return is_movable(condition, catalog)
 
     def add_filter(original: Relation, rows: Relation) -> Relation:
         if original not in shared or isinstance(rows, rel.Stored):

@@ -1,12 +1,15 @@
 """Calls a user's function once for each row, however often the query uses the result.
 
 DataFusion takes every function for cheap, but a Python function may run a model.
+
+An extracted call cannot move, so a fallible expression may see rows that DataFusion would have
+dropped first. A query that fails with ``Fault.CALL_ORDER`` therefore runs again without this rule.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -17,8 +20,8 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import behind_fence, unknown
-from laminar.query.corrections.rules.conditions import filtered_inputs, has_untested_risk
 from laminar.query.corrections.rules.lineage import lineage_columns
+from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 from laminar.query.corrections.rules.optimizer.volatility import REPEATING_OPERANDS
 
 _LAZY_OPERATORS: Final = ("CASE", "coalesce", "nvl", "nvl2", "ifnull")
@@ -38,9 +41,26 @@ def call_functions_once(root: Relation, catalog: Catalog) -> Relation:
 
     Conditions on other columns, such as ``id``, still move down to the scan.
     """
-    if not catalog.user_functions:
+    if not catalog.saves_user_calls:
         return root
-    return rel.rebuilt(root, _Extractor(root, catalog).rewrite)
+    rewritten = rel.rebuilt(root, _Extractor(root, catalog).rewrite)
+    if Fault.USER_CALLS in catalog.faults and _may_depend_on_order(root, catalog):
+        catalog.faults.add(Fault.CALL_ORDER)
+    return rewritten
+
+
+def _may_depend_on_order(root: Relation, catalog: Catalog) -> bool:
+    """Whether the query may succeed only if some expression runs before another."""
+    fallible: set[Expr] = set()
+    for rows in rel.walk(root):
+        if len(rows.below) > 1:  # DataFusion derives conditions for one input from the others
+            return True
+        short_circuits = ("OR",) if isinstance(rows, Filter) else ("OR", "AND")
+        for value in rows.expressions:
+            if value.has(*short_circuits) and value.has(*catalog.user_functions):
+                return True
+            fallible.update(node for node in value.walk() if can_fail(node, catalog))
+    return len(fallible) > 1
 
 
 class _Extractor:
@@ -58,6 +78,8 @@ class _Extractor:
         """The rewritten relations with several readers, which a changed copy would repeat."""
         self._definitions: dict[Column, Expr] = {}
         """The extracted calls."""
+        self._own_tests: set[Column] = set()
+        """The tested calls of the current operator, which keep their order."""
         for rows in rel.walk(root):
             self._reader_counts.update(rows.below)
             for value in rows.expressions:
@@ -70,6 +92,7 @@ class _Extractor:
     def rewrite(self, original: Relation, rows: Relation) -> Relation:
         """Return ``rows`` with columns in place of its reused calls."""
         if isinstance(rows, Project | Filter | Join):
+            self._own_tests.clear()
             rows = self._lift_pair_tests(rows)
             while (extracted := self._extract_next(rows)) is not None:
                 self._catalog.faults.add(Fault.USER_CALLS)
@@ -100,8 +123,6 @@ class _Extractor:
             for side, child in enumerate(rows.inputs):
                 if call.columns.issubset(child.columns):
                     found = self._find(child, call)
-                    if not found and is_tested and self._is_distant_guard(child, call.columns):
-                        continue
                     extended, column = found or self._compute(child, call, rows, is_tested)
                     return _substitute(_with_input(rows, side, extended), call, column)
         return None
@@ -166,7 +187,7 @@ class _Extractor:
             # A filter right below a projection takes the conditions above it, volatile or not. A
             # second projection stops that, and is not merged because it names the result twice.
             result = rel.column_for(call)
-            self._tested |= {result, column}
+            self._own_tests.add(column)
             rows = Project(rows, (*passed, (result, value)))
             value = Expr("UNKNOWN", "(CASE WHEN random() < 2 THEN {0} ELSE {0} END)", [result])
         return Project(rows, (*passed, (column, value))), column
@@ -174,7 +195,7 @@ class _Extractor:
     def _can_precede(self, rows: Project, call: Expr) -> bool:
         """Whether to test ``call`` below a projection, which then gets only the rows that pass."""
         for column, value in rows.items:
-            is_earlier_test = value.args and column in self._definitions and column in self._tested
+            is_earlier_test = value.args and column in self._own_tests
             if is_earlier_test or value.has("unnest", "unnest_outer"):
                 return False
             if column in call.columns and not (value.columns and self._can_be_inlined(value)):
@@ -184,32 +205,13 @@ class _Extractor:
     def _can_be_inlined(self, value: Expr) -> bool:
         return not value.has("UNKNOWN", "RANDOM", "SUBQUERY", *self._catalog.user_functions)
 
-    def _is_distant_guard(
-        self, rows: Relation, operands: Set[Column], *, is_far: bool = False
-    ) -> bool:
-        """Whether only DataFusion can move a test of ``operands`` below a fallible expression.
-
-        ``is_far`` means that ``rows`` is below an operator that :meth:`_compute` cannot pass.
-        """
-        is_far = is_far or rows in self._shared or not isinstance(rows, Project | Join)
-        if isinstance(rows, Project):
-            values = [value for column, value in rows.items if column in operands]
-            if not all(map(self._can_be_inlined, values)):
-                return False
-            if is_far and has_untested_risk(rows, self._tested, self._catalog):
-                return True
-            operands = set().union(*(value.columns for value in values))
-        return any(
-            self._is_distant_guard(child, columns, is_far=is_far)
-            for child, columns in filtered_inputs(rows, operands)
-        )
-
     def _find(self, rows: Relation, call: Expr) -> tuple[Relation, Column] | None:
         """If ``call`` is computed at or below ``rows``, pass its column up to their output."""
         call = _without_barriers(call)
-        if isinstance(rows, Project):  # an outer join may have such a column too, but pads it
+        if isinstance(rows, Project):
             for column in rows.columns:
-                if self._definitions.get(column) == call:
+                # A column that is only passed on may have been padded by an outer join.
+                if self._definitions.get(column) == call and column not in rows.input.columns:
                     return rows, column
             values: dict[Expr, Expr] = dict(rows.items)
             call = call.replaced(values)

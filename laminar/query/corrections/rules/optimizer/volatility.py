@@ -28,10 +28,9 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.conditions import (
     conditions_by_reader,
     depends_on_user_call,
-    has_untested_risk,
     is_movable,
 )
-from laminar.query.corrections.rules.lineage import lineage, lineage_columns
+from laminar.query.corrections.rules.lineage import lineage
 
 _CLOCKS: Final = ("now", "today", "current_date", "current_time", "current_timestamp")
 _ORDER_INDEPENDENT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
@@ -136,6 +135,8 @@ def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
             if reader_counts[relation] > 1 and can_be_shared:
                 catalog.faults.add(Fault.SHARED)
                 shared.append(relation)
+                if catalog.saves_user_calls:  # without that, each reader has its own copy of a view
+                    catalog.faults.add(Fault.CALL_ORDER)
             else:
                 volatile.add(relation)
         elif (
@@ -143,7 +144,7 @@ def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
             and can_be_shared
             and _repeats_user_calls(relation, bottom_up, catalog)
         ):
-            catalog.faults.add(Fault.USER_CALLS)
+            catalog.faults |= {Fault.USER_CALLS, Fault.CALL_ORDER}
             shared.append(relation)
     return shared
 
@@ -154,7 +155,7 @@ def _repeats_user_calls(rows: Relation, plan: Sequence[Relation], catalog: Catal
     def depends_on_call(operator: Relation) -> bool:
         return any(depends_on_user_call(value, catalog) for value in operator.expressions)
 
-    callers = list(filter(depends_on_call, rel.walk(rows))) if catalog.user_functions else []
+    callers = list(filter(depends_on_call, rel.walk(rows))) if catalog.saves_user_calls else []
     if not callers:
         return False
     for above in plan:
@@ -171,12 +172,9 @@ def _repeats_user_calls(rows: Relation, plan: Sequence[Relation], catalog: Catal
 
 def _may_skip_more_rows(rows: Relation, plan: Sequence[Relation], catalog: Catalog) -> bool:
     """Whether the readers' conditions may drop rows that a stored copy of ``rows`` must have."""
-    all_conditions = conditions_by_reader(plan[-1])[rows]
-    if all(all_conditions) and _has_user_guard(rows, ex.all_of(chain(*all_conditions)), catalog):
-        return True
     by_reader = [
         [part for part in conditions if not depends_on_user_call(part, catalog)]
-        for conditions in all_conditions
+        for conditions in conditions_by_reader(plan[-1])[rows]
     ]
     parts = list(chain.from_iterable(by_reader))
     if all(by_reader):
@@ -189,23 +187,6 @@ def _may_skip_more_rows(rows: Relation, plan: Sequence[Relation], catalog: Catal
                 if part.op == "=" and all(operand.columns for operand in part.args):
                     keys.update(lineage(part))
     return any(keys.issuperset(part.columns) for part in parts)
-
-
-def _has_user_guard(rows: Relation, condition: Expr, catalog: Catalog) -> bool:
-    """Whether a user's function in ``condition`` may keep rows from a fallible part of ``rows``."""
-    if not depends_on_user_call(condition, catalog):
-        return False
-    tested = lineage_columns(condition)
-    for below in reversed(list(rel.walk(rows))):
-        if isinstance(below, Filter | Join):
-            tested |= below.condition.columns
-        elif isinstance(below, Project):
-            if has_untested_risk(below, tested, catalog):
-                return True
-            for column, value in below.items:  # the lineage lacks the columns of extracted calls
-                if column in tested:
-                    tested |= value.columns
-    return False
 
 
 def find_recursive_steps(bottom_up: Iterable[Relation]) -> set[Relation]:
