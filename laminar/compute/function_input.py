@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -13,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.partition_buffer import BufferPool
-from laminar.arrow.buffer.segments import Segment, Step, joined, segments_of, sized, slices
+from laminar.arrow.buffer.segments import Segment, Step, segments_of, slices
 from laminar.arrow.codec import size_of
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.readers import RepeatableReader
@@ -40,9 +39,6 @@ SAMPLED_ROWS: Final = 50_000
 
 DECODED_ROWS: Final = 2048
 """Rows decoded at a time to measure their size."""
-
-DECODED_COLUMN_BYTES: Final = 512 << 10
-"""The fixed cost of decoding a column of a batch is about that of copying this much."""
 
 FETCHED_SHARE: Final = 8
 """A partition up to this fraction of the memory limit is fetched before the function is called,
@@ -186,21 +182,13 @@ class FunctionInput:
             )
             size = round(count * self._layout.row_bytes)
         else:
-            rows = partial(self._from_outputs, attempt, outputs)
+            rows = partial(attempt.read, outputs)
             if count * self._layout.row_bytes > limit:
                 size = max(size, sum(map(self._decoded_bytes, rows())))
         if size > limit and (warning := self._hot_key(partition, rows(), count, size)):
             attempt.warn(warning)
         fits = share.source is not None and FETCHED_SHARE * size <= limit
         return Argument(self._name, self.schema, size, rows, fits)
-
-    def _from_outputs(
-        self, attempt: Attempt, outputs: Sequence[ShuffleOutput]
-    ) -> Iterator[pa.RecordBatch]:
-        """The rows of ``outputs``, in batches that are large enough to decode efficiently."""
-        decoded_columns = sum(map(operator.ne, self.held_schema.types, self.schema.types))
-        batch_bytes = min(BATCH_BYTES_MAX // 2, DECODED_COLUMN_BYTES * decoded_columns)
-        return joined(sized(attempt.read(outputs)), Concatenator(self.held_schema), batch_bytes)
 
     def _decoded_bytes(self, batch: pa.RecordBatch) -> int:
         """The size that the function sees."""

@@ -31,6 +31,7 @@ from laminar.compute.results.returned import call_function, has_parts, result_ba
 from laminar.compute.results.writing import ResultSink
 from laminar.errors import SpillError
 from laminar.io.conversion.decoded_text import DecodedText
+from laminar.io.nested import leaf_count
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
 from laminar.partition.hash_names import HashName
@@ -93,7 +94,8 @@ class ReadWork:
     def run(self, attempt: Attempt, splits: Sequence[Split]) -> Output:
         """A file that has changed is refused, so a second run gives the same rows."""
         source = FunctionInput(self.spec, self.input, self.hash, attempt.job.buffers())
-        block_bytes = min(BLOCK_BYTES, COLUMN_BYTES * len(source.schema))
+        block_bytes = min(BLOCK_BYTES, COLUMN_BYTES * leaf_count(source.schema))
+        block_bytes = max(block_bytes, WriteHints().block_bytes)
         hints = WriteHints(are_immutable=True, neighbours=self.neighbours, block_bytes=block_bytes)
         with attempt.job.shared.setdefault(ReadWork, Semaphore(self.readers)):
             handle = attempt.write(

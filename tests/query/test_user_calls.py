@@ -148,6 +148,8 @@ GUARDED = [
         "with s as (select k, inverse(k) y from t) "
         "select y from (select * from s union all select * from s) where k > 0"
     ),
+    "select id from (select id, k, inverse(k) y from t) where k + 1 > 0 or y > 1",
+    "select id from t where not (k + 1 < 0 and inverse(k) > 1)",
     "select k, sum(inverse(k)) from t group by k having ok(k)",
     "select y from (select k, inverse(k) y from t union all select k, id from t) where ok(k)",
     *(
@@ -178,7 +180,7 @@ PADDED = [
 def test_saving_calls_changes_no_result(text, inputs):
     functions = [
         ("ok", lambda k: pc.not_equal(k, 0), pa.bool_(), "k <> 0"),
-        ("inverse", lambda k: pc.divide(60, k), pa.int64(), "60 // k"),
+        ("inverse", lambda k: pc.divide(60, k), pa.int64(), "try(60 // k)"),
         ("filled", lambda k: k.fill_null(7), pa.int64(), "coalesce(k, 7)"),
     ]
     with duckdb.connect() as oracle:

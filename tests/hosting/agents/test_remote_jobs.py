@@ -101,7 +101,7 @@ async def test_reclaimed_machines_do_not_count_against_a_shuffle(job, monkeypatc
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 @pytest.mark.slow
 async def test_only_crashes_count_against_a_shuffle_while_it_plans(job, number, monkeypatch):
-    monkeypatch.setattr("laminar.repartition.coordinator.run.LOSSES_MAX", 1)
+    monkeypatch.setattr("laminar.repartition.coordinator.preparation.LOSSES_MAX", 1)
     write, victims = RemoteProcess.write, []
 
     async def end_the_first_planner(process, data):

@@ -139,6 +139,8 @@ class RowGroupReader:
         for table in tables:
             columns.update(zip(table.column_names, table.columns, strict=True))
         whole, batch_sizes = pa.table(columns), sizes(list(columns))
+        if batch_sizes.needs_probe and whole.num_rows:
+            batch_sizes.measure(whole.to_batches()[0])
         while whole.num_rows:
             for batch in whole.slice(0, batch_sizes.next_rows()).combine_chunks().to_batches():
                 batch_sizes.advance(batch)

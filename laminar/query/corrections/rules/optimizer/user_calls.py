@@ -20,12 +20,15 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import behind_fence, unknown
+from laminar.query.corrections.rules.conditions import depends_on_user_call
 from laminar.query.corrections.rules.lineage import lineage_columns
 from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 from laminar.query.corrections.rules.optimizer.volatility import REPEATING_OPERANDS
 
 _LAZY_OPERATORS: Final = ("CASE", "coalesce", "nvl", "nvl2", "ifnull")
 """Operators that evaluate only their first operand for all rows."""
+
+_SHORT_CIRCUITS: Final = ("AND", "OR", "IN", *_LAZY_OPERATORS)
 
 _UNPADDED_SIDES: Final = {"inner": (0, 1), "left": (0,), "semi": (0,), "anti": (0,), "right": (1,)}
 """The inputs whose columns each kind of join never replaces with nulls."""
@@ -55,9 +58,8 @@ def _may_depend_on_order(root: Relation, catalog: Catalog) -> bool:
     for rows in rel.walk(root):
         if len(rows.below) > 1:  # DataFusion derives conditions for one input from the others
             return True
-        short_circuits = ("OR",) if isinstance(rows, Filter) else ("OR", "AND")
-        for value in rows.expressions:
-            if value.has(*short_circuits) and value.has(*catalog.user_functions):
+        for value in ex.conjuncts(rows.condition) if isinstance(rows, Filter) else rows.expressions:
+            if value.has(*_SHORT_CIRCUITS) and depends_on_user_call(value, catalog):
                 return True
             fallible.update(node for node in value.walk() if can_fail(node, catalog))
     return len(fallible) > 1
