@@ -31,6 +31,7 @@ from laminar import errors
 from laminar.batch.exchange.merge_plan import Ranging
 from laminar.batch.exchange.shares import Portion, Share
 from laminar.batch.report.stage_record import KeySample
+from laminar.batch.request.worker_options import ProcessOptions
 from laminar.batch.scheduling.stages import Input, TaskId
 from laminar.batch.summary import WorkerProgress
 from laminar.batch.worker.user_code import UserCode
@@ -96,9 +97,8 @@ class JobSettings:
     """The memory for the outputs that a worker holds."""
     code: UserCode | None = None
     spill_dir: Path | None = None
-    """The folder to use if ``spill_dirs`` is empty. A worker without it uses a temporary one."""
-    spill_dirs: tuple[str, ...] = ()
-    """The folders that the user has chosen for all scratch files."""
+    """The folder to use unless ``process`` names one. A worker without it uses a temporary one."""
+    process: ProcessOptions = ProcessOptions()  # noqa: RUF009 - a value that never changes
     reports_partitions: bool = False
     """Whether the workers' progress has the rows of each partition."""
     samples_keys: bool = False

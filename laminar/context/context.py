@@ -24,12 +24,12 @@ from laminar.batch.request.inputs import (
     checked_data,
     with_options,
 )
+from laminar.batch.request.keywords import InputKeywords, ReadKeywords, append_option_docs
 from laminar.batch.request.options import (
     CallOptions,
     Name,
     ReadOptions,
     ReportOptions,
-    WorkerOptions,
     WriteOptions,
     accepts_options,
     check_all_taken,
@@ -37,6 +37,7 @@ from laminar.batch.request.options import (
     split_options,
 )
 from laminar.batch.request.spec import NamedInput
+from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
 from laminar.batch.summary import OnProgress, Summary
 from laminar.context import keywords
 from laminar.context.engine_threads import check_engine_threads
@@ -55,7 +56,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 
-@keywords.append_option_docs(keywords.WorkerKeywords, keywords.ReadKeywords)
+@append_option_docs(WorkerKeywords, InputKeywords, ReadKeywords)
 class Context(FunctionMethods):
     """A session that keeps its workers, inputs, tables and views for several queries and functions.
 
@@ -162,7 +163,7 @@ class Context(FunctionMethods):
 
     @accepts_options(ReadOptions)
     @passes_interrupts
-    def register(self, name: str, data: Data, **options: Unpack[keywords.RegisterKeywords]) -> None:
+    def register(self, name: str, data: Data, **options: Unpack[InputKeywords]) -> None:
         """Make ``data`` available to later calls as the input ``name``.
 
         ::
@@ -174,7 +175,7 @@ class Context(FunctionMethods):
         raises :class:`~laminar.errors.ConfigError`. ``DROP TABLE`` removes the input again, and
         never deletes your files.
         """
-        unknown_options = options.keys() - keywords.RegisterKeywords.__optional_keys__
+        unknown_options = options.keys() - InputKeywords.__optional_keys__
         check_all_taken("register", unknown_options)
         read_options = ReadOptions(**dict[str, Any](options))
         options_by_input = {option: {name: value} for option, value in read_options.given.items()}
@@ -257,9 +258,7 @@ class Context(FunctionMethods):
         table: str | None = None,
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary | pa.RecordBatchReader | str: ...
-    @keywords.append_option_docs(
-        keywords.QueryKeywords, keywords.JobKeywords, keywords.ReadKeywords, keywords.WriteKeywords
-    )
+    @append_option_docs(keywords.QueryKeywords, *keywords.SHARED_GROUPS)
     @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
     @passes_interrupts
     def sql(

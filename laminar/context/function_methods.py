@@ -13,6 +13,7 @@ from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.inputs import (
     Data,
 )
+from laminar.batch.request.keywords import append_option_docs
 from laminar.batch.request.options import (
     CallOptions,
     Columns,
@@ -91,12 +92,7 @@ class FunctionMethods(ABC):
         table: None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> pa.RecordBatchReader: ...
-    @keywords.append_option_docs(
-        keywords.FunctionKeywords,
-        keywords.JobKeywords,
-        keywords.ReadKeywords,
-        keywords.WriteKeywords,
-    )
+    @append_option_docs(keywords.FunctionKeywords, *keywords.SHARED_GROUPS)
     @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
     @passes_interrupts
     def map_partitions(
@@ -189,9 +185,7 @@ class FunctionMethods(ABC):
         table: None = None,
         **options: Unpack[keywords.BatchKeywords],
     ) -> pa.RecordBatchReader: ...
-    @keywords.append_option_docs(
-        keywords.BatchKeywords, keywords.JobKeywords, keywords.ReadKeywords, keywords.WriteKeywords
-    )
+    @append_option_docs(keywords.BatchKeywords, *keywords.SINGLE_INPUT_GROUPS)
     @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
     @passes_interrupts
     def map_batches(

@@ -9,6 +9,7 @@ from typing import Any, Literal, Unpack, overload
 import pyarrow as pa
 
 from laminar.batch.request.inputs import Data, checked_data
+from laminar.batch.request.keywords import append_option_docs
 from laminar.batch.request.options import (
     CallOptions,
     Columns,
@@ -16,26 +17,23 @@ from laminar.batch.request.options import (
     PerInput,
     ReadOptions,
     ReportOptions,
-    WorkerOptions,
     WriteOptions,
     accepts_options,
     pop_options,
 )
+from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
 from laminar.batch.summary import OnProgress, Summary
 from laminar.context.context import Context
 from laminar.context.keywords import (
+    SHARED_GROUPS,
+    SINGLE_INPUT_GROUPS,
     BatchKeywords,
     FunctionKeywords,
-    JobKeywords,
     MapBatchesKeywords,
     MapKeywords,
     QueryKeywords,
-    ReadKeywords,
     SingleCallKeywords,
     SqlKeywords,
-    WorkerKeywords,
-    WriteKeywords,
-    append_option_docs,
 )
 from laminar.query.script import Parameters
 
@@ -96,7 +94,7 @@ def sql(
     table: str | None = None,
     **options: Unpack[SqlKeywords],
 ) -> Summary | pa.RecordBatchReader | str: ...
-@append_option_docs(QueryKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@append_option_docs(QueryKeywords, *SHARED_GROUPS, WorkerKeywords)
 @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def sql(
     query: str,
@@ -177,7 +175,7 @@ def map_partitions(
     table: None = None,
     **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
-@append_option_docs(FunctionKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@append_option_docs(FunctionKeywords, *SHARED_GROUPS, WorkerKeywords)
 @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def map_partitions(
     function: Callable[..., object],
@@ -259,7 +257,7 @@ def map_batches(
     table: None = None,
     **options: Unpack[MapBatchesKeywords],
 ) -> pa.RecordBatchReader: ...
-@append_option_docs(BatchKeywords, JobKeywords, ReadKeywords, WriteKeywords, WorkerKeywords)
+@append_option_docs(BatchKeywords, *SINGLE_INPUT_GROUPS, WorkerKeywords)
 @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
 def map_batches(
     function: Callable[..., object],

@@ -1,152 +1,37 @@
 """The keyword arguments of ``Context``, ``sql`` and ``map_partitions``, for editors and ``help``.
 
-Each group is a ``TypedDict`` for ``**options``. Its docstring is user documentation, which
-:func:`append_option_docs` adds to every function that takes the group. The options' defaults
-and checks are in :mod:`laminar.batch.request.options`.
+They extend the groups of :mod:`laminar.batch.request.keywords`.
 """
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Callable, Mapping, Sequence
-from typing import TypedDict
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from laminar.batch.request.inputs import Data
-from laminar.batch.request.options import Columns, F, Name, PerInput
+from laminar.batch.request.keywords import (
+    CallKeywords,
+    InputKeywords,
+    ReadKeywords,
+    ReportKeywords,
+    WriteKeywords,
+)
+from laminar.batch.request.options import Columns
+from laminar.batch.request.worker_options import WorkerKeywords
 from laminar.batch.summary import OnProgress
-from laminar.hosting.links.network import JobCompression
-from laminar.io.input_options import CsvOptions
-from laminar.io.output_options import OutputFormat
-from laminar.io.read.plan import SourceFormat
 from laminar.query.script import Parameters
 
+SHARED_GROUPS: Final = (InputKeywords, ReadKeywords, WriteKeywords, CallKeywords, ReportKeywords)
+"""The groups whose help a call with named inputs shows."""
 
-class WorkerKeywords(TypedDict, total=False):
-    """Worker options.
-
-    - ``workers``: the number of worker processes. By default the workers use all cores.
-    - ``threads``: the number of threads per worker.
-    - ``memory_limit_bytes``: each worker's memory for rows; rows beyond it spill to disk.
-    - ``spill_dir``: a local folder for spilled rows, or a list of folders.
-    - ``on``: ``"ray"``, ``"dask"`` or ``"kubernetes"``. By default, workers run on this machine.
-    - ``scheduler``: the address of the cluster.
-    - ``resources``: what each worker reserves on Ray or Dask, such as ``{"GPU": 1}``.
-    - ``capacity_timeout_s``: the seconds to wait for free capacity on the cluster.
-    - ``advertise``: the address at which workers reach this process.
-    - ``ports``: the range of ports to listen on, such as ``"7000-7100"``.
-    - ``interface``: the network interface or subnet for traffic between machines.
-    - ``wire_compression``: whether and how rows are compressed on the network.
-    - ``encryption``: pass False to send rows between machines unencrypted.
-    """
-
-    workers: int | None
-    threads: int | None
-    memory_limit_bytes: int | None
-    spill_dir: Name | Sequence[Name] | None
-    on: str | None
-    scheduler: str | None
-    resources: Mapping[str, float] | None
-    capacity_timeout_s: float
-    advertise: str | None
-    ports: str | None
-    interface: str | None
-    wire_compression: JobCompression
-    encryption: bool
-
-
-class ReadKeywords(TypedDict, total=False):
-    """Input options. Most take one value for all inputs, or a mapping by input name.
-
-    - ``select``: the columns to read.
-    - ``where``: a SQL condition that filters the rows, such as ``"year = 2026"``.
-    - ``union_by_name``: accept files that lack some columns, and fill those columns with nulls.
-    - ``input_format``: the format of files without a known extension.
-    - ``csv``: the dialect and types of CSV files, as ``laminar.CsvOptions``.
-    - ``folder_types``: types of the columns in folder names, such as ``{"t": {"day": "date"}}``.
-    - ``json_types``: types of JSON fields, in the same form as ``folder_types``.
-    - ``bad_rows``: skip malformed CSV and JSON rows, and list them at this path.
-    - ``staging``: a shared folder or URI for tables, and for inputs that are not files.
-    """
-
-    select: PerInput[Columns | None]
-    where: PerInput[str | None]
-    union_by_name: PerInput[bool]
-    input_format: PerInput[SourceFormat | None]
-    csv: PerInput[CsvOptions]
-    folder_types: Mapping[str, Mapping[str, str]] | None
-    json_types: Mapping[str, Mapping[str, str]] | None
-    bad_rows: PerInput[Name | None]
-    staging: Name | None
-
-
-class RegisterKeywords(TypedDict, total=False):
-    """The options of ``Context.register``: :class:`ReadKeywords` with the values of one input."""
-
-    select: Columns | None
-    where: str | None
-    union_by_name: bool
-    input_format: SourceFormat | None
-    csv: CsvOptions
-    folder_types: Mapping[str, str] | None
-    json_types: Mapping[str, str] | None
-    bad_rows: Name | None
-    staging: Name | None
-
-
-class WriteKeywords(TypedDict, total=False):
-    """Output options, for the files in ``out``.
-
-    - ``output_format``: ``"parquet"`` or ``"arrow"``.
-    - ``compression``: a codec of the output format, such as ``"zstd"``.
-    - ``sort_by``: the columns that order the rows within each file.
-    - ``partition_by``: the columns that become folders, such as ``day=2026-01-14/``.
-    - ``row_group_rows``: the number of rows per Parquet row group.
-    - ``file_bytes``: the size at which a new file starts.
-    - ``overwrite``: replace an existing output.
-    - ``append``: add files to an existing output.
-    - ``table``: commit the files to ``"delta:PATH"`` or ``"iceberg:CATALOG.NAMESPACE.NAME"``.
-      ``out`` is then optional.
-    - ``replace_rows``: replace all existing rows of ``table``, in the same commit.
-    - ``replace_partitions``: replace the existing rows of each partition that gets new rows. A
-      mapping such as ``{"day": "2026-03-01"}`` replaces just that partition, even with no rows.
-    """
-
-    output_format: OutputFormat
-    compression: str | None
-    sort_by: Columns
-    partition_by: Columns
-    row_group_rows: int | None
-    file_bytes: int | None
-    overwrite: bool
-    append: bool
-    replace_rows: bool
-    replace_partitions: bool | Mapping[str, object]
-
-
-class JobKeywords(TypedDict, total=False):
-    """Retry and report options.
-
-    - ``idempotent``: declare your functions safe to repeat, so that a slow call may get a second,
-      concurrent attempt.
-    - ``retries``: how often a function call that raises or times out is repeated. The default is 0,
-      or 3 with ``idempotent``.
-    - ``task_timeout_s``: stop a function call, or a query's task, that computes for longer.
-    - ``report``: the path of an ``.html`` report on the job, written even if the job fails.
-    - ``dashboard``: pass True or ``"HOST:PORT"`` to serve the report live, and print its URL.
-    """
-
-    idempotent: bool
-    retries: int | None
-    task_timeout_s: float | None
-    report: Name | None
-    dashboard: bool | str
+SINGLE_INPUT_GROUPS: Final = (InputKeywords, WriteKeywords, CallKeywords, ReportKeywords)
 
 
 class ContextKeywords(WorkerKeywords, ReadKeywords):
     """All options of ``Context``."""
 
 
-class CommonKeywords(ReadKeywords, WriteKeywords, JobKeywords):
+class CommonKeywords(ReadKeywords, WriteKeywords, CallKeywords, ReportKeywords):
     """The options of every call, except ``table``: overloads choose their return type by it."""
 
 
@@ -199,8 +84,8 @@ class FunctionKeywords(CommonKeywords, total=False):
     on_progress: OnProgress | None
 
 
-class BatchKeywords(RegisterKeywords, WriteKeywords, JobKeywords, total=False):
-    """Function options. There is one input, so no input option is a mapping by input name.
+class BatchKeywords(InputKeywords, WriteKeywords, CallKeywords, ReportKeywords, total=False):
+    """Function options.
 
     - ``batch_rows``: the most rows in a batch. Wide rows come in shorter batches, which fit the
       memory limit. By default a batch has some megabytes.
@@ -229,14 +114,3 @@ class SqlKeywords(QueryKeywords, WorkerKeywords):
 
 class MapKeywords(FunctionKeywords, WorkerKeywords):
     """All options of ``laminar.map_partitions``."""
-
-
-def append_option_docs(*groups: type) -> Callable[[F], F]:
-    """Return a decorator that appends the docstrings of ``groups`` to a function's or class's."""
-
-    def decorate(function: F) -> F:
-        sections = [inspect.cleandoc(source.__doc__ or "") for source in (function, *groups)]
-        function.__doc__ = "\n\n".join(sections)
-        return function
-
-    return decorate

@@ -18,9 +18,10 @@ from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Program, run_program
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.request.options import CallOptions, Name, WorkerOptions, WriteOptions
+from laminar.batch.request.options import CallOptions, Name, WriteOptions
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec, NamedInput
+from laminar.batch.request.worker_options import WorkerOptions
 from laminar.batch.summary import Summary, log_notes
 from laminar.compute.function import WORKER_MODULES, PackedFunction
 from laminar.compute.program import FunctionProgram
@@ -43,11 +44,8 @@ class JobRunner:
         self._options = options
         self._is_persistent = is_persistent
         self._is_remote = options.on is not None
-        self.query_sizing = Sizing(options.workers, options.threads, options.memory_limit_bytes)
-        # A call of a function has a worker to itself, so by default each core has a worker.
-        self.function_sizing = Sizing.of_function(
-            options.workers, options.threads, options.memory_limit_bytes
-        )
+        self.query_sizing = options.sizing()
+        self.function_sizing = options.function_sizing()
         has_explicit_size = options.workers is not None or options.threads is not None
         # Pods end with their workers, so Kubernetes cannot have a second set of workers.
         if is_persistent and (has_explicit_size or options.on == "kubernetes"):
@@ -87,7 +85,7 @@ class JobRunner:
         """Build the specification of a job, without reserving workers."""
         # On a cluster this size is a placeholder, until the inputs are staged and workers reserved.
         size = sizing.on_cluster([1]) if self._is_remote else sizing.on_this_machine()
-        fields = write_options.spec_fields() | {"spill_dirs": self._options.spill_dirs}
+        fields = write_options.spec_fields() | {"process": self._options.process}
         return JobSpec.of_named(
             inputs, partitions, size, sizing=sizing, out=os.fspath(out), **fields
         )

@@ -21,10 +21,10 @@ from laminar.batch.request.inputs import (
 from laminar.batch.request.options import (
     Name,
     ReadOptions,
-    WorkerOptions,
     WriteOptions,
 )
 from laminar.batch.request.spec import NamedInput
+from laminar.batch.request.worker_options import WorkerOptions
 from laminar.context.catalog import Catalog, CatalogEntry
 from laminar.context.engine_threads import check_engine_threads
 from laminar.context.runner import JobRunner

@@ -15,8 +15,9 @@ from pyarrow.fs import FileInfo, FileSelector, FileSystem
 
 from laminar.batch.request.distributed_input import engine_of
 from laminar.batch.request.inputs import Data, with_staged
-from laminar.batch.request.options import Name, WorkerOptions
+from laminar.batch.request.options import Name
 from laminar.batch.request.spec import NamedInput
+from laminar.batch.request.worker_options import WorkerOptions
 from laminar.batch.summary import Summary
 from laminar.errors import ConfigError, FunctionError, OutputError
 from laminar.io.input_options import InputOptions

@@ -15,8 +15,8 @@ from typing import Final, TypeVar
 
 from laminar.batch.driver.pool import Pool, open_pool
 from laminar.batch.request.hosts import open_cluster
-from laminar.batch.request.options import WorkerOptions
 from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.worker_options import WorkerOptions
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost

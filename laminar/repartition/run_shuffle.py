@@ -7,31 +7,35 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, overload
+from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.distributed_input import engine_of, staged_blocks
 from laminar.batch.request.hosts import open_cluster, serve_if_agent
 from laminar.batch.request.inputs import STREAM, ArrowStream, Data, input_names, staged_stream
+from laminar.batch.request.keywords import (
+    InputKeywords,
+    ReportKeywords,
+    WriteKeywords,
+    append_option_docs,
+)
 from laminar.batch.request.options import (
+    Columns,
     Name,
     ReportOptions,
-    WorkerOptions,
     WriteOptions,
     accepts_options,
     check_all_taken,
     column_names,
     pop_options,
 )
-from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec, NamedInput
+from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
 from laminar.batch.summary import OnProgress, Summary, log_notes
 from laminar.errors import ConfigError
-from laminar.hosting.links.network import JobCompression
 from laminar.hosting.local import LocalHost
 from laminar.io.input_options import CsvOptions, InputOptions
-from laminar.io.output_options import OutputFormat
 from laminar.io.read.plan import SourceFormat
 from laminar.partition.hash_names import HashName
 from laminar.repartition.coordinator.job import run_job
@@ -42,58 +46,42 @@ if TYPE_CHECKING:
     from laminar.repartition.planner.preview import Preview
 
 
+class ShuffleKeywords(InputKeywords, WriteKeywords, ReportKeywords, WorkerKeywords, total=False):
+    """Shuffle options.
+
+    - ``by``: the key column, or a list of them. The default is ``partition_by``.
+    - ``seed``: in place of ``by``, put the rows in a random order, in partitions whose row counts
+      differ by at most one. The same files and seed give the same partitions.
+    - ``out``: the folder or URI to write to.
+    - ``partitions``: the number of partitions.
+    - ``hash``: with ``"spark"`` or ``"iceberg"``, the partitions are that engine's buckets.
+    - ``split_hot_keys``: spread a skewed partition over all workers, and write it as several files.
+    - ``resume``: continue an interrupted run into ``out``. Pass True, or a name for the run.
+    - ``save_every_s``: the minimum interval between the checkpoints for ``resume``.
+    - ``dry_run``: return a :class:`~laminar.repartition.planner.preview.Preview`; write no output.
+    - ``on_progress``: a callback that periodically receives a
+      :class:`~laminar.repartition.summary.Snapshot` of the job.
+    """
+
+    by: Columns
+    seed: int | None
+    out: Name | None
+    table: str | None
+    partitions: int
+    hash: HashName
+    split_hot_keys: bool
+    resume: bool | str
+    save_every_s: float
+    on_progress: OnProgress | None
+
+
 @overload
 def run_shuffle(data: Data, *, dry_run: Literal[True], **options: Any) -> Preview: ...
 @overload
 def run_shuffle(
-    data: Data,
-    *,
-    by: str | Sequence[str] = ...,
-    seed: int | None = ...,
-    out: Name | None = ...,
-    partitions: int = ...,
-    hash: HashName = ...,
-    select: Sequence[str] | None = ...,
-    where: str | None = ...,
-    union_by_name: bool = ...,
-    input_format: SourceFormat | None = ...,
-    csv: CsvOptions = ...,
-    folder_types: Mapping[str, str] | None = ...,
-    json_types: Mapping[str, str] | None = ...,
-    bad_rows: Name | None = ...,
-    sort_by: str | Sequence[str] = ...,
-    partition_by: str | Sequence[str] = ...,
-    row_group_rows: int | None = ...,
-    file_bytes: int | None = ...,
-    split_hot_keys: bool = ...,
-    append: bool = ...,
-    table: str | None = ...,
-    replace_rows: bool = ...,
-    replace_partitions: bool | Mapping[str, object] = ...,
-    output_format: OutputFormat = ...,
-    compression: str | None = ...,
-    overwrite: bool = ...,
-    resume: bool | str = ...,
-    save_every_s: float = ...,
-    workers: int | None = ...,
-    threads: int | None = ...,
-    memory_limit_bytes: int | None = ...,
-    on: str | None = ...,
-    scheduler: str | None = ...,
-    advertise: str | None = ...,
-    capacity_timeout_s: float = ...,
-    spill_dir: Name | Sequence[Name] | None = ...,
-    wire_compression: JobCompression = ...,
-    ports: str | None = ...,
-    interface: str | None = ...,
-    encryption: bool = ...,
-    resources: None = ...,
-    staging: Name | None = ...,
-    on_progress: OnProgress | None = ...,
-    report: Name | None = ...,
-    dashboard: bool | str = ...,
-    dry_run: Literal[False] = ...,
+    data: Data, *, dry_run: Literal[False] = ..., **options: Unpack[ShuffleKeywords]
 ) -> Summary: ...
+@append_option_docs(ShuffleKeywords, InputKeywords, WriteKeywords, ReportKeywords, WorkerKeywords)
 @accepts_options(WriteOptions, WorkerOptions, ReportOptions)
 @passes_interrupts
 def run_shuffle(
@@ -130,13 +118,7 @@ def run_shuffle(
 
     ``data`` is a file, folder, glob or URI, a list of these, or anything with
     ``__arrow_c_stream__``: a pyarrow table or reader, a polars or pandas frame, a DuckDB relation.
-    A stream is first written to a temporary folder in ``TMPDIR`` or ``/var/tmp``. ``by`` is one
-    column or a list. The other options match ``laminar shuffle``; ``dry_run`` returns the plan
-    without writing output. ``resume`` is True or the name of the run, ``replace_partitions`` is
-    True or the column values of one partition, and ``out`` is optional with ``table``.
-
-    With ``seed`` in place of ``by``, the rows are put in a random order and cut into ``partitions``
-    shards, whose row counts differ by at most one. The same files and seed give the same shards.
+    A stream is first written to a temporary folder in ``TMPDIR`` or ``/var/tmp``.
 
     A Ray Dataset or Dask DataFrame is first written by its own tasks to a temporary folder in
     ``staging``, by default beside ``out``.
@@ -165,7 +147,7 @@ def run_shuffle(
                 staged_blocks(data, STREAM, out=out, staging=staging, on=on, scheduler=scheduler)
             )
         open_files = partitions if seed is None else 1
-        sizing = Sizing(placing.workers, placing.threads, placing.memory_limit_bytes, open_files)
+        sizing = placing.sizing(open_files)
         host = None if dry_run else open_cluster(placing, sizing, is_elastic=False)
         if host is not None:
             stack.callback(host.close)
@@ -191,7 +173,7 @@ def run_shuffle(
             **(host.size if host else sizing.on_this_machine())._asdict(),
             resume=resume,
             save_every_s=save_every_s,
-            spill_dirs=placing.spill_dirs,
+            process=placing.process,
         )
         if isinstance(data, ArrowStream):
             columns = spec.writing.sources((*spec.by, *(spec.reading.select or ())))

@@ -37,7 +37,8 @@ def test_invalid_sizes_are_refused(text):
 def test_defaults():
     arguments = build_parser().parse_args(["shuffle", "in", "--by", "a", "--out", "o"])
     assert arguments.inputs == ["in"]
-    assert (arguments.partitions, arguments.workers, arguments.memory_limit) == (16, None, None)
+    assert arguments.partitions == 16
+    assert (arguments.workers, arguments.memory_limit_bytes) == (None, None)
     assert (arguments.compression, arguments.format) == (None, "parquet")
     assert not any((arguments.overwrite, arguments.json, arguments.quiet))
 

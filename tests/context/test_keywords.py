@@ -12,7 +12,7 @@ from mypy import api
 import laminar
 
 FUNCTIONS = [
-    *(laminar.sql, laminar.map_partitions),
+    *(laminar.sql, laminar.map_partitions, laminar.map_batches),
     *(laminar.Context.__init__, laminar.Context.sql, laminar.Context.map_partitions),
 ]
 PROGRAM = """\
@@ -50,7 +50,7 @@ def test_the_annotations_have_exactly_the_options(function):
 def test_help_explains_each_option(function):
     text = pydoc.getdoc(laminar.Context if function.__name__ == "__init__" else function)
     explained = {*re.findall(r"^(?:- )?``(\w+)``", text, re.MULTILINE)}
-    assert options_of(function) - explained <= {"query", "function", "inputs"}
+    assert options_of(function) - explained <= {"query", "function", "inputs", "data"}
     shown = pydoc.render_doc(function, renderer=pydoc.plaintext)
     assert max(map(len, shown.splitlines())) <= 110
 

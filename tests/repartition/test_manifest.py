@@ -53,7 +53,8 @@ def test_every_option_and_file_field_has_an_identifier():
                 yield prefix + field.name
 
     may_change = {"out", "memory_limit_bytes", "overwrite", "resume", "save_every_s", "compute"}
-    may_change |= {"threads", "sizing", "spill_dirs", "writing.base_version"}
+    may_change |= {"threads", "sizing", "writing.base_version"}
+    may_change |= set(attributes(SPEC.process, "process."))
     assert (
         set(attributes(SPEC, "")) - {*OPTIONS.values(), "compression", "writing.derived"}
         == may_change

@@ -4,7 +4,7 @@ import asyncio
 import dataclasses
 import inspect
 import os
-import typing
+import re
 
 import duckdb
 import pandas as pd
@@ -19,7 +19,7 @@ from laminar.errors import ConfigError, InputError, OutputError
 from laminar.io.input_options import CsvOptions
 from laminar.io.write import stream_files as module
 from laminar.io.write.stream_files import stream_files
-from laminar.repartition.run_shuffle import ArrowStream
+from laminar.repartition.run_shuffle import ArrowStream, ShuffleKeywords
 
 
 @pytest.fixture(autouse=True)
@@ -69,9 +69,7 @@ def test_the_command_has_the_same_options():
         "inputs": "data",
         "format": "output_format",
         "file_size": "file_bytes",
-        "memory_limit": "memory_limit_bytes",
         "save_every": "save_every_s",
-        "capacity_timeout": "capacity_timeout_s",
         "csv_skip": "csv_skip_lines",
         "resume_name": "resume",
         "replace_only": "replace_partitions",
@@ -87,8 +85,12 @@ def test_the_command_has_the_same_options():
         "resources",
         "staging",
     } | csv_options
-    _, typed = typing.get_overloads(laminar.run_shuffle)
-    assert set(inspect.signature(typed).parameters) == known
+    assert {"data", "dry_run", *ShuffleKeywords.__annotations__} == known
+
+
+def test_the_help_explains_every_option():
+    explained = set(re.findall(r"^- ``(\w+)``: \S", laminar.run_shuffle.__doc__, re.MULTILINE))
+    assert explained == inspect.signature(laminar.run_shuffle).parameters.keys() - {"data"}
 
 
 def test_a_dry_run_writes_nothing(orders, tmp_path):

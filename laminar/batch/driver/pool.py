@@ -104,7 +104,7 @@ class Pool:
                 next(self._job_numbers), request, dispatcher.scheduler, members, dispatcher.dispatch
             )
             dispatcher.begin_job(job)
-            self._spill_dirs.update(request.settings.spill_dirs)
+            self._spill_dirs.update(request.settings.process.spill_dirs)
             self._job = job
             self._has_job.set()
             try:

@@ -98,7 +98,7 @@ async def run_program(
     def request_for(destination: Destination) -> JobRequest:
         settings = replace(
             program.settings(destination),
-            spill_dirs=program.spec.spill_dirs,
+            process=program.spec.process,
             samples_keys=is_watched,
             call_timeout_s=program.calls.task_timeout_s,
             excessive_bytes=excessive_bytes(program.spec.memory_limit_bytes),

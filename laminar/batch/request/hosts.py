@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from laminar.batch.request.options import WorkerOptions
 from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.worker_options import WorkerOptions
 from laminar.hosting.agents.capacity import Patience
 from laminar.hosting.clusters.opening import cluster_host, serve_elsewhere
 from laminar.hosting.supervisor import Timeouts

@@ -1,7 +1,5 @@
 """The keyword arguments of the batch functions and of ``Context``.
 
-"Typical changes" in ``docs/architecture.md`` lists the other places that a new option needs.
-
 The arguments are the fields of a few dataclasses, the *option groups*. A function accepts
 ``**options``, declares its groups for ``help()``, and builds them from what it receives::
 
@@ -23,9 +21,8 @@ from decimal import Decimal
 from numbers import Integral, Real
 from typing import Any, Final, TypeAlias, TypeVar
 
+from laminar.batch.request.worker_options import WorkerOptions
 from laminar.errors import ConfigError
-from laminar.hosting.clusters.resources import checked_resources
-from laminar.hosting.links.network import JobCompression, NetworkOptions
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
@@ -39,56 +36,10 @@ Columns: TypeAlias = str | Sequence[str]
 PerInput: TypeAlias = T | Mapping[str, T]
 """One value for all inputs, or values by input name."""
 
-CAPACITY_TIMEOUT_S: Final = 600.0
 DASHBOARD_ADDR: Final = "127.0.0.1:0"
 IDEMPOTENT_RETRIES: Final = 3
 
 _LOCAL_HTML_PATH: Final = r"(?i)(?!\w+:/)[^\0]+\.html?"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WorkerOptions:
-    """Where the workers run, and their size. Raises :class:`~laminar.errors.ConfigError`."""
-
-    workers: int | None = None
-    threads: int | None = None
-    memory_limit_bytes: int | None = None
-    on: str | None = None
-    scheduler: str | None = None
-    advertise: str | None = None
-    capacity_timeout_s: float = CAPACITY_TIMEOUT_S
-    wire_compression: JobCompression = "auto"
-    ports: str | None = None
-    interface: str | None = None
-    encryption: bool = True
-    spill_dir: Name | Sequence[Name] | None = None
-    resources: Mapping[str, float] | None = None
-
-    def __post_init__(self) -> None:
-        timeout_s: object = self.capacity_timeout_s
-        if not (isinstance(timeout_s, int | float) and timeout_s > 0):
-            raise ConfigError(f"--capacity-timeout must be more than 0 seconds, got {timeout_s!r}")
-        self.network  # noqa: B018 - NetworkOptions validates its arguments
-        if self.spill_dir is not None:  # the working directory may change before a job runs
-            object.__setattr__(self, "spill_dir", self.spill_dirs)
-        if self.resources is not None:
-            object.__setattr__(self, "resources", checked_resources(self.resources, self.on))
-
-    @property
-    def spill_dirs(self) -> tuple[str, ...]:
-        """The folders of ``spill_dir``, as absolute paths without duplicates."""
-        if self.spill_dir is None:
-            return ()
-        if isinstance(self.spill_dir, str) or not isinstance(self.spill_dir, Sequence):
-            return (_absolute_spill_dir(self.spill_dir),)
-        if not self.spill_dir:
-            raise ConfigError("--spill-dir is an empty list: name a folder, or omit it")
-        return tuple(dict.fromkeys(map(_absolute_spill_dir, self.spill_dir)))
-
-    @property
-    def network(self) -> NetworkOptions:
-        """The options for the links between the processes."""
-        return NetworkOptions(self.wire_compression, self.ports, self.interface, self.encryption)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -226,13 +177,6 @@ def _named_partition(replace_partitions: object) -> tuple[tuple[str, str | None]
 
 def _is_number(value: object, number_type: type) -> bool:
     return isinstance(value, number_type) and not isinstance(value, bool)
-
-
-def _absolute_spill_dir(value: object) -> str:
-    folder = os.fspath(value) if isinstance(value, os.PathLike) else value
-    if not isinstance(folder, str) or not folder or "://" in folder or "\0" in folder:
-        raise ConfigError(f"--spill-dir must be a local folder on the workers, got {value!r}")
-    return os.path.abspath(os.path.expanduser(folder))
 
 
 def column_names(columns: Columns) -> tuple[str, ...]:

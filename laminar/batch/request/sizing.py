@@ -68,18 +68,6 @@ class Sizing:
         _check_range("--threads", self.threads, 1, THREADS_MAX)
         _check_range("--memory-limit, in bytes,", self.memory_limit_bytes, 0, 1 << 60)
 
-    @classmethod
-    def of_function(
-        cls, workers: int | None, threads: int | None, memory_limit_bytes: int | None
-    ) -> Sizing:
-        """The sizing of a job that calls a user's function.
-
-        The function may hold the GIL, so the default is one single-threaded process per core.
-        """
-        if threads is None:
-            threads = 1
-        return cls(workers, threads, memory_limit_bytes)
-
     def on_cluster(self, cores: Sequence[int], core_bytes: float = math.inf) -> WorkerSize:
         """Size the workers, given the free ``cores`` of each machine and the memory per core.
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, SupportsIndex
 
 from laminar.batch.request.sizing import Sizing, least_memory_bytes
+from laminar.batch.request.worker_options import ProcessOptions
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize, default_workers
 from laminar.io.input_options import InputOptions
@@ -111,8 +112,7 @@ class JobSpec:
     """The inputs of a query or a function, each with its own key and filter; None for a shuffle."""
     sizing: Sizing | None = None
     """The user's options from which the workers, threads and memory limit were derived."""
-    spill_dirs: tuple[str, ...] = ()
-    """The workers' folders for scratch files; empty for the default place."""
+    process: ProcessOptions = ProcessOptions()  # noqa: RUF009 - a value that never changes
     seed: int | None = None
     """Put the rows in the random order of this seed, instead of partitioning them by key."""
 

@@ -81,7 +81,8 @@ class _Job:
         def warn(text: str) -> None:
             worker.send(protocol.Notice(command.job, text))
 
-        worker.spill_dirs = cache(partial(usable_spill_dirs, command.settings.spill_dirs, warn))
+        chosen_folders = command.settings.process.spill_dirs
+        worker.spill_dirs = cache(partial(usable_spill_dirs, chosen_folders, warn))
 
     def _buffer_pool(self) -> BufferPool:
         with self.state.lock:

@@ -9,9 +9,10 @@ from importlib import import_module
 from pathlib import PurePosixPath
 from typing import Final
 
+from laminar.batch.request.worker_options import HostingOptions
 from laminar.cli.arguments import utf8
 from laminar.cli.main import build_parser
-from laminar.cli.options.common import network_options
+from laminar.cli.options.workers import parsed_options
 from laminar.cli.streams import print_error
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
@@ -40,7 +41,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise ConfigError(f"specify the number of pods: {arguments.job} … --workers N")
     if job.on is not None:
         raise ConfigError("a manifest always runs on Kubernetes: omit --on")
-    ports = network_options(job).ports
+    ports = parsed_options(HostingOptions, job).network.ports
     volumes = [_volume(text) for text in arguments.volume]
     shared = job.store if arguments.job == "run" else job.out
     if arguments.job != "run" and job.table and not job.out:

@@ -64,7 +64,7 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
     """The options that size the workers."""
-    return Sizing.of_function(arguments.workers, arguments.threads, arguments.memory_limit)
+    return shuffle.worker_options(arguments).function_sizing()
 
 
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
@@ -83,7 +83,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
         arguments.partitions,
         size,
         sizing=sizing_of(arguments),
-        spill_dirs=shuffle.worker_options(arguments).spill_dirs,
+        process=shuffle.worker_options(arguments).process,
         out=out_or_default(arguments.out, writing, inputs, resume=resume, query=query),
         writing=writing,
         output_format=arguments.format,

@@ -6,11 +6,14 @@ import argparse
 import os
 import sys
 import types
+from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
 import cloudpickle
 
+from laminar.batch.request.worker_options import HostingOptions
+from laminar.cli.options.workers import parsed_options
 from laminar.cli.streams import print_error
 from laminar.cli.text import one_line
 from laminar.errors import ConfigError, LaminarError, WorkerError
@@ -38,16 +41,10 @@ def run(arguments: argparse.Namespace) -> int:
             name=arguments.name or Path(arguments.file).stem,
             checkpoint_every_s=arguments.checkpoint_every,
             admin=arguments.admin,
-            on=arguments.on,
-            scheduler=arguments.scheduler,
-            advertise=arguments.advertise,
             node=read_config(arguments.node, environ=os.environ) if arguments.node else None,
-            wire_compression=arguments.wire_compression,
-            ports=arguments.ports,
-            interface=arguments.interface,
-            encryption=arguments.encryption,
             available_now=arguments.available_now,
             allow_duplicates=arguments.allow_duplicates,
+            **asdict(parsed_options(HostingOptions, arguments)),
         )
     except ConfigError:
         raise

@@ -14,14 +14,15 @@ from typing import Any, Final
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.hosts import open_cluster
-from laminar.batch.request.options import WorkerOptions
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec, NamedInput
+from laminar.batch.request.worker_options import WorkerOptions
 from laminar.batch.summary import Summary
 from laminar.cli.arguments import columns, utf8
 from laminar.cli.batch_run import EXIT_FAILURE, EXIT_OK, run_monitored, run_with_display
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
+from laminar.cli.options.workers import parsed_options
 from laminar.cli.streams import print_error
 from laminar.cli.text import preview_lines, summary_lines
 from laminar.hosting.cores import WorkerSize
@@ -61,16 +62,13 @@ def prepare_process() -> None:
 
 def worker_options(arguments: argparse.Namespace) -> WorkerOptions:
     """Parse the workers' options. Raises :class:`~laminar.errors.ConfigError`."""
-    renamed = {"memory_limit_bytes": "memory_limit", "capacity_timeout_s": "capacity_timeout"}
-    # Resources are for Python functions, which no command calls.
-    names = {field.name for field in dataclasses.fields(WorkerOptions)} - {"resources"}
-    return WorkerOptions(**{name: getattr(arguments, renamed.get(name, name)) for name in names})
+    return parsed_options(WorkerOptions, arguments)
 
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
     """The options that size the workers."""
     open_files = arguments.partitions if arguments.seed is None else 1
-    return Sizing(arguments.workers, arguments.threads, arguments.memory_limit, open_files)
+    return worker_options(arguments).sizing(open_files)
 
 
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
@@ -96,7 +94,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
         overwrite=arguments.overwrite,
         resume=resume,
         save_every_s=arguments.save_every,
-        spill_dirs=worker_options(arguments).spill_dirs,
+        process=worker_options(arguments).process,
     )
 
 

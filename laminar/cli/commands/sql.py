@@ -89,7 +89,7 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
     """The options that size the workers."""
-    return Sizing(arguments.workers, arguments.threads, arguments.memory_limit)
+    return shuffle.worker_options(arguments).sizing()
 
 
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
@@ -113,7 +113,7 @@ def _job(arguments: argparse.Namespace, size: WorkerSize, kept: ExitStack) -> Sq
         size,
         out=out,
         sizing=sizing_of(arguments),
-        spill_dirs=shuffle.worker_options(arguments).spill_dirs,
+        process=shuffle.worker_options(arguments).process,
         writing=writing,
         output_format=arguments.format,
         compression=arguments.compression,

@@ -10,65 +10,12 @@ from typing import Any, Final, TypeAlias
 from laminar.config import ADMIN_ADDR
 from laminar.config.sizes import parse_size
 from laminar.errors import ConfigError
-from laminar.hosting.links.network import NetworkOptions
 
 Adder: TypeAlias = Callable[..., argparse.ArgumentParser]
 """Adds a command with its name."""
 
 ADMIN_VARIABLE: Final = "LAMINAR_ADMIN"
 TOKEN_VARIABLE: Final = "LAMINAR_ADMIN_SERVER_TOKEN_FILE"
-
-
-def add_hosting(parser: argparse.ArgumentParser) -> None:
-    """Add the options that select where workers run, and how they use the network."""
-    add = parser.add_argument_group("cluster and network").add_argument
-    add(
-        "--on",
-        choices=["ray", "dask", "kubernetes"],
-        help="run the workers on a cluster (default: on this machine)",
-    )
-    add(
-        "--scheduler",
-        metavar="ADDR",
-        help="address of the Ray or Dask scheduler, like tcp://10.0.0.1:8786",
-    )
-    add(
-        "--advertise",
-        metavar="HOST:PORT",
-        help="address at which workers connect to this process (default: detected from the route "
-        "to the cluster)",
-    )
-    add(
-        "--ports",
-        metavar="FIRST-LAST",
-        help="listen only on these ports, like 9000-9100 (default: any free port)",
-    )
-    add(
-        "--interface",
-        metavar="NAME",
-        help="network interface to listen on, on every machine (default: that of the route to the "
-        "cluster)",
-    )
-    add(
-        "--wire-compression",
-        choices=["auto", "none", "lz4", "zstd"],
-        default="auto",
-        help="compression of rows between workers (default auto: while the network is the "
-        "bottleneck)",
-    )
-    add(
-        "--no-encryption",
-        dest="encryption",
-        action="store_false",
-        help="send rows and code between machines in clear text (default: TLS)",
-    )
-
-
-def network_options(arguments: argparse.Namespace) -> NetworkOptions:
-    """The network options of a job. Raises :class:`~laminar.errors.ConfigError`."""
-    return NetworkOptions(
-        arguments.wire_compression, arguments.ports, arguments.interface, arguments.encryption
-    )
 
 
 def node_settings(arguments: argparse.Namespace) -> dict[str, object]:

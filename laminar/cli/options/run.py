@@ -7,8 +7,8 @@ from typing import Final
 from laminar.cli.options.common import (
     Adder,
     add_command,
-    add_hosting,
 )
+from laminar.cli.options.workers import add_hosting_flags
 
 EXAMPLES: Final = """\
 examples:
@@ -76,4 +76,4 @@ def register(add: Adder) -> None:
         help="settings file of a node with `voters`, for failover: the same command on the other "
         "nodes runs as a standby and takes over if this one fails",
     )
-    add_hosting(run)
+    add_hosting_flags(run)

@@ -5,16 +5,16 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from laminar.batch.request.options import CAPACITY_TIMEOUT_S, DASHBOARD_ADDR
+from laminar.batch.request.options import DASHBOARD_ADDR
 from laminar.cli.options.common import (
     Adder,
-    add_hosting,
     folder,
     run_name,
     size,
 )
 from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
+from laminar.cli.options.workers import add_worker_flags
 from laminar.partition.hash_names import HASH_NAMES
 
 JSON_HELP: Final = "print one JSON object instead of a summary"
@@ -142,42 +142,7 @@ def add_job_options(parser: argparse.ArgumentParser) -> None:
 
 def add_execution_options(parser: argparse.ArgumentParser, *, json_help: str = JSON_HELP) -> None:
     """Add the options for the workers and the reports of a batch job."""
-    add = parser.add_argument_group("workers").add_argument
-    add(
-        "--workers",
-        type=int,
-        metavar="N",
-        help="worker processes (default: as many as the cores have room for)",
-    )
-    add(
-        "--threads",
-        type=int,
-        metavar="N",
-        help="cores of each worker (default: about 4, but 1 for map)",
-    )
-    add(
-        "--memory-limit",
-        type=size,
-        metavar="SIZE",
-        help="memory limit for row data, per worker (default: 1GiB per thread, or 1GiB with "
-        "--workers alone)",
-    )
-    add(
-        "--spill-dir",
-        action="append",
-        metavar="FOLDER",
-        help="a folder on the workers for rows that exceed their memory; repeat it for several "
-        "disks (default: TMPDIR or /var/tmp; shuffle and map prefer the disk of a local output)",
-    )
-    add(
-        "--capacity-timeout",
-        type=float,
-        default=CAPACITY_TIMEOUT_S,
-        metavar="SECONDS",
-        help="how long to wait for a cluster to provide the workers that the job needs (default "
-        f"{CAPACITY_TIMEOUT_S:g})",
-    )
-    add_hosting(parser)
+    add_worker_flags(parser)
     add = parser.add_argument_group("reporting").add_argument
     add(
         "--dashboard",

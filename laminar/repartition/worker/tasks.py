@@ -83,7 +83,7 @@ class ShuffleWorker:
         self._to_coordinator = send
         spec, layout = job.spec, job.layout
         budget = spec.budget(layout, len(unpack_schema(layout.schema)))
-        spill_dirs = usable_spill_dirs(spec.spill_dirs, partial(print, file=sys.stderr))
+        spill_dirs = usable_spill_dirs(spec.process.spill_dirs, partial(print, file=sys.stderr))
         files = part_files(job.place, spill_dirs)
         self._sink: FileSink | ShardSink
         if spec.seed is None:

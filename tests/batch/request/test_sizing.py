@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from laminar.batch.request import sizing
 from laminar.batch.request.sizing import PARTITIONS_MAX, Sizing, least_memory_bytes
+from laminar.batch.request.worker_options import ProcessOptions
 from laminar.errors import ConfigError
 from laminar.hosting import cores as machine
 from laminar.hosting.clusters import kubernetes
@@ -37,8 +38,8 @@ def in_container(monkeypatch, cores, cpus=math.inf, memory_bytes=math.inf):
         (Sizing(3, 5, 64 * MIB), 2, (3, 5, 64 * MIB)),
         (Sizing(memory_limit_bytes=512 * MIB), 32, (16, 2, 512 * MIB)),
         (Sizing(memory_limit_bytes=GIB, partitions=5000), 8, (4, 2, GIB)),
-        (Sizing.of_function(None, None, None), 32, (32, 1, GIB)),
-        (Sizing.of_function(2, None, None), 32, (2, 1, GIB)),
+        (ProcessOptions().function_sizing(), 32, (32, 1, GIB)),
+        (ProcessOptions(workers=2).function_sizing(), 32, (2, 1, GIB)),
     ],
 )
 def test_defaults_on_one_machine(monkeypatch, options, cores, expected):
@@ -53,8 +54,8 @@ def test_defaults_on_one_machine(monkeypatch, options, cores, expected):
         (Sizing(), 7.5, math.inf, (2, 4, 4 * GIB)),
         (Sizing(), 4, 2 * GIB, (1, 4, 1536 * MIB)),
         (Sizing(workers=2), 2, 2 * GIB, (2, 1, 640 * MIB)),
-        (Sizing.of_function(None, None, None), math.inf, 2304 * MIB, (4, 1, 256 * MIB)),
-        (Sizing.of_function(None, None, GIB), math.inf, 3 * GIB, (2, 1, GIB)),
+        (ProcessOptions().function_sizing(), math.inf, 2304 * MIB, (4, 1, 256 * MIB)),
+        (ProcessOptions(memory_limit_bytes=GIB).function_sizing(), math.inf, 3 * GIB, (2, 1, GIB)),
         (Sizing(), 1, 300 * MIB, (1, 1, 64 * MIB)),
         (Sizing(8, 2, GIB), 1, GIB, (8, 2, GIB)),
     ],

@@ -7,7 +7,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
-from laminar.batch.request.sizing import Sizing
+from laminar.batch.request.worker_options import ProcessOptions
 from laminar.errors import WorkerError
 from laminar.hosting.clusters.resources import size_within, workers_that_fit
 from tests.hosting.running_clusters import wait_for
@@ -21,7 +21,7 @@ def source(tmp_path):
 
 def test_the_default_worker_count_follows_the_scarcest_resource():
     fitting = [workers_that_fit({"GPU": count}, {"GPU": 0.5}) for count in (0, 1, 8)]
-    sizer = Sizing.of_function(None, None, None).on_cluster
+    sizer = ProcessOptions().function_sizing().on_cluster
     assert size_within(sizer, [32, 8, 4], 1 << 32, fitting).workers == 0 + 2 + 4
 
 
