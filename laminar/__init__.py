@@ -31,12 +31,12 @@ Package layout; each layer imports only from the layers below it::
     laminar.arrow         the Arrow codec, compression, and partition buffers that spill
     laminar.partition     hash contract, placement, partitioners
     laminar.cluster       discovery: the KV protocol, in memory and on etcd; gossip
-    laminar.compat        deprecated features with code of their own: online key rotation
     laminar.wire          frames, control codec, handshake, authentication, keepalive, acceptor
     laminar.storage       write-once objects, in a folder or a bucket; a crash-safe append log
                           and superblock
     laminar.security      shared keys and datagram encryption
     laminar.net           streams, datagrams, TLS; the only place that touches a socket
+    laminar.compat        values of deprecated features
     laminar.config        limits and settings, each with its unit in its name
     laminar.model         core value types: NodeId, Epoch, CheckpointBarrier, ...
     laminar.errors        the exception hierarchy

@@ -16,8 +16,8 @@ from laminar.admin.node_interface import ServedNode
 from laminar.admin.parameters import flag, parameters_of
 from laminar.admin.watch_stream import Watchers
 from laminar.cluster.gossip.agent import GossipAgent
+from laminar.cluster.gossip.key_rotation.methods import ADVICE, require
 from laminar.compat.key_messages import Stage
-from laminar.compat.key_methods import ADVICE, require
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import KeyRotationError, LaminarError
 from laminar.security.keyring import key_id

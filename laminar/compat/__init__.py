@@ -1,1 +1,1 @@
-"""Deprecated features that need code of their own; see ``docs/upgrading.md``."""
+"""Values of deprecated features. They stay here because a pickle names the module of its class."""

@@ -9,8 +9,8 @@ import anyio
 import pytest
 
 from laminar import ClosedError, ConfigError, GossipAgent, Keyring, KeyRotationError, MemberState
+from laminar.cluster.gossip.key_rotation.rules import KeyRotation
 from laminar.compat.key_messages import ORDER_KEY
-from laminar.compat.key_rotation import KeyRotation
 from laminar.security import keyring_file
 from laminar.security.keyring import key_id
 from laminar.testing.datagram_network import SimulatedDatagrams

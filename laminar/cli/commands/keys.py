@@ -12,7 +12,7 @@ from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import EXIT_OK, admin_request
 from laminar.cli.streams import print_error
 from laminar.cli.text import printable
-from laminar.compat.key_methods import ADVICE
+from laminar.cluster.gossip.key_rotation.methods import ADVICE
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import NAMED_MAX, ConfigError, KeyRotationError
 from laminar.security import keyring_file

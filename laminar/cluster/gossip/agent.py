@@ -16,14 +16,14 @@ import anyio
 
 from laminar.cluster.gossip.backup import BackupDriver, SharedCore
 from laminar.cluster.gossip.core import GossipCore
+from laminar.cluster.gossip.key_rotation.driver import KeyDriver
+from laminar.cluster.gossip.key_rotation.methods import KeyMethods
 from laminar.cluster.gossip.kv import GossipKv
 from laminar.cluster.gossip.member import Member
 from laminar.cluster.gossip.message_builder import Outgoing
 from laminar.cluster.gossip.slot import GUEST_KEY
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.cluster.kv import KvEvent
-from laminar.compat.key_driver import KeyDriver
-from laminar.compat.key_methods import KeyMethods
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.errors import (
     ClosedError,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 from typing import Final
 
-from laminar.compat.key_driver import KeyDriver
+from laminar.cluster.gossip.key_rotation.driver import KeyDriver
 from laminar.compat.key_messages import KeyChange, KeyReport, Stage
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError

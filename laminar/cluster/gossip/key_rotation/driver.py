@@ -13,9 +13,9 @@ import anyio
 import msgspec
 
 from laminar.cluster.gossip.backup import SharedCore
+from laminar.cluster.gossip.key_rotation.rules import KeyRotation, keys_after
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.compat.key_messages import ORDER_KEY, REPORT_KEY, Claim, KeyChange, KeyOrder, Stage
-from laminar.compat.key_rotation import KeyRotation, keys_after
 from laminar.config import GossipConfig
 from laminar.errors import ClosedError, ConfigError, KeyRotationError, NodeIdTakenError
 from laminar.model import NodeId

@@ -1,0 +1,1 @@
+"""The deprecated online key rotation, through gossip entries."""
