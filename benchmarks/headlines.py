@@ -13,7 +13,8 @@ Sections = Mapping[str, Sequence[Outcome]]
 
 def table(sections: Sections, links: Mapping[str, str]) -> str:
     """Each row links to its section; both mappings are by the names of the modules."""
-    (tpch, *_), (_, ray) = sections["batch.sql"], sections["fabric.join"]
+    tpch_large, _, tpch_small, _ = sections["batch.sql"]
+    _, ray = sections["fabric.join"]
     layouts, loss, *_ = sections["batch.sql_clusters"]
     rows = [
         ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(sections["parquet"][0])),
@@ -27,10 +28,11 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
             "Join in Ray tasks on retained output, TPC-H SF 1",
             f"{_speed(ray)}; the join engines differ too: polars against Ray Data's own",
         ),
-        ("batch.sql", "SQL, the 22 queries of TPC-H SF 10, start-up excluded", _speed(tpch, 2)),
+        ("batch.sql", "SQL, TPC-H SF 10, start-up excluded", _speed(tpch_large, 2)),
+        ("batch.sql", "SQL, TPC-H SF 1, start-up excluded", _speed_against(tpch_small, tpch_large)),
         (
             "batch.sql_tpcds",
-            "SQL, the 99 queries of TPC-DS SF 10, by CPU time",
+            "SQL, TPC-DS SF 10, by CPU time",
             _speed(sections["batch.sql_tpcds"][0]),
         ),
         (
@@ -53,6 +55,14 @@ def _speed(outcome: Outcome, peers: int = 1) -> str:
     """Laminar's first contestant against its fastest peers."""
     fastest = peers_by_speed(outcome, outcome.comparisons[0].ours)[:peers]
     return "; ".join(f"{ratio(it.verdict, '')} × the speed of {it.theirs}" for it in fastest)
+
+
+def _speed_against(outcome: Outcome, other: Outcome) -> str:
+    """Against the two fastest peers of ``other``, so that a loss stands beside the matching win."""
+    ours = outcome.comparisons[0].ours
+    verdicts = {it.theirs: it.verdict for it in peers_by_speed(outcome, ours)}
+    peers = [it.theirs for it in peers_by_speed(other, ours)[:2]]
+    return "; ".join(f"{ratio(verdicts[peer], '')} × the speed of {peer}" for peer in peers)
 
 
 def _speeds(outcomes: Sequence[Outcome]) -> str:

@@ -46,9 +46,13 @@ def spread(values: Sequence[float]) -> str:
 
 
 def ratio(verdict: Verdict, loss: str = "**") -> str:
-    """The median and the range, with the median of a loss between these marks."""
-    mark, ratios = loss * (verdict.result == "loss"), verdict.ratio
-    return f"{mark}{ratios.median:.2f}{mark} ({ratios.minimum:.2f}-{ratios.maximum:.2f})"
+    """The median, and the range of several trials. The median of a loss is between these marks."""
+    ratios = verdict.ratio
+    mark = loss if verdict.result == "loss" else ""
+    median = f"{mark}{ratios.median:.2f}{mark}"
+    if ratios.count == 1:
+        return median
+    return f"{median} ({ratios.minimum:.2f}-{ratios.maximum:.2f})"
 
 
 def markdown_table(rows: Sequence[Sequence[str]], text_columns: int) -> str:

@@ -52,7 +52,7 @@ def test_the_pages_and_the_readme_are_those_of_the_saved_results():
         assert "No result" not in text
         if path.parent.name == "benchmarks":
             assert not re.search(r"\b(targets?|(earlier|previous) release)\b", text)
-    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 10
+    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 11
 
 
 def test_no_result_or_bottleneck_outlives_its_contest():
@@ -72,6 +72,7 @@ def test_no_result_or_bottleneck_outlives_its_contest():
         ([1.1, 1.2, 1.3], "1.20 (1.10-1.30)"),
         ([0.8, 0.9, 0.998], "0.90 (0.80-1.00)"),
         ([0.7, 0.8, 0.9], "**0.80** (0.70-0.90)"),
+        ([1.1], "1.10"),
     ],
 )
 def test_only_a_range_below_one_is_a_loss(ratios, cell):
@@ -87,7 +88,7 @@ def test_a_headline_names_whichever_peer_is_the_fastest():
         ]
         sections["parquet"] = [run_contest(Contest("", "s", False, [group]), 1)]
         table = headlines.table(sections, dict.fromkeys(sections, "link"))
-        assert f"(link) | 1.50 (1.50-1.50) × the speed of {winner} |" in table
+        assert f"(link) | 1.50 × the speed of {winner} |" in table
 
 
 def test_result_is_saved_before_the_next_contest(tmp_path, monkeypatch):
