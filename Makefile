@@ -22,6 +22,7 @@
 #   make verify    check the Raft log with porcupine (Go) and stateright (Rust), and plan fields
 #   make check     format, lint, types, layers
 #   make docs      generate the reference and build the manual in build/site
+#   make dist      build and check the sdist and the wheel, and run the README from each
 #   make bench     run the comparisons with other systems
 #   make fuzz      fuzz the parsers of untrusted input
 #   make fmt       format the code and apply lint fixes
@@ -34,6 +35,7 @@
 
 VENV ?= .venv
 BUILD ?= build
+DIST ?= dist
 PYTEST_ARGS ?=
 # What a wheel can lack shows where the package is imported, exported, started and documented, and
 # where it reads a file of its own. Here the long ones run, too.
@@ -98,7 +100,7 @@ WHEEL_DIR := $(BUILD)/wheel
 .PHONY: help demo test test-slow test-wheel test-clusters test-tpc test-interop test-release \
     test-lowest test-newest-python test-latest test-install nightly simulate simulate-gossip \
     simulate-jobs simulate-consensus simulate-tasks simulate-histories compare-sql verify check \
-    docs bench fuzz fmt requirements clean
+    docs dist bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -142,7 +144,7 @@ $(VENV)/wheel/.installed: $(VENV)/dev/.installed
 	@touch $@
 
 # pip needs minutes for these large ones, and uv seconds.
-$(patsubst %,$(VENV)/%/.installed,tpc clusters interop): $(VENV)/%/.installed: requirements/%.txt \
+$(patsubst %,$(VENV)/%/.installed,tpc clusters interop dist): $(VENV)/%/.installed: requirements/%.txt \
     | $(VENV)/dev/.installed
 	@$(DEV)/python -m venv --clear $(VENV)/$*
 	@$(DEV)/uv pip install --quiet --python $(VENV)/$*/bin/python --require-hashes -r $<
@@ -260,7 +262,7 @@ nightly: $(VENV)/dev/.ready
 	$(DEV)/$(PYTEST) -m "nightly and not interop" $(PYTEST_ARGS)
 	$(DEV)/$(PYTEST) --every-loop $(PYTEST_ARGS)
 	HYPOTHESIS_PROFILE=explore $(DEV)/$(PYTEST) -m hypothesis --timeout 3600 $(PYTEST_ARGS)
-	@$(MAKE) test-latest test-lowest test-tpc
+	@$(MAKE) test-latest test-lowest test-tpc dist
 	@$(MAKE) test-release RELEASE_TESTS=all
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
@@ -319,6 +321,15 @@ docs: $(VENV)/dev/.ready
 	$(DEV)/python -m docs.generate_reference
 	$(DEV)/python -m sphinx --quiet --fail-on-warning --fresh-env docs $(BUILD)/site
 
+# --- dist --------------------------------------------------------------------------------
+
+# `build` makes the wheel from the sdist, so a file that the sdist lacks is missed in both.
+dist: $(VENV)/dev/.ready $(VENV)/dist/.installed
+	@rm -f $(DIST)/laminar_fabric-*
+	$(DEV)/python -m build --no-isolation --outdir $(DIST) .
+	$(VENV)/dist/bin/twine check --strict $(DIST)/laminar_fabric-*
+	LAMINAR_TEST_DIST=$(abspath $(DIST)) $(DEV)/$(PYTEST) tests/test_dist.py
+
 # --- bench -------------------------------------------------------------------------------
 
 # Peers that need other versions of pyarrow, DuckDB or pyspark have environments of their own.
@@ -347,7 +358,7 @@ requirements: $(VENV)/dev/.ready
 	    $(COMPILE) pyproject.toml requirements/$$name.in --constraints requirements/runtime.txt \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done
-	for name in flink duckdb-s3 tpc sail daft; do \
+	for name in flink duckdb-s3 tpc sail daft dist; do \
 	    $(filter-out --extra uvloop,$(COMPILE)) requirements/$$name.in \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done

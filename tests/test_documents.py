@@ -11,12 +11,14 @@ from pathlib import Path
 
 import pytest
 
+from docs.generate_reference import public_names
 from tests.compat.releases import RELEASES
 from tests.page_examples import examples, missing_lines, run_examples
 from tests.test_examples import ENVIRONMENT
 
 ROOT = Path(__file__).parent.parent
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PROJECT_PAGES = [ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md"]
 
 
 def programs():
@@ -81,7 +83,7 @@ def sources():
 
 
 @pytest.mark.skipif(not (ROOT / "laminar").exists(), reason="the sources are not here")
-@pytest.mark.parametrize("page", [ROOT / "CONTRIBUTING.md", *PAGES], ids=lambda page: page.name)
+@pytest.mark.parametrize("page", [*PROJECT_PAGES, *PAGES], ids=lambda page: page.name)
 def test_mentioned_files_and_modules_exist(page):
     """Whole paths, and names of modules alone."""
     files = sources()
@@ -115,6 +117,13 @@ def test_the_architecture_has_the_layers_and_the_imports_of_the_code():
         text = "\n".join(it.read_text() for it in (ROOT / "laminar" / package).rglob("*.py"))
         found = re.findall(r"^ *(?:from|import) laminar(?:\.| import )(\w+)", text, re.MULTILINE)
         assert imports == set(found) & shown.keys() - {package}, package
+
+
+def test_the_api_page_lists_each_public_name_once():
+    page = (ROOT / "docs/reference/api.md").read_text()
+    listed = re.findall(r"^\.\. auto(?:class|function|data):: laminar\.(.+)$", page, re.MULTILINE)
+    assert listed[0] == "Node"
+    assert sorted(listed) == sorted(public_names())
 
 
 def test_the_page_on_installing_names_every_extra():
