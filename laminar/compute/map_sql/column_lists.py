@@ -44,17 +44,12 @@ def output_columns(select: Node, scope: Scope) -> list[Column]:
 
 def _star(star: Node, scope: Scope) -> Iterator[Column]:
     table = star["relation_name"].lower()
-    columns = [
-        candidate
-        for candidate in scope.columns
-        if (candidate.table == table if table else not candidate.hidden)
-    ]
+    columns = scope.visible(table) if table else scope.visible()
     qualified = [*star["qualified_exclude_list"], *(entry["key"] for entry in star["rename_list"])]
     # Which side of USING remains after a qualified exclusion is not worth modelling.
-    merged = any(entry.hidden for entry in scope.columns) and any(
-        entry["table"] for entry in qualified
-    )
-    if merged or not columns:  # without columns, it expands a struct
+    has_using = any(column.hidden for column in scope.columns)
+    is_unclear = has_using and any(entry["table"] for entry in qualified)
+    if is_unclear or not columns:  # without columns, it expands a struct
         yield unknown_columns(columns)
         return
     excluded = {("", name.lower()) for name in star["exclude_list"]}
@@ -62,12 +57,10 @@ def _star(star: Node, scope: Scope) -> Iterator[Column]:
     renamed = {_qualified(entry["key"]): entry["value"].lower() for entry in star["rename_list"]}
     replaced = {entry["key"].lower(): entry["value"] for entry in star["replace_list"]}
     for column in columns:
-        names = ("", column.name or ""), (column.table, column.name or "")
-        if excluded.isdisjoint(names):
+        bare, with_table = ("", column.name or ""), (column.table, column.name or "")
+        if bare not in excluded and with_table not in excluded:
             value = scope.value(replaced[column.name]) if column.name in replaced else column
-            name = next(
-                (renamed[spelling] for spelling in names if spelling in renamed), column.name
-            )
+            name = renamed.get(bare, renamed.get(with_table, column.name))
             yield replace(value, name=name, hidden=False)
 
 
@@ -77,9 +70,8 @@ def matching_columns(star: Node, scope: Scope) -> list[Column]:
     if star["expr"] is None:
         return columns
     if star["expr"].get("function_name") == "list_value":
-        listed = {
-            name.get("literal", {}).get("text", "").lower() for name in arguments(star["expr"])
-        }
+        literals = [item.get("literal", {}) for item in arguments(star["expr"])]
+        listed = {literal.get("text", "").lower() for literal in literals}
         return [column for column in columns if column.name in listed]
     with suppress(KeyError, pa.ArrowException):  # it is a lambda, or invalid
         pattern = "(?i)" + star["expr"]["literal"]["text"]
@@ -98,7 +90,8 @@ def _expands(item: Node, scope: Scope) -> bool:
     if item.get("function_name", "").lower() in ("unnest", "unlist") and arguments(item):
         first, *options = arguments(item)
         origin = scope.value(first).origin
-        if options or (pa.types.is_struct(origin.kind) if origin else not item["alias"]):
+        may_be_struct = pa.types.is_struct(origin.kind) if origin else not item["alias"]
+        if options or may_be_struct:
             return True
     return any(node["class"] == "STAR" for node in expressions([item]))
 
@@ -109,11 +102,12 @@ def generated_columns(table: Node, scope: Scope) -> tuple[Column, ...]:
         by_column = zip(*map(operands, table["values"]), strict=False)
         return tuple(Column(f"col{index}", terms=terms) for index, terms in enumerate(by_column))
     name = table["function"]["function_name"].lower()
-    single = name in ("range", "generate_series") or (
-        name == "unnest" and not _expands({**table["function"], "alias": name}, scope)
-    )
-    plain = single and table["with_ordinality"] == "WITHOUT_ORDINALITY"
-    return (Column(name, terms=(table["function"],)) if plain else Column(None),)
+    is_single = name in ("range", "generate_series")
+    if name == "unnest":
+        is_single = not _expands({**table["function"], "alias": name}, scope)
+    if is_single and table["with_ordinality"] == "WITHOUT_ORDINALITY":
+        return (Column(name, terms=(table["function"],)),)
+    return (Column(None),)
 
 
 def with_names(rows: Relation, names: Sequence[str]) -> Relation:
@@ -135,43 +129,43 @@ def paired_columns(
 ) -> list[tuple[Column, Column]]:
     """The columns that a set operation combines."""
     if by_name:
-        others = {column.name: column for column in right.columns}
-        pairs = [
-            (column, others.pop(column.name, Column()) if column.name else Column())
-            for column in left.columns
-        ]
-        return pairs + [(Column(name), other) for name, other in others.items()]
+        unpaired = {column.name: column for column in right.columns}
+        pairs = []
+        for column in left.columns:
+            namesake = unpaired.pop(column.name, Column()) if column.name else Column()
+            pairs.append((column, namesake))
+        return pairs + [(Column(name), column) for name, column in unpaired.items()]
     known = list(zip(positional(left.columns), positional(right.columns), strict=False))
     return known + [(Column(column.name), Column()) for column in left.columns[len(known) :]]
 
 
 def using_pairs(join: Node, left: Relation, right: Relation) -> list[tuple[int, int]]:
     """The columns that USING or NATURAL equates, as indices into those of both sides."""
-    ones, others = (
-        {
-            column.name: i
-            for i, column in reversed([*enumerate(side.columns, start)])
-            if not column.hidden
-        }
-        for side, start in ((left, 0), (right, len(left.columns)))
-    )
-    names = (
-        ones if join["ref_type"] == "NATURAL" else [name.lower() for name in join["using_columns"]]
-    )
-    return [
-        (ones[name], others[name]) for name in names if name and name in ones and name in others
-    ]
+    in_left, in_right = _indices(left, 0), _indices(right, len(left.columns))
+    names = [name.lower() for name in join["using_columns"]]
+    if join["ref_type"] == "NATURAL":
+        names = list(in_left)
+    shared = [name for name in names if name in in_left and name in in_right]
+    return [(in_left[name], in_right[name]) for name in shared]
+
+
+def _indices(side: Relation, start: int) -> dict[str, int]:
+    """By name, the index of the first visible column, counted from ``start``."""
+    numbered = reversed(list(enumerate(side.columns, start)))
+    return {column.name: index for index, column in numbered if column.name and not column.hidden}
 
 
 def with_using(rows: Relation, using: Sequence[tuple[int, int]], kind: str) -> Relation:
     """Put the merged column of each USING pair in the place of the left one."""
     columns, hidden = list(rows.columns), []
     for first, second in using:
-        left_column, other = rows.columns[first], rows.columns[second]
-        merged = coalesced(left_column, other) if kind in ("FULL", "OUTER") else left_column
-        columns[first] = replace(other if kind == "RIGHT" else merged, table="")
-        columns[second] = replace(other, hidden=True)
-        hidden.append((first, replace(left_column, hidden=True)))
+        left, right = rows.columns[first], rows.columns[second]
+        merged = right if kind == "RIGHT" else left
+        if kind in ("FULL", "OUTER"):
+            merged = coalesced(left, right)
+        columns[first] = replace(merged, table="")
+        columns[second] = replace(right, hidden=True)
+        hidden.append((first, replace(left, hidden=True)))
     for first, column in sorted(hidden, key=lambda entry: -entry[0]):
         columns.insert(first, column)
     return replace(rows, columns=tuple(columns))

@@ -11,8 +11,8 @@ import pyarrow.types as pat
 
 from laminar.io.conversion.cast import cast
 from laminar.io.nested import Field, children, map_child_arrays, map_children, map_fields
+from laminar.partition.buckets import DECIMAL_DIGITS_MAX
 
-DECIMAL_DIGITS_MAX: Final = 38
 DAY_NS: Final = 86_400 * 10**9
 _INTERVAL: Final = np.dtype([("months", "i4"), ("days", "i4"), ("nanoseconds", "i8")])
 

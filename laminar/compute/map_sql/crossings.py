@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial, reduce
-from itertools import count
+from itertools import chain, count
 from typing import TypeAlias
 
 import pyarrow as pa
@@ -40,6 +40,7 @@ from laminar.compute.map_sql.relations import (
 from laminar.compute.map_sql.syntax import (
     Parser,
     arguments,
+    column_paths,
     expressions,
     operands,
     reads_by_name,
@@ -92,14 +93,14 @@ class Inspection:
             result = self._compound(node, outer, ctes)
             scope = Scope(result.columns, outer)
         self._expressions(node["modifiers"], result, scope, ctes)
-        for modifier in node["modifiers"] if result.sources else ():
+        if not result.sources:
+            return result
+        for modifier in node["modifiers"]:
             if modifier["type"] == "ORDER_MODIFIER":
                 result = replace(result, ordered=True)
             elif modifier["type"] == "DISTINCT_MODIFIER":
-                on = [
-                    grouping_term(term, scope, result.columns)
-                    for term in modifier["distinct_on_targets"]
-                ]
+                targets = modifier["distinct_on_targets"]
+                on = [grouping_term(target, scope, result.columns) for target in targets]
                 if not result.groups_by_key(on or result.columns):
                     self._report("DISTINCT does not include the whole key")
             else:
@@ -147,7 +148,9 @@ class Inspection:
         self._outer_aggregates(calls, scope)
         outputs = output_columns(node, scope)
         terms = [grouping_term(term, scope, outputs) for term in node["group_expressions"]]
-        sets = [[terms[index] for index in indices] for indices in node["group_sets"]]
+        sets = []
+        for indices in node["group_sets"]:
+            sets.append([terms[index] for index in indices])
         if node["aggregate_handling"] == "FORCE_AGGREGATES":  # GROUP BY ALL
             sets = [outputs]
         if not (sets or calls or node["having"]):
@@ -158,28 +161,22 @@ class Inspection:
         elif not sets and rows.sources:
             name = calls[0]["function_name"].removesuffix("_star") + "()" if calls else "in HAVING"
             self._report(f"the aggregate {name} has one result per partition")
-        columns = [
-            column
-            if len(sets) < 2 or all(column in grouping_set for grouping_set in sets)
-            else nullable
-            for column in rows.columns
-            for nullable in padded([column], object())
-        ]
+        columns = []
+        for column in rows.columns:
+            if len(sets) < 2 or all(column in grouping_set for grouping_set in sets):
+                columns.append(column)
+            else:  # it is null in the rows of the grouping sets that lack it
+                columns += padded([column], object())
         return Relation(tuple(columns), rows.sources)
 
     def _outer_aggregates(self, calls: Sequence[Node], scope: Scope) -> None:
         """In SQL, an aggregate of only outer columns aggregates the rows of the outer query."""
         for call in calls:
-            paths = [
-                expression["column_names"]
-                for expression in expressions(call)
-                if "column_names" in expression
-            ]
-            own = (scope.has(path) or path[0].lower() in scope.aliases for path in paths)
-            if paths and not any(own):
-                self._report(
-                    f"a subquery has the aggregate {call['function_name']}() of outer rows"
-                )
+            paths = column_paths(call)
+            is_own = any(scope.has(path) or path[0].lower() in scope.aliases for path in paths)
+            if paths and not is_own:
+                name = call["function_name"]
+                self._report(f"a subquery has the aggregate {name}() of outer rows")
 
     def _compound(self, node: Node, outer: Scope, ctes: Ctes) -> Relation:
         if node["type"] == "SET_OPERATION_NODE":
@@ -202,13 +199,13 @@ class Inspection:
         kind = node["setop_type"].removesuffix("_BY_NAME")
         clause = f"{kind} ALL" if node["setop_all"] else kind
         if kind == "INTERSECT" and not left.sources:  # the names are those of the first operand
-            swapped = self._combined(
-                kind, clause, right, left, paired_columns(right, left, by_name=False)
-            )
+            pairs = paired_columns(right, left, by_name=False)
+            swapped = self._combined(kind, clause, right, left, pairs)
             named = zip(positional(left.columns), positional(swapped.columns), strict=False)
             columns = [replace(column, name=first.name) for first, column in named]
-            rest = [Column(None)] * (len(columns) < len(left.columns))
-            return replace(swapped, columns=(*columns, *rest))
+            if len(columns) < len(left.columns):
+                columns.append(Column(None))
+            return replace(swapped, columns=tuple(columns))
         pairs = paired_columns(left, right, by_name=kind != node["setop_type"])
         return self._combined(kind, clause, left, right, pairs)
 
@@ -225,18 +222,15 @@ class Inspection:
             self._report(f"{clause} repeats rows that are not partitioned in each partition")
         self.matched += pairs
         columns = []
-        for left_column, other in pairs:
-            parts = {part for source, part in other.keys if source in right.sources}
-            keys = frozenset(
-                (source, part)
-                for source, part in left_column.keys
-                if source in left.sources
-                and (part in parts or (is_filter and comparable(left_column, other)))
-            )
-            nullable = left_column.padded or (other.padded and not is_filter)
+        for first, second in pairs:
+            keys = {(source, part) for source, part in first.keys if source in left.sources}
+            if not (is_filter and comparable(first, second)):
+                right_parts = {part for source, part in second.keys if source in right.sources}
+                keys = {(source, part) for source, part in keys if part in right_parts}
+            nullable = first.padded or (second.padded and not is_filter)
             pads = frozenset([(object(), False)] if nullable else [])
-            origin, terms = common_origin(left_column, other), (*left_column.terms, *other.terms)
-            columns.append(Column(left_column.name, "", keys, pads, origin, terms=terms))
+            origin, terms = common_origin(first, second), (*first.terms, *second.terms)
+            columns.append(Column(first.name, "", frozenset(keys), pads, origin, terms=terms))
         result = Relation(tuple(columns), left.sources or right.sources)
         if clause != "UNION ALL" and not result.groups_by_key(columns):
             self._report(f"{clause} does not compare the whole key")
@@ -265,15 +259,11 @@ class Inspection:
             self._report(f"{what.replace('SHOW_REF', 'DESCRIBE or SUMMARIZE')} cannot be checked")
             rows = Relation()
         scan = object()  # two scans of a CTE do not pad the same rows
-        columns = tuple(
-            replace(
-                column,
-                table=table_name(node),
-                padded=frozenset(((scan, j), s) for j, s in column.padded),
-            )
-            for column in with_names(rows, node.get("column_name_alias", ())).columns
-        )
-        return replace(rows, columns=columns)
+        columns = []
+        for column in with_names(rows, node.get("column_name_alias", ())).columns:
+            pads = frozenset(((scan, join), side) for join, side in column.padded)
+            columns.append(replace(column, table=table_name(node), padded=pads))
+        return replace(rows, columns=tuple(columns))
 
     def _scan(self, node: Node, ctes: Ctes) -> Relation:
         wanted = node["table_name"].lower()
@@ -288,40 +278,28 @@ class Inspection:
             return Relation()  # a file, which each partition reads whole
         key = self._keys.get(name, ())
         source = Source(next(self._numbers), table_name(node), len(key))
-        columns = tuple(
-            Column(
-                field.name.lower(),
-                keys=frozenset(
-                    (source, i) for i, key_name in enumerate(key) if key_name == field.name
-                ),
-                origin=Origin(name, index, field.type),
-                terms=(Origin(name, index, field.type),),
-            )
-            for index, field in enumerate(self._schemas[name])
-        )
-        return Relation(columns, frozenset([source] if key else []))
+        columns = []
+        for position, field in enumerate(self._schemas[name]):
+            keys = frozenset((source, part) for part in range(len(key)) if key[part] == field.name)
+            origin = Origin(name, position, field.type)
+            columns.append(Column(field.name.lower(), keys=keys, origin=origin, terms=(origin,)))
+        return Relation(tuple(columns), frozenset([source] if key else []))
 
     def _pivot(self, node: Node, outer: Scope, ctes: Ctes) -> Relation:
         rows = self._connected(self._table(node["source"], outer, ctes))
-        own, scope = [node["aggregates"], node["pivots"]], Scope(rows.columns, outer)
-        self._expressions(own, rows, scope, ctes)
+        clauses, scope = [node["aggregates"], node["pivots"]], Scope(rows.columns, outer)
+        self._expressions(clauses, rows, scope, ctes)
         if node["unpivot_names"]:
             return Relation((unknown_columns(rows.columns),), rows.sources)
         for pivot in node["pivots"]:
             values = Column(terms=tuple(operands(pivot["entries"])))
             self.matched += [(scope.value(key), values) for key in pivot["pivot_expressions"][:1]]
-        used = {
-            name.lower()
-            for expression in expressions(own)
-            for name in expression.get("column_names", ())
-        }
-        names = {name.lower() for name in node["groups"]}
-        groups = [
-            column
-            for column in rows.columns
-            if (column.name in names if names else column.name not in used)
-        ]
-        groups = [column for column in groups if not column.hidden]
+        if node["groups"]:
+            listed = {name.lower() for name in node["groups"]}
+            groups = [column for column in scope.visible() if column.name in listed]
+        else:  # it groups by all columns that it does not use otherwise
+            used = {name.lower() for name in chain.from_iterable(column_paths(clauses))}
+            groups = [column for column in scope.visible() if column.name not in used]
         if not rows.groups_by_key(groups):
             self._report("PIVOT does not group by the whole key")
         return Relation((Column(None), *groups, Column(None)), rows.sources)
@@ -334,13 +312,11 @@ class Inspection:
         """Report sources whose keys are not equated, and continue as if they were."""
         if len(rows.sources) > 1:
             first, *others = sorted(rows.sources)
-            names = (
-                ", ".join(source.name for source in (first, *others[:-1]))
-                + f" and {others[-1].name}"
-            )
+            *leading, last = [source.name for source in (first, *others)]
+            names = f"{', '.join(leading)} and {last}"
             self._report(f"the JOIN of {names} does not equate their whole keys")
-            for other in others:
-                rows = rows.merged(other, first)
+            for source in others:
+                rows = rows.merged(source, first)
         return rows
 
     def _join(self, node: Node, outer: Scope, ctes: Ctes) -> Relation:
@@ -350,17 +326,18 @@ class Inspection:
         scope, using = Scope(both.columns, outer), using_pairs(node, left, right)
         self._condition(node["condition"], both, scope, ctes)
         equalities = scope.equalities(node["condition"])
-        matched = [(both.columns[left_index], both.columns[other]) for left_index, other in using]
-        self.matched += matched
-        equalities += [(one, other, False) for one, other in matched]
+        for left_index, right_index in using:
+            pair = both.columns[left_index], both.columns[right_index]
+            self.matched.append(pair)
+            equalities.append((*pair, False))
         kind, style = node["join_type"], node["ref_type"]
         if style == "ASOF" and node["using_columns"]:
             del equalities[-1:]  # the last column is compared by order
-        known = kind in ("INNER", "LEFT", "RIGHT", "FULL", "OUTER", "SEMI", "ANTI") and (
-            style in ("REGULAR", "NATURAL", "CROSS")
-            or (style == "ASOF" and kind in ("INNER", "LEFT"))
-        )
-        if not known:
+        if style in ("REGULAR", "NATURAL", "CROSS"):
+            is_known = kind in ("INNER", "LEFT", "RIGHT", "FULL", "OUTER", "SEMI", "ANTI")
+        else:
+            is_known = style == "ASOF" and kind in ("INNER", "LEFT")
+        if not is_known:
             if both.sources:
                 self._report(f"{style} JOIN pairs rows within each partition")
             rows = Relation(tuple(padded(both.columns, object())), left.sources or right.sources)
@@ -380,9 +357,8 @@ class Inspection:
     ) -> Relation:
         """A join in which each row of one side must see all its matches on the other."""
         kept, searched = (right, left) if kind == "RIGHT" else (left, right)
-        matches = Relation((*searched.columns, *kept.columns), searched.sources).filtered(
-            equalities
-        )
+        candidates = Relation((*searched.columns, *kept.columns), searched.sources)
+        matches = candidates.filtered(equalities)
         if matches.sources and kept.sources:
             self._report(f"{kind} JOIN does not equate the whole keys")
         elif matches.sources:
@@ -405,8 +381,8 @@ class Inspection:
             self._report("FULL JOIN matches rows that are not partitioned once per partition")
         elif len(others) > 1 or others[0] not in matches.linked(first):
             self._report("FULL JOIN does not equate the whole keys")
-        for other in others:
-            rows = rows.merged(other, first)
+        for source in others:
+            rows = rows.merged(source, first)
         return rows
 
     # -- expressions -------------------------------------------------------------------------
@@ -422,7 +398,7 @@ class Inspection:
             child = node["child"]
             values = arguments(child) if child.get("function_name") == "row" else [child]
             pairs = zip(map(scope.value, values), positional(inner.columns), strict=False)
-            if inner.filtered([(column, other, False) for column, other in pairs]).sources:
+            if inner.filtered([(value, column, False) for value, column in pairs]).sources:
                 self._report("an IN subquery does not compare the whole key")
         else:
             self._expressions([node], rows, scope, ctes)

@@ -55,9 +55,9 @@ class Database:
                     yield batch
                     continue
                 parts = zip(batch.columns, schema.types, self._plan.origins, strict=True)
-                columns = [
-                    restored(column, kind, tables.categories.get(of)) for column, kind, of in parts
-                ]
+                columns = []
+                for column, kind, origin in parts:
+                    columns.append(restored(column, kind, tables.categories.get(origin)))
                 yield pa.RecordBatch.from_arrays(columns, schema=schema)
 
     def schema(
@@ -101,10 +101,11 @@ class Database:
             except (duckdb.Error, OSError) as error:  # Arrow reports a failed stream as OSError
                 if tables.error is not None:
                     raise tables.error from error
-                if "Out of Memory Error" not in (first := str(error).partition("\n")[0]):
+                first_line = str(error).partition("\n")[0]
+                if "Out of Memory Error" not in first_line:
                     raise
                 raise FunctionError(
-                    f"the query needs more memory than the limit allows ({first}): raise "
+                    f"the query needs more memory than the limit allows ({first_line}): raise "
                     "--memory-limit, or --partitions if no single key is the cause"
                 ) from error
 

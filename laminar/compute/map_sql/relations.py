@@ -34,6 +34,11 @@ class Source(NamedTuple):
     width: int
     """The number of key columns."""
 
+    @property
+    def keys(self) -> list[tuple[Source, int]]:
+        """Its key columns, in the form of :attr:`Column.keys`."""
+        return [(self, part) for part in range(self.width)]
+
 
 class Origin(NamedTuple):
     """The input column whose values a column has."""
@@ -80,51 +85,42 @@ class Relation:
 
     def groups_by_key(self, columns: Iterable[Column]) -> bool:
         """Whether rows that agree in ``columns`` are in the same partition."""
-        keys = {key for column in columns if not column.padded for key in column.keys}
-        return all(
-            (source, part) in keys for source in self.sources for part in range(source.width)
-        )
+        keys = set(chain.from_iterable(column.keys for column in columns if not column.padded))
+        return all(keys.issuperset(source.keys) for source in self.sources)
 
     def merged(self, old: Source, new: Source) -> Relation:
         """With ``new`` in place of ``old``; complete if ``new`` belongs to an outer query."""
-        columns = tuple(
-            replace(
-                column,
-                keys=frozenset((new if source == old else source, i) for source, i in column.keys),
-            )
-            for column in self.columns
-        )
-        return replace(self, columns=columns, sources=self.sources - {old})
+        columns = []
+        for column in self.columns:
+            keys = {(new if source == old else source, part) for source, part in column.keys}
+            columns.append(replace(column, keys=frozenset(keys)))
+        return replace(self, columns=tuple(columns), sources=self.sources - {old})
 
     def filtered(self, equalities: Sequence[Equality]) -> Relation:
         """The rows that satisfy ``equalities``, which may involve columns of outer queries."""
-        now = {column: column for first, other, _ in equalities for column in (first, other)}
+        equated: dict[Column, Column] = {}
+        for first, second, _ in equalities:
+            equated |= {first: first, second: second}
         for _ in equalities:  # enough passes for the longest chain
-            for first, other, null_safe in equalities:
-                left, right = now[first], now[other]
+            for first, second, null_safe in equalities:
+                left, right = equated[first], equated[second]
                 if not (null_safe and (left.padded or right.padded)):
-                    now[first], now[other] = _equated(left, right), _equated(right, left)
-        own = [now.get(column, column) for column in self.columns]
-        result = replace(self, columns=(*own, *now.values()))
-        while links := [
-            (candidate, to) for candidate in result.sources for to in result.linked(candidate)
-        ]:
-            result = result.merged(*max(links))
-        return replace(result, columns=result.columns[: len(own)])
+                    equated[first], equated[second] = _equated(left, right), _equated(right, left)
+        columns = [equated.get(column, column) for column in self.columns]
+        # The columns of outer queries take part only while the sources are merged.
+        result = replace(self, columns=(*columns, *equated.values()))
+        while mergeable := list(filter(result.linked, result.sources)):
+            latest = max(mergeable)
+            result = result.merged(latest, max(result.linked(latest)))
+        return replace(result, columns=result.columns[: len(columns)])
 
     def linked(self, source: Source) -> set[Source]:
         """The other sources whose key equals that of ``source`` in every row."""
         exact = [column.keys for column in self.columns if not column.padded]
-        by_part = (
-            {
-                candidate
-                for keys in exact
-                if (source, part) in keys
-                for candidate, i in keys
-                if i == part
-            }
-            for part in range(source.width)
-        )
+        by_part = []
+        for part in range(source.width):
+            equal_keys = chain.from_iterable(keys for keys in exact if (source, part) in keys)
+            by_part.append({owner for owner, position in equal_keys if position == part})
         return set.intersection(*by_part) - {source}
 
 
@@ -161,9 +157,7 @@ class Scope:
             return []
         kind = condition["type"]
         if kind == "CONJUNCTION_AND":
-            return [
-                equality for child in condition["children"] for equality in self.equalities(child)
-            ]
+            return list(chain.from_iterable(map(self.equalities, condition["children"])))
         if kind == "OPERATOR_IS_NOT_NULL":
             column = self.value(condition["children"][0])
             return [(column, column, False)]
@@ -179,20 +173,22 @@ class Scope:
             column.name is None or first in (column.name, column.table) for column in self.columns
         )
 
+    def visible(self, *qualifier: str) -> list[Column]:
+        """The columns that a name or a star can refer to, after an optional table name."""
+        if qualifier:
+            return [column for column in self.columns if qualifier == (column.table,)]
+        return [column for column in self.columns if not column.hidden]
+
     def _find(self, path: Sequence[str]) -> Column:
         *qualifier, name = path[1:] if len(path) == 3 and path[0] == "main" else path
-        visible = [
-            column
-            for column in self.columns
-            if (qualifier == [column.table] if qualifier else not column.hidden)
-        ]
+        visible = self.visible(*qualifier)
         found = next((column for column in visible if column.name == name), None)
-        rivals = [] if qualifier else [output for output in self.outputs if output.name == name]
         if found is not None:
-            agree = all(
-                found.keys <= rival.keys and rival.padded <= found.padded for rival in rivals
-            )
-            return found if agree else Column()
+            for output in self.outputs:
+                is_rival = not qualifier and output.name == name
+                if is_rival and not (found.keys <= output.keys and output.padded <= found.padded):
+                    return Column()
+            return found
         is_field = qualifier and any(column.name == path[0] for column in self.columns)
         if is_field:
             return Column()
@@ -222,38 +218,38 @@ def padded(columns: Iterable[Column], join: object, side: bool = False) -> list[
     return [replace(column, padded=column.padded | {(join, side)}) for column in columns]
 
 
-def coalesced(one: Column, other: Column) -> Column:
+def coalesced(left: Column, right: Column) -> Column:
     """The first of two columns that is not null."""
-    either = one.padded ^ other.padded
+    either = left.padded ^ right.padded
     # A full join never pads both of its sides.
     opposite = len(either) == 2 and len({join for join, _ in either}) == 1
-    opposite = opposite and len(one.padded) == len(other.padded)
-    exact = opposite or not (one.padded and other.padded)
-    pads = one.padded & other.padded if exact else one.padded | other.padded
-    keys, terms = one.keys & other.keys, (*one.terms, *other.terms)
-    return Column(one.name, "", keys, pads, common_origin(one, other), terms=terms)
+    opposite = opposite and len(left.padded) == len(right.padded)
+    exact = opposite or not (left.padded and right.padded)
+    pads = left.padded & right.padded if exact else left.padded | right.padded
+    keys, terms = left.keys & right.keys, (*left.terms, *right.terms)
+    return Column(left.name, "", keys, pads, common_origin(left, right), terms=terms)
 
 
-def common_origin(one: Column, other: Column) -> Origin | None:
+def common_origin(left: Column, right: Column) -> Origin | None:
     """The origin of a column that has values of both."""
-    if one.origin is None or other.origin is None or one.origin.kind != other.origin.kind:
+    if left.origin is None or right.origin is None or left.origin.kind != right.origin.kind:
         return None
-    if one.origin == other.origin:
-        return one.origin
-    has_categories = getattr(one.origin.kind, "ordered", False)
-    return None if has_categories else one.origin._replace(is_only_source=False)
+    if left.origin == right.origin:
+        return left.origin
+    has_categories = getattr(left.origin.kind, "ordered", False)
+    return None if has_categories else left.origin._replace(is_only_source=False)
 
 
-def comparable(one: Column, other: Column) -> bool:
+def comparable(left: Column, right: Column) -> bool:
     """Whether two columns are compared without a cast that could make different values equal."""
-    if one.origin is None or other.origin is None:
+    if left.origin is None or right.origin is None:
         return False
-    kinds = one.origin.kind, other.origin.kind
+    kinds = left.origin.kind, right.origin.kind
     return bool(kinds[0] == kinds[1]) or all(map(pa.types.is_integer, kinds))
 
 
-def _equated(column: Column, other: Column) -> Column:
+def _equated(column: Column, equal: Column) -> Column:
     # The planner has checked that the key columns of all inputs are compared exactly.
-    parts, exact = {part for _, part in column.keys}, comparable(column, other)
-    keys = column.keys | {key for key in other.keys if exact or key[1] in parts}
+    parts, exact = {part for _, part in column.keys}, comparable(column, equal)
+    keys = column.keys | {(source, part) for source, part in equal.keys if exact or part in parts}
     return replace(column, keys=keys, padded=frozenset())

@@ -19,7 +19,8 @@ class Parser:
 
     def parse(self, sql: str) -> Node | None:
         """The query node; None unless ``sql`` is a single SELECT statement."""
-        ((text,),) = self._rows(f"SELECT json_serialize_sql({literal(sql)})")
+        result = self._connection.execute(f"SELECT json_serialize_sql({literal(sql)})")
+        ((text,),) = result.fetchall()
         statements = json.loads(text).get("statements", ())
         return statements[0]["node"] if len(statements) == 1 else None
 
@@ -35,10 +36,11 @@ class Parser:
 
     def _aggregates_rows(self, function: str) -> bool:
         if not self._functions:
-            for name, kind, body in self._rows(
+            result = self._connection.execute(
                 "SELECT DISTINCT function_name, function_type, macro_definition "
                 "FROM duckdb_functions()"
-            ):
+            )
+            for name, kind, body in result.fetchall():
                 self._functions.setdefault(name.lower(), []).append((kind, body))
         for kind, body in self._functions.get(function, ()):
             macro = self.parse(f"SELECT {body}") if kind == "macro" else None
@@ -46,16 +48,14 @@ class Parser:
                 return True
         return False
 
-    def _rows(self, sql: str) -> list[Any]:
-        return list(self._connection.execute(sql).fetchall())
-
 
 def nodes(tree: Any) -> Iterator[Node]:
     """All nodes of a tree, of any kind."""
     if isinstance(tree, dict):
         yield tree
-    if isinstance(tree, dict | list):
-        for value in tree.values() if isinstance(tree, dict) else tree:
+        tree = list(tree.values())
+    if isinstance(tree, list):
+        for value in tree:
             yield from nodes(value)
 
 
@@ -63,7 +63,9 @@ def operands(tree: Any) -> Iterator[Node]:
     """The expressions directly below a node or in a list, outside the bodies of subqueries."""
     if isinstance(tree, dict):
         tree = [value for name, value in tree.items() if name != "subquery"]
-    for value in tree if isinstance(tree, list) else ():
+    if not isinstance(tree, list):
+        return
+    for value in tree:
         if isinstance(value, dict) and "class" in value:
             yield value
         else:
@@ -75,6 +77,11 @@ def expressions(tree: Any) -> Iterator[Node]:
     for operand in operands(tree):
         yield operand
         yield from expressions(operand)
+
+
+def column_paths(tree: Any) -> list[list[str]]:
+    """The parts of the name of each column reference among the :func:`expressions`."""
+    return [node["column_names"] for node in expressions(tree) if "column_names" in node]
 
 
 def arguments(call: Node) -> list[Node]:

@@ -18,12 +18,13 @@ def text_uses(query: Node, inspection: Inspection) -> TextUses:
 
     search = TextSearch(resolve)
     uses = search.uses_below(query)
-    for one, other in inspection.matched:
-        uses |= search.uses_among([_terms(one), _terms(other)])
+    for left, right in inspection.matched:
+        uses |= search.uses_among([_terms(left), _terms(right)])
     return uses
 
 
 def _terms(column: Column) -> list[Term]:
+    """The terms of ``column``, with each input column replaced by its id."""
     return [
         column_id(term.input, term.position) if isinstance(term, Origin) else term
         for term in column.terms

@@ -58,9 +58,8 @@ class _Usage:
         names = list(node.get("using_columns", ()))
         if node.get("class") == "STAR":  # the columns that it excludes or renames must exist
             names += node["exclude_list"]
-            names += [
-                child[key] for child in nodes(node) for key in ("key", "column") if key in child
-            ]
+            for child in nodes(node):
+                names += [child.get("key"), child.get("column")]
         self.names[""].update(name.lower() for name in names if isinstance(name, str))
         # In x.upper(), the parser takes the column for a schema.
         path = node.get("column_names") or [node.get("catalog"), node.get("schema")]
@@ -70,7 +69,9 @@ class _Usage:
         tables = self._tables.get(path[0], ())
         owners = {table.get("table_name", "").lower() for table in tables}
         self.names[""].add(path[0])
-        for owner in owners if owners and owners.isdisjoint(self._ctes) else [""]:
+        if not owners or not owners.isdisjoint(self._ctes):
+            owners = {""}  # the columns may belong to any table
+        for owner in owners:
             self.names[owner].update(path[1:])
         for table in self._tables.get(path[-1], ()):  # a table as a struct
             self._use_table(table)
@@ -94,14 +95,14 @@ class _Usage:
 
     def _use_result(self, query: Node) -> None:
         """Record that all output columns of a query are used."""
-        for part in filter(
-            None, [query.get("left"), query.get("right"), *query.get("children", ())]
-        ):
-            self._use_result(part)
+        for part in (query.get("left"), query.get("right"), *query.get("children", ())):
+            if part:
+                self._use_result(part)
         for item in query.get("select_list", ()):
             if item["class"] == "STAR":
-                named = self._tables.get(item["relation_name"].lower())
-                for table in named if named and item["relation_name"] else [query["from_table"]]:
+                qualifier = item["relation_name"].lower()
+                named = self._tables.get(qualifier) if qualifier else None
+                for table in named or [query["from_table"]]:
                     self._use_table(table)
 
     def _use_table(self, table: Node) -> None:
@@ -116,20 +117,18 @@ class _Usage:
         elif table["type"] == "SUBQUERY":
             self._use_result(table["subquery"]["node"])
         hides_right = table.get("join_type") in ("SEMI", "ANTI") and table["ref_type"] != "NATURAL"
-        for side in ("left", "source") if hides_right else ("left", "right", "source"):
+        sides = ("left", "source") if hides_right else ("left", "right", "source")
+        for side in sides:
             if side in table:
                 self._use_table(table[side])
 
 
 def _depends_on_all_outputs(select: Node) -> bool:
     """Whether the rows of a SELECT change with the columns that a star stands for."""
-    plain = [
-        expression
-        for expression in select["select_list"]
-        if expression["class"] == "STAR" and not expression["columns"]
-    ]
-    own = {name: part for name, part in select.items() if name != "cte_map"}
-    stars = [expression for expression in expressions(own) if expression["class"] == "STAR"]
+    listed_stars = [item for item in select["select_list"] if item["class"] == "STAR"]
+    plain = [star for star in listed_stars if not star["columns"]]
+    clauses = {name: clause for name, clause in select.items() if name != "cte_map"}
+    stars = [expression for expression in expressions(clauses) if expression["class"] == "STAR"]
     if len(stars) > len(plain):
         return True
     terms = expressions([select["modifiers"], select["group_expressions"]])
