@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import zip_longest
 
@@ -12,6 +12,7 @@ from laminar.batch.output.results import TaskFiles
 from laminar.compute.results.result_type import ResultType, TypeConflictError
 from laminar.errors import FunctionError
 from laminar.io.schema import unpack_schema
+from laminar.io.target import File
 
 
 def combined(results: Sequence[TaskFiles]) -> TaskFiles:
@@ -27,7 +28,12 @@ def combined(results: Sequence[TaskFiles]) -> TaskFiles:
     else:
         reference = next((result for result in results if result.schema), results[-1])
     kept = [result for result in results if result.columns == reference.columns]
-    return replace(reference, files=tuple(file for result in kept for file in result.files))
+    return replace(reference, files=tuple(files_of(kept)))
+
+
+def files_of(results: Iterable[TaskFiles]) -> list[File]:
+    """The files of all ``results``, in order."""
+    return [file for result in results for file in result.files]
 
 
 def common_schema(results: Mapping[int, TaskFiles]) -> pa.Schema | None:
@@ -84,11 +90,11 @@ def _check_same_columns(
     first_partition: int, first: TaskFiles, partition: int, result: TaskFiles, start: int = 0
 ) -> None:
     pairs = zip_longest(first.columns[start:], result.columns[start:], fillvalue="no column")
-    for expected, other in pairs:
-        if expected != other:
+    for expected, found in pairs:
+        if expected != found:
             raise FunctionError(
                 f"the results have different schemas: partition {first_partition} has "
-                f"{expected} where partition {partition} has {other}; "
+                f"{expected} where partition {partition} has {found}; "
                 "return the same columns and types for every partition (with pandas, use "
                 "read_pandas(types_mapper=pandas.ArrowDtype))"
             ) from None

@@ -46,9 +46,11 @@ class ResultMetadata:
         entries.pop(pandas.KEY, None)
         stated = features_of(schema)
         features = {}
-        for field in () if denies_features(schema) else schema:
-            if (feature := self._feature_of(field, stated.get(field.name))) is not None:
-                features[field.name] = feature
+        if not denies_features(schema):
+            for field in schema:
+                feature = self._feature_of(field, stated.get(field.name))
+                if feature is not None:
+                    features[field.name] = feature
         return with_features(schema.with_metadata(entries), features)
 
     def _feature_of(self, field: pa.Field[Any], stated: Any) -> Any:

@@ -85,9 +85,8 @@ class ResultType:
                 raise TypeConflictError(position)
             fields.append(field)
         schema = with_common_metadata(pa.schema(fields), self.schema, other.schema)
-        filled = (paths_of(self.schema) - self.valueless) | (
-            paths_of(other.schema) - other.valueless
-        )
+        filled = paths_of(self.schema) - self.valueless
+        filled |= paths_of(other.schema) - other.valueless
         return ResultType(schema, frozenset(paths_of(schema) - filled))
 
 

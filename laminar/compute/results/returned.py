@@ -35,7 +35,8 @@ def result_batches(function: object, result: Any, partition: int) -> Iterator[pa
         return
     with user_code(f"the function failed on partition {partition}", function):
         empty: list[pa.RecordBatch] = []
-        for part in result if has_parts(result) else [result]:
+        parts = result if has_parts(result) else [result]
+        for part in parts:
             if part is not None:
                 reader = _as_reader(part, partition)
                 empty = [empty_batch(reader.schema)]

@@ -85,7 +85,8 @@ class RewriteWork:
                     own_encoding = replace(encoding, dictionaries=dictionaries)
                     output = PartitionOutput(files, name, own_encoding, limits, OutputOptions())
                 output.write(rows, last=True)
-            written += output.close() if output else ()
+            if output is not None:
+                written += output.close()
         if sum(file.rows for file in written) != result.rows:
             raise OutputError(f"{folder / result.files[0].name} was modified: run the job again")
         durable = durable_files(files, {result.files[0].partition: written})

@@ -15,7 +15,7 @@ from laminar.batch.output.publisher import TaskOutput
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.plan import ComputePlan
-from laminar.compute.results.agreement import Agreement
+from laminar.compute.results.agreement import Agreement, files_of
 from laminar.compute.resume.identity import Identity
 from laminar.compute.resume.manifest import MapManifest
 from laminar.compute.resume.saver import Saver
@@ -46,7 +46,7 @@ class FinishedPartitions:
         self._mismatch: ResumeError | None = None
         self._agreement = Agreement()
         self._stored_schemas: dict[tuple[str, ...], pa.Schema] = {}
-        """By the columns that the function has returned: those that a table has made of them."""
+        """The schema in which a table stores results, by the columns that the function returned."""
         self._saver: Saver | None = None
 
     @property
@@ -126,10 +126,10 @@ class FinishedPartitions:
 
     async def _take_over(self, earlier: MapManifest, identity: Identity) -> None:
         results = earlier.results
-        files = [file for result in results.values() for file in result.files]
+        files = files_of(results.values())
         lost = await anyio.to_thread.run_sync(self._output.take_over, files)
         again = {file.partition for file in lost}
-        self.resumed = {key: result for key, result in results.items() if key not in again}
+        self.resumed = {number: results[number] for number in results if number not in again}
         for partition, result in self.resumed.items():
             self.add(partition, result)
         self._job.warn(
@@ -140,12 +140,14 @@ class FinishedPartitions:
                 f"warning: computing {plural(len(again), 'partition')} again, because files such "
                 f"as {lost[0].name} are missing or were modified"
             )
-        if self.resumed and (change := earlier.function_change(identity)):
+        if not self.resumed:
+            return
+        if change := earlier.function_change(identity):
             self._job.warn(
                 f"{change}, but the run has the same name, so the finished partitions keep their "
                 "results; a new name computes all partitions"
             )
-        elif self.resumed and earlier.identity is None and identity.sent:
+        elif earlier.identity is None and identity.sent:
             self._job.warn(
                 "warning: the finished partitions are from Laminar 0.5, which did not record the "
                 "program's arguments; if those differed, run the job again"

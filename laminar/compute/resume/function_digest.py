@@ -37,7 +37,8 @@ def digest_of_values(values: Iterable[object]) -> str:
     """Like :func:`digest_of`, for the result of :func:`values_of`."""
     digest = hashlib.blake2b(digest_size=16)
     for value in values:
-        digest.update(f"{hex(value) if isinstance(value, int) else value!a},".encode())
+        printable = hex(value) if isinstance(value, int) else value
+        digest.update(f"{printable!a},".encode())
     return digest.hexdigest()
 
 
@@ -68,8 +69,10 @@ def _parts(value: Any, *, is_root: bool) -> Iterator[object]:
     elif isinstance(value, set | frozenset):
         plain = (item for item in value if isinstance(item, _PLAIN))
         yield from heapq.nsmallest(VALUES_MAX, plain, key=repr)
-    elif isinstance(value, tuple | list | dict):
-        yield from value.items() if isinstance(value, dict) else value
+    elif isinstance(value, dict):
+        yield from value.items()
+    elif isinstance(value, tuple | list):
+        yield from value
     elif isinstance(value, property):
         yield value.fget
     else:
@@ -103,10 +106,10 @@ def _is_users_module(value: object) -> bool:
 
 def _parts_of_function(function: FunctionType) -> Iterator[object]:
     yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
-    codes = [function.__code__]
+    codes, names = [function.__code__], list[str]()
     for code in codes:  # grows
         codes += (inner for inner in code.co_consts if isinstance(inner, CodeType))
-    names = [name for code in codes for name in code.co_names]
+        names += code.co_names
     values = [function.__globals__.get(name, sys.modules.get(name)) for name in names]
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # not assigned yet

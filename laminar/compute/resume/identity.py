@@ -79,7 +79,8 @@ class Identity(msgspec.Struct, frozen=True):
                 yield f"the module {name} has changed"
         if (self.code, self.sent) != (earlier.code, earlier.sent):
             yield "the function has changed, or a value that it uses"
-        for name in sorted(dict(self.environment.items() ^ earlier.environment.items())):
+        differing = self.environment.items() ^ earlier.environment.items()
+        for name in sorted({name for name, _ in differing}):
             yield f"the environment variable {name} has changed"
 
 

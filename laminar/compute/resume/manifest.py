@@ -6,7 +6,7 @@ The names of the fields below are stored, and never change.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -82,17 +82,16 @@ class MapManifest(msgspec.Struct):
         cls, spec: JobSpec, plan: ComputePlan, identity: Identity, *, cautious: bool
     ) -> MapManifest:
         """The manifest of a run that has finished nothing."""
-        specs = spec.input_specs
-        inputs = {
-            given.name: _Input(
-                resume_checks.option_values(specs[given.name], _INPUT_OPTIONS),
+        specs, inputs = spec.input_specs, {}
+        for given in plan.inputs:
+            input_spec, schema = specs[given.name], unpack_schema(given.schema)
+            inputs[given.name] = _Input(
+                resume_checks.option_values(input_spec, _INPUT_OPTIONS),
                 resume_checks.fingerprints_of(given.plan),
-                list(map(str, selected(unpack_schema(given.schema), specs[given.name].by).types)),
-                given.shuffled,
-                [f"{field.name} {field.type}" for field in unpack_schema(given.schema)],
+                key_types=[str(kind) for kind in selected(schema, input_spec.by).types],
+                shuffled=given.shuffled,
+                columns=[f"{field.name} {field.type}" for field in schema],
             )
-            for given in plan.inputs
-        }
         options = resume_checks.option_values(spec, _OUTPUT_OPTIONS)
         manifest = cls(options, inputs, plan.hash, plan.partitions, cautious, identity)
         if plan.slices:
@@ -110,17 +109,14 @@ class MapManifest(msgspec.Struct):
     def encode(self, results: Mapping[int, TaskFiles]) -> bytes:
         """The stored form, with these finished partitions."""
         layouts: dict[_Layout, int] = {}
-        finished = {
-            partition: (
-                layouts.setdefault(
-                    _Layout(result.schema, result.columns, result.notes, result.returned),
-                    len(layouts),
-                ),
-                [(file.name, file.rows, file.size_bytes, file.receipt) for file in result.files],
-            )
-            for partition, result in results.items()
-        }
-        valueless = {key: result.valueless for key, result in results.items() if result.valueless}
+        finished, valueless = {}, {}
+        for partition, result in results.items():
+            layout = _Layout(result.schema, result.columns, result.notes, result.returned)
+            position = layouts.setdefault(layout, len(layouts))
+            files = [(file.name, file.rows, file.size_bytes, file.receipt) for file in result.files]
+            finished[partition] = (position, files)
+            if result.valueless:
+                valueless[partition] = result.valueless
         whole = msgspec.structs.replace(
             self, layouts=list(layouts), finished=finished, valueless=valueless
         )
@@ -129,17 +125,15 @@ class MapManifest(msgspec.Struct):
     @property
     def results(self) -> dict[int, TaskFiles]:
         """The results of the finished partitions."""
-        return {
-            partition: TaskFiles(
-                tuple(
-                    File(name, partition, rows, size, receipt)
-                    for name, rows, size, receipt in files
-                ),
-                **msgspec.structs.asdict(self.layouts[layout]),
-                valueless=self.valueless.get(partition, ()),
-            )
-            for partition, (layout, files) in self.finished.items()
-        }
+        results = {}
+        for partition, (position, entries) in self.finished.items():
+            files = [
+                File(name, partition, rows, size, receipt) for name, rows, size, receipt in entries
+            ]
+            layout = msgspec.structs.asdict(self.layouts[position])
+            valueless = self.valueless.get(partition, ())
+            results[partition] = TaskFiles(tuple(files), **layout, valueless=valueless)
+        return results
 
     @property
     def plan(self) -> EarlierPlan:
@@ -169,21 +163,17 @@ class MapManifest(msgspec.Struct):
 
     def check_inputs(self, now: MapManifest) -> None:
         """Raise :class:`~laminar.errors.ResumeError` if the files of an input have changed."""
-        for change in self._changes(now):
-            raise ResumeError(change)
-
-    def _changes(self, now: MapManifest) -> Iterator[str]:
+        is_same_function = (
+            self.identity and now.identity and self.identity.code == now.identity.code
+        )
         for name, before in self.inputs.items():
-            yield from resume_checks.changed_files(
-                before.fingerprints, now.inputs[name].fingerprints
-            )
-            if before.key_types != now.inputs[name].key_types:
-                yield f"the key of input {name!r} has other types"
+            current = now.inputs[name]
+            for change in resume_checks.changed_files(before.fingerprints, current.fingerprints):
+                raise ResumeError(change)
+            if before.key_types != current.key_types:
+                raise ResumeError(f"the key of input {name!r} has other types")
             # A corrected query may read other columns.
-            is_same_function = (
-                self.identity and now.identity and self.identity.code == now.identity.code
-            )
-            if is_same_function and before.columns not in (None, now.inputs[name].columns):
-                yield f"the columns of input {name!r} have changed"
+            if is_same_function and before.columns not in (None, current.columns):
+                raise ResumeError(f"the columns of input {name!r} have changed")
         if self.division != now.division:
-            yield "the input splits have changed"
+            raise ResumeError("the input splits have changed")

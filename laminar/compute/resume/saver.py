@@ -12,6 +12,7 @@ from typing import Final
 
 from laminar.batch.output.publisher import TaskOutput
 from laminar.batch.output.results import TaskFiles
+from laminar.compute.results.agreement import files_of
 from laminar.compute.resume.manifest import MapManifest
 from laminar.errors import OutputError
 from laminar.storage.cloud.retries import no_retries_once
@@ -26,7 +27,7 @@ CPU_SHARE_MAX: Final = 0.1
 
 
 class Saver:
-    """``results`` are those that the stored manifest has already."""
+    """Adds finished partitions to a stored manifest, which starts with ``results``."""
 
     def __init__(
         self,
@@ -74,8 +75,7 @@ class Saver:
         if self._is_stale:
             self._is_stale = False
             results = self._results.copy()
-            files = [file for result in results.values() for file in result.files]
-            self._output.save(self._manifest.encode(results), files)
+            self._output.save(self._manifest.encode(results), files_of(results.values()))
             self._count(results)
         return time.thread_time() - started
 
