@@ -177,9 +177,8 @@ class FunctionInput:
         if share.source is None:
             rows = partial(self.from_files, share.splits)
             by = HashPartitioner(self._spec.by, ["all"], self._spec.partitions, hash=self._hash)
-            count = sum(
-                map(len, verified_keys(self._name, self._spec, self._layout, share.splits, by))
-            )
+            keys = verified_keys(self._name, self._spec, self._layout, share.splits, by)
+            count = sum(map(len, keys))
             size = round(count * self._layout.row_bytes)
         else:
             rows = partial(attempt.read, outputs)
@@ -217,9 +216,10 @@ class FunctionInput:
         for key, count in sample.top().items():
             share = count / sample.rows
             if size * share > limit:
+                key_rows, key_mib = rows * share, size * share / MIB
                 return (
                     f"warning: input {self._name!r} has a hot key, {key}, in partition "
-                    f"{partition}: about {rows * share:,.0f} rows and {size * share / MIB:,.0f} "
+                    f"{partition}: about {key_rows:,.0f} rows and {key_mib:,.0f} "
                     f"MiB, above the memory limit of {limit // MIB:,} MiB. Its rows stream from "
                     "disk; if the job is slow or runs out of memory, filter the key out, or add a "
                     "column to the key"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -56,9 +56,7 @@ class InputPlans:
         self._output_texts = output_texts(spec)
         self._listings = input_files(spec, self.specs)
         self.files = {name: listing.files for name, listing in self._listings.items()}
-        self.keys = {
-            name: input_spec.by for name, input_spec in self.specs.items() if input_spec.by
-        }
+        self.keys = {name: given.by for name, given in self.specs.items() if given.by}
         """The key columns of each input that is not broadcast."""
         self._typing: dict[str, _Typing] = {}
         self._texts: Mapping[str, frozenset[str]] = dict.fromkeys(self.specs, frozenset())
@@ -67,14 +65,18 @@ class InputPlans:
         """By input, those that keep their types, even if a filter uses them as text."""
         self._plan(self.specs)
 
+    def file_names(self) -> Iterator[str]:
+        """The names of the files of all inputs."""
+        for files in self.files.values():
+            yield from (file.name for file in files)
+
     def schemas(self) -> dict[str, pa.Schema]:
         """The columns that are read, as they are stored."""
-        return {
-            name: physical_schema(
-                selected(unpack_schema(plan.layout.schema), self.specs[name].reading.select), ()
-            )
-            for name, plan in self.plans.items()
-        }
+        schemas = {}
+        for name, plan in self.plans.items():
+            read = selected(unpack_schema(plan.layout.schema), self.specs[name].reading.select)
+            schemas[name] = physical_schema(read, ())
+        return schemas
 
     def for_function(self, name: str, schema: pa.Schema) -> pa.Schema:
         """The schema in which the function gets an input, with its Hugging Face features."""
@@ -115,10 +117,11 @@ class InputPlans:
         }
         columns = TextColumns(schemas, mixed, self.keys)
         uses = query_plan.find_text_uses(query, schemas)
-        for name in filter(mixed.get, mixed):
-            in_filter = text_uses_in(self.specs[name].reading.where)
-            in_filter |= TextUses(operands=frozenset(self._typing[name].text_columns))
-            uses |= in_filter.renamed(columns.ids(name))
+        for name, typing in self._typing.items():
+            if mixed[name]:
+                in_filter = text_uses_in(self.specs[name].reading.where)
+                in_filter |= TextUses(operands=frozenset(typing.text_columns))
+                uses |= in_filter.renamed(columns.ids(name))
         with query_plan.checking(query, self._spec) as is_valid:
             self._choose_texts(columns, columns.for_query(uses), query.sql, is_valid)
 
@@ -137,8 +140,8 @@ class InputPlans:
         }
 
         def plan_with(choice: frozenset[str]) -> None:
-            self._texts, others = columns.names(choice), columns.other_names(choice)
-            self._numbers = {name: others[name] & filter_texts[name] for name in others}
+            self._texts, numbers = columns.names(choice), columns.other_names(choice)
+            self._numbers = {name: numbers[name] & filter_texts[name] for name in numbers}
             self._plan(affected)
 
         def can_plan(choice: frozenset[str]) -> bool:

@@ -26,18 +26,14 @@ def aligned(
     """
     result = dict(schemas)
     for columns in zip(*keys.values(), strict=True):
-        fields = {
-            name: schemas[name].field(column) for name, column in zip(keys, columns, strict=True)
-        }
+        fields = {name: schemas[name].field(key) for name, key in zip(keys, columns, strict=True)}
         typed = [name for name in fields if not pat.is_null(fields[name].type)]
         typed = [name for name in typed if name not in empty] or typed[:1]
         kinds = [decoded(fields[name].type) for name in typed] or [pa.null()]
         alike = keys_colocate(kinds)
         common = kinds[0] if alike else _common(kinds)
         if common is None:
-            found = ", ".join(
-                f"{name}.{key_field.name} is {key_field.type}" for name, key_field in fields.items()
-            )
+            found = ", ".join(f"{name}.{key.name} is {key.type}" for name, key in fields.items())
             raise UnsupportedKeyError(
                 f"the keys have no common type that holds all values exactly ({found}): "
                 "cast them to one type first"

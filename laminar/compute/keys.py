@@ -18,15 +18,10 @@ def with_keys(
     names = [input_spec.name for input_spec in inputs]
     check_names(names, {"by": by, "broadcast": dict.fromkeys(broadcast)})
     keys = by if isinstance(by, Mapping) else dict.fromkeys(set(names) - set(broadcast), by)
-    inputs = [
-        replace(input_spec, by=column_names(keys.get(input_spec.name) or ()))
-        for input_spec in inputs
-    ]
-    for input_spec in inputs:
-        if bool(input_spec.by) == (input_spec.name in broadcast):
-            raise ConfigError(
-                f"input {input_spec.name!r} must either have a key (by) or be broadcast"
-            )
+    inputs = [replace(given, by=column_names(keys.get(given.name) or ())) for given in inputs]
+    for given in inputs:
+        if bool(given.by) == (given.name in broadcast):
+            raise ConfigError(f"input {given.name!r} must either have a key (by) or be broadcast")
     keyed = [input_spec for input_spec in inputs if input_spec.by]
     if not keyed:
         raise ConfigError("at least one input must have a key (by)")

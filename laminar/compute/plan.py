@@ -48,6 +48,11 @@ class ComputePlan:
     slices: tuple[Slice, ...] = ()
     """For ``map_batches``: the input rows of each partition."""
 
+    @property
+    def shuffled(self) -> list[Plan]:
+        """The read plans of the inputs that are shuffled."""
+        return [source.plan for source in self.inputs if source.shuffled]
+
 
 @dataclass(frozen=True, slots=True)
 class EarlierPlan:

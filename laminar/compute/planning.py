@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 from contextlib import closing
-from itertools import chain
 from typing import Final
+
+import pyarrow as pa
 
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.inputs import Partitioning, detect_partitioning
@@ -57,58 +58,46 @@ def plan_compute(
         reading.fit_query(function)
     else:
         reading.fit_function()
-    specs, plans, files, stored = reading.specs, reading.plans, reading.files, reading.schemas()
+    specs, plans, stored = reading.specs, reading.plans, reading.schemas()
     try:
         schemas = aligned(stored, keys)
     except UnsupportedKeyError:  # the types of an input without rows are often guesses
-        schemas = aligned(
-            stored,
-            keys,
-            [input_name for input_name in keys if _is_empty(specs[input_name], plans[input_name])],
-        )
+        empty = [name for name in keys if _is_empty(specs[name], plans[name])]
+        schemas = aligned(stored, keys, empty)
     schemas = {name: reading.for_function(name, schema) for name, schema in schemas.items()}
     query = query_plan.plan_query(function, spec, schemas) if isinstance(function, Query) else None
 
-    sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
-    existing = {
-        name: found
-        for name in sorted(keys, key=lambda name: -sizes[name])
-        if not (cautious or earlier) and schemas[name] == stored[name]
-        if (found := detect_partitioning(specs[name], plans[name], files[name]))
-    }
-    key_types = {tuple(selected(schemas[name], by).types) for name, by in keys.items()}
-    usable = {
-        name: scheme
-        for name, scheme in existing.items()
-        if scheme[0] == "laminar" or len(key_types) == 1
-    }
-    chosen = (earlier.hash, earlier.partitions) if earlier else _choose(spec, sizes, usable)
     if earlier is not None:
+        chosen = (earlier.hash, earlier.partitions)
         existing = dict.fromkeys(earlier.in_place.intersection(keys), chosen)
+    else:
+        sizes = {name: estimated_bytes(plans[name].splits, plans[name].layout) for name in keys}
+        existing = {} if cautious else _existing_partitionings(reading, stored, schemas, sizes)
+        chosen = _choose(spec, sizes, existing)
 
     inputs, notes = [], []
     for name, plan in plans.items():
         in_place = existing.get(name) == chosen
         shuffled = name in keys and not in_place
         schema = pack_schema(schemas[name])
-        differing, unshared = (
-            sample_categories(specs[name], plan, stored[name]) if shuffled else Categories()
-        )
+        differing, unshared = Categories()
+        if shuffled:
+            differing, unshared = sample_categories(specs[name], plan, stored[name])
         inputs.append(InputPlan(name, plan, schema, shuffled, reading.needed.get(name), unshared))
         notes += [f"input {name!r}: {note}" for note in plan.notes]
-        notes += [
-            f"input {name!r}: column {column!r} has categories that differ within the input, "
-            "so its codes differ between partitions, and unused categories may be dropped"
-            for column in (() if isinstance(function, Query) else differing)
-        ]
+        if query is None:
+            notes += [
+                f"input {name!r}: column {column!r} has categories that differ within the input, "
+                "so its codes differ between partitions, and unused categories may be dropped"
+                for column in differing
+            ]
         if in_place:
             notes.append(f"input {name!r} is already partitioned by its key and is not shuffled")
-        notes += [
-            f"input {name!r}: key {old.name!r} is cast from {old.type} to {new.type}"
-            for old, new in zip(stored[name], schemas[name], strict=True)
-            if old != new
-        ]
-    notes += replacement_notes(spec, (file.name for file in chain(*files.values())))
+        for old, new in zip(stored[name], schemas[name], strict=True):
+            if old != new:
+                change = f"key {old.name!r} is cast from {old.type} to {new.type}"
+                notes.append(f"input {name!r}: {change}")
+    notes += replacement_notes(spec, reading.file_names())
     return ComputePlan(*chosen, tuple(inputs), tuple(notes), query)
 
 
@@ -123,6 +112,24 @@ def _is_empty(spec: JobSpec, plan: Plan) -> bool:
         return not any(len(batch) for split in plan.splits for batch in reader.batches(split))
 
 
+def _existing_partitionings(
+    reading: InputPlans,
+    stored: dict[str, pa.Schema],
+    schemas: dict[str, pa.Schema],
+    sizes: dict[str, float],
+) -> dict[str, Partitioning]:
+    """The partitioning of each input that could be read in place, the largest input first."""
+    key_types = {tuple(selected(schemas[name], by).types) for name, by in reading.keys.items()}
+    existing = {}
+    for name in sorted(sizes, key=lambda name: -sizes[name]):
+        if schemas[name] != stored[name]:
+            continue
+        found = detect_partitioning(reading.specs[name], reading.plans[name], reading.files[name])
+        if found and (found[0] == "laminar" or len(key_types) == 1):
+            existing[name] = found
+    return existing
+
+
 def _choose(
     spec: JobSpec, sizes: dict[str, float], existing: dict[str, Partitioning]
 ) -> Partitioning:
@@ -133,11 +140,11 @@ def _choose(
     total = sum(sizes.values())
     count = default_partitions(total, spec.workers, spec.memory_limit_bytes)
     for candidate in existing.values():
-        in_place = sum(sizes[name] for name, other in existing.items() if other == candidate)
+        _, partitions = candidate
+        in_place_bytes = sum(sizes[name] for name in existing if existing[name] == candidate)
         # Partitions of an unusual size must save most of the shuffle.
-        usual = count <= candidate[1] <= OVERPARTITIONED_MAX * count
-        if candidate[1] > max(1, total / spec.memory_limit_bytes) and (
-            usual or 2 * in_place >= total
-        ):
+        is_usual = count <= partitions <= OVERPARTITIONED_MAX * count
+        is_enough = partitions > max(1, total / spec.memory_limit_bytes)
+        if is_enough and (is_usual or 2 * in_place_bytes >= total):
             return candidate
     return "laminar", count

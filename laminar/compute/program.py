@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -74,20 +75,21 @@ class FunctionProgram:
         identity = await anyio.to_thread.run_sync(self.identity) if self.identity else None
         finished = FinishedPartitions(job, output, spec, identity)
         await finished.load()
-        earlier = finished.earlier
-        cautious = earlier.cautious if earlier else cautious
-        plan = await self._plan(
-            job, PlanWork(spec, self.function, earlier.plan if earlier else None), cautious
-        )
+        earlier_plan = None
+        if finished.earlier is not None:
+            earlier_plan, cautious = finished.earlier.plan, finished.earlier.cautious
+        plan = await self._plan(job, PlanWork(spec, self.function, earlier_plan), cautious)
         spec = replace(spec, partitions=plan.partitions)
         computation = _Computation(self, job, pool, spec, plan, finished)
         computation.show_totals(*_shuffled_totals(plan))
         job.phase = "running" if plan.slices else "shuffling"
-        for warning in plan.query.warnings if plan.query else ():
-            job.warn(warning)
+        if plan.query is not None:
+            for warning in plan.query.warnings:
+                job.warn(warning)
         async with finished.saving(plan, cautious=cautious):
             results = dict(finished.resumed)
-            if due := [number for number in range(plan.partitions) if number not in results]:
+            due = [number for number in range(plan.partitions) if number not in results]
+            if due:
                 results |= await computation.compute(due)
             results |= await computation.unify(results)
         result = combined([results[number] for number in range(plan.partitions)])
@@ -148,7 +150,8 @@ class _Computation:
             for stage in shuffled:
                 job.release(stage)
         outputs = (await job.next_completed()).outputs
-        return dict(zip(due, (files for task in outputs for files in task.value), strict=True))
+        results = chain.from_iterable(output.value for output in outputs)
+        return dict(zip(due, results, strict=True))
 
     async def unify(self, results: Mapping[int, TaskFiles]) -> dict[int, TaskFiles]:
         """Replacements for the results that have guessed the type of a column without values."""
@@ -183,16 +186,18 @@ class _Computation:
             )
             return await self.compute(partitions, work.converted.returned)
         if work.destination.is_private:  # workers may not share the folder of a returned result
-            run_sync = anyio.to_thread.run_sync
-            return {
-                key: await run_sync(work.rewrite, result, "") for key, result in results.items()
-            }
-        sizes = [sum(file.size_bytes for file in result.files) for result in results.values()]
+            converted = {}
+            for partition, result in results.items():
+                converted[partition] = await anyio.to_thread.run_sync(work.rewrite, result, "")
+            return converted
+        tasks = []
+        for result in results.values():
+            tasks.append(TaskSpec(sum(file.size_bytes for file in result.files)))
         calling_stage = max(self.job.stages)
         stage = Stage(
             calling_stage + 1,
             "common types for columns without values",
-            StageSpec(list(map(TaskSpec, sizes)), is_durable=True),
+            StageSpec(tasks, is_durable=True),
             work,
             list(results.values()),
             lambda task: f"converting the result of partition {partitions[task]}",
@@ -220,7 +225,7 @@ class _Computation:
 
 
 def _shuffled_totals(plan: ComputePlan) -> tuple[int | None, int]:
-    moved = [source.plan for source in plan.inputs if source.shuffled]
-    rows = [read_plan.rows for read_plan in moved if read_plan.rows is not None]
-    size_bytes = sum(read_plan.size_bytes for read_plan in moved)
-    return sum(rows) if len(rows) == len(moved) else None, size_bytes
+    """The rows of the shuffled inputs, if all of them state their number, and their bytes."""
+    counts = [read.rows for read in plan.shuffled if read.rows is not None]
+    rows = sum(counts) if len(counts) == len(plan.shuffled) else None
+    return rows, sum(read.size_bytes for read in plan.shuffled)

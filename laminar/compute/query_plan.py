@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 import duckdb
@@ -70,9 +71,8 @@ def needed_columns(
         needed = {}
         for name, input_spec in spec.input_specs.items():
             names = schemas[name].names
-            kept = [
-                column for column in names if column in used[name] or column in input_spec.by
-            ] or names[:1]
+            wanted = {*used[name], *input_spec.by}
+            kept = [column for column in names if column in wanted] or names[:1]
             # Which rows are malformed depends on the columns that are parsed.
             if len(kept) < len(names) and all(kept) and input_spec.reading.bad_rows is None:
                 needed[name] = tuple(kept)
@@ -95,10 +95,9 @@ def plan_query(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) ->
             check_result_types(spec, plain)
         else:
             origins = _origins(outputs, len(plain))
-            converted = {
-                name: database.schema("FROM input", {"input": schemas[name]}, limit)
-                for name in {origin.input for origin in origins if origin}
-            }
+            converted = {}
+            for name in {origin.input for origin in origins if origin}:
+                converted[name] = database.schema("FROM input", {"input": schemas[name]}, limit)
             plan = _with_types(plan, spec, schemas, plain, _kept(origins, plain, converted))
     single = spec.partitions == 1 and spec.compute and not spec.compute.choose_partitions
     if not findings or query.per_partition or single:
@@ -128,9 +127,7 @@ def _inspect(
 def _with_time_zone(schemas: Mapping[str, pa.Schema]) -> QueryPlan:
     """Use the zone of the columns, as ``--where`` does."""
     try:
-        plan = QueryPlan(
-            time_zone(pa.schema([field for schema in schemas.values() for field in schema]))
-        )
+        plan = QueryPlan(time_zone(pa.schema(chain.from_iterable(schemas.values()))))
         with Database(plan):
             return plan
     except (SqlError, duckdb.Error) as error:
@@ -149,8 +146,10 @@ def _with_types(
     fields = list(plain)
     input_features = {name: features_of(schema) for name, schema in schemas.items()}
     features = {}
+    places: list[tuple[str, int] | None] = [None] * len(origins)
     for index, origin in enumerate(origins):
         if origin is not None:
+            places[index] = (origin.input, origin.position)
             field = schemas[origin.input].field(origin.position)
             if origin.is_only_source and field.name in input_features[origin.input]:
                 features[fields[index].name] = input_features[origin.input][field.name]
@@ -166,17 +165,17 @@ def _with_types(
                 result_layout(spec, empty_batch(earlier))
                 return replace(plan, schema=pack_schema(earlier), origins=(None,) * len(plain))
         raise
-    places = tuple(source and (source.input, source.position) for source in origins)
-    return replace(plan, schema=pack_schema(schema), origins=places)
+    return replace(plan, schema=pack_schema(schema), origins=tuple(places))
 
 
 def _origins(outputs: Sequence[Column], count: int) -> list[Origin | None]:
     """The origin of each of ``count`` result columns, where its position is known."""
     first, last = positional(outputs), positional(reversed(outputs))[::-1]
-    if len(first) == len(outputs):
-        last = []
+    is_all_known = len(first) == len(outputs)
+    if is_all_known and len(outputs) == count:
+        return [column.origin for column in outputs]
     unknown = count - len(first) - len(last)
-    if unknown < 0 or (unknown and len(first) == len(outputs)):
+    if is_all_known or unknown < 0:
         return [None] * count
     return [column.origin for column in (*first, *[Column()] * unknown, *last)]
 
@@ -185,23 +184,15 @@ def _kept(
     origins: Sequence[Origin | None], plain: pa.Schema, converted: Mapping[str, Any]
 ) -> list[Origin | None]:
     """The origins whose types can be restored; DuckDB returns the inputs as ``converted``."""
-    return [
-        origin
-        if origin
-        and converted[origin.input].types[origin.position] == kind
-        and _converts(kind, origin)
-        else None
-        for origin, kind in zip(origins, plain.types, strict=True)
-    ]
-
-
-def _converts(kind: Any, origin: Origin) -> bool:
-    ordered = getattr(origin.kind, "ordered", False)
-    try:
-        restored(no_rows(kind), origin.kind, no_rows(origin.kind.value_type) if ordered else None)
-    except pa.ArrowException:
-        return False
-    return True
+    kept: list[Origin | None] = [None] * len(origins)
+    for index, (origin, kind) in enumerate(zip(origins, plain.types, strict=True)):
+        if origin and converted[origin.input].types[origin.position] == kind:
+            is_ordered = getattr(origin.kind, "ordered", False)
+            with suppress(pa.ArrowException):  # there is no such conversion
+                categories = no_rows(origin.kind.value_type) if is_ordered else None
+                restored(no_rows(kind), origin.kind, categories)
+                kept[index] = origin
+    return kept
 
 
 def _in_etc_utc(_: object, field: pa.Field[Any]) -> pa.Field[Any]:

@@ -29,13 +29,11 @@ async def shuffle_inputs(
     job: Job, first_stage: int, spec: JobSpec, plan: ComputePlan, cores: int
 ) -> dict[int, Sequence[Output]]:
     """Run the stages that read, numbered by the position of their input; returns their outputs."""
-    shuffled = {
-        number: input_plan
-        for number, input_plan in enumerate(plan.inputs, first_stage)
-        if input_plan.shuffled
-    }
-    for number, input_plan in shuffled.items():
-        job.add(_reading(number, spec, plan, input_plan, cores))
+    shuffled: dict[int, InputPlan] = {}
+    for number, input_plan in enumerate(plan.inputs, first_stage):
+        if input_plan.shuffled:
+            shuffled[number] = input_plan
+            job.add(_reading(number, spec, plan, input_plan, cores))
     outputs: dict[int, Sequence[Output]] = {}
     while len(outputs) < len(shuffled):
         completed = await job.next_completed()
@@ -55,55 +53,47 @@ def call_stage(
 ) -> Stage:
     """The stage calls ``on_result`` for each of the ``partitions`` once its files are durable."""
     spec, plan = work.spec, work.plan
-    keyed = [bool(input_spec.by) for input_spec in spec.named_inputs]
-    by_input = [
-        _shares(input_plan, stage, outputs.get(stage), plan.partitions) if is_keyed else None
-        for (stage, input_plan), is_keyed in zip(
-            enumerate(plan.inputs, first_stage), keyed, strict=True
-        )
-    ]
+    by_input: list[list[Share] | None] = []
+    inputs = []
+    for position, input_plan in enumerate(plan.inputs):
+        if spec.named_inputs[position].by:
+            stage = first_stage + position
+            by_input.append(_shares(input_plan, stage, outputs.get(stage), plan.partitions))
+            inputs.append(input_plan.without_splits())
+        else:  # each worker reads all splits of a broadcast input
+            by_input.append(None)
+            inputs.append(input_plan)
     sizes = _decoded_sizes(plan, by_input)
-    due = {
-        run: numbers
-        for run in call_runs(sizes, spec.workers, spec.memory_limit_bytes)
-        if (numbers := [number for number in run if number in partitions])
-    }
-    runs = list(due)
     sources = tuple(Input(stage, range(len(found))) for stage, found in outputs.items())
+    calls, tasks, portions = [], [], []
+    for run in call_runs(sizes, spec.workers, spec.memory_limit_bytes):
+        due = [partition for partition in run if partition in partitions]
+        if due:
+            run_shares = [shares and shares[run.start : run.stop] for shares in by_input]
+            calls.append(Calls(run, run_shares, due))
+            tasks.append(TaskSpec(sum(sizes[run.start : run.stop]), sources))
+            portions.append([Portion(source, run) for source in sources])
     is_plain_query = bool(plan.query and plan.query.schema)  # a single SELECT has no effects
-    tasks = StageSpec(
-        [TaskSpec(sum(sizes[run.start : run.stop]), sources) for run in runs],
-        is_durable=True,
-        is_exclusive=not (is_idempotent or is_plain_query),
-        runs_alone=True,
-    )
-    inputs = (
-        input_plan.without_splits() if key else input_plan
-        for input_plan, key in zip(plan.inputs, keyed, strict=True)
-    )
-    work = CallWork(spec, work.function, replace(plan, inputs=tuple(inputs)), work.sink)
+    is_exclusive = not (is_idempotent or is_plain_query)
 
     def check(task: int, output: Output) -> None:
-        for partition, files in zip(due[runs[task]], output.value, strict=True):
+        for partition, files in zip(calls[task].due, output.value, strict=True):
             on_result(partition, files)
 
     return Stage(
         first_stage + len(plan.inputs),
         f"{work.function.name} on {plural(plan.partitions, 'partition')}",
-        tasks,
-        work,
-        [
-            Calls(run, [shares and shares[run.start : run.stop] for shares in by_input], due[run])
-            for run in runs
-        ],
-        lambda task: f"computing {_named(runs[task])}",
+        StageSpec(tasks, is_durable=True, is_exclusive=is_exclusive, runs_alone=True),
+        replace(work, plan=replace(plan, inputs=tuple(inputs))),
+        calls,
+        lambda task: f"computing {_named(calls[task].partitions)}",
         check,
-        portions=[[Portion(source, run) for source in sources] for run in runs],
+        portions=portions,
         keeps_thread=True,
         function=work.function.name,
-        name_of=lambda task: _named(runs[task]).removeprefix("one of the "),
+        name_of=lambda task: _named(calls[task].partitions).removeprefix("one of the "),
         on_result=on_result,
-        follows=(PLANNING,) * (not sources),
+        follows=() if sources else (PLANNING,),
     )
 
 
@@ -112,9 +102,8 @@ def _decoded_sizes(plan: ComputePlan, by_input: Sequence[Sequence[Share] | None]
     sizes = [0] * plan.partitions
     for source, shares in zip(plan.inputs, by_input, strict=True):
         for partition, share in enumerate(shares or ()):
-            sizes[partition] += max(
-                share.size_bytes, int(share.rows * source.plan.layout.row_bytes)
-            )
+            decoded_bytes = int(share.rows * source.plan.layout.row_bytes)
+            sizes[partition] += max(share.size_bytes, decoded_bytes)
     return sizes
 
 
@@ -127,32 +116,27 @@ def _named(partitions: range) -> str:
 def _reading(
     number: int, spec: JobSpec, plan: ComputePlan, input_plan: InputPlan, cores: int
 ) -> Stage:
-    splits = input_plan.plan.splits
+    input_spec, splits = spec.input_specs[input_plan.name], input_plan.plan.splits
     sizes = [estimated_bytes([split], input_plan.plan.layout) for split in splits]
     count = task_sizes.task_count(
         sum(sizes), task_sizes.SCAN_TASK_BYTES, cores, task_sizes.task_bytes_min(cores)
     )
     runs = task_sizes.split_by_size(sizes, count)
     parts = [splits[run.start : run.stop] for run in runs]
-    readers = min(input_plan.plan.layout.readers for input_plan in plan.inputs)
-    moved = (source.plan for source in plan.inputs if source.shuffled)
-    mean_bytes = sum(estimated_bytes(own.splits, own.layout) for own in moved) / plan.partitions
+    tasks = [TaskSpec(int(sum(sizes[run.start : run.stop]))) for run in runs]
+    readers = min(source.plan.layout.readers for source in plan.inputs)
+    shuffled_bytes = sum(estimated_bytes(read.splits, read.layout) for read in plan.shuffled)
+    mean_bytes = shuffled_bytes / plan.partitions
     calls = call_runs([mean_bytes] * plan.partitions, spec.workers, spec.memory_limit_bytes)
     return Stage(
         number,
-        f"{input_plan.name} → hash by {', '.join(spec.input_specs[input_plan.name].by)}",
+        f"{input_plan.name} → hash by {', '.join(input_spec.by)}",
         StageSpec(
-            [TaskSpec(int(sum(sizes[n] for n in run))) for run in runs],
+            tasks,
             # The memory for downloads is that of the threads that read.
             prefetches=readers >= spec.threads and any(is_remote(split.source) for split in splits),
         ),
-        ReadWork(
-            spec.input_specs[input_plan.name],
-            input_plan.without_splits(),
-            plan.hash,
-            readers,
-            len(calls[0]),
-        ),
+        ReadWork(input_spec, input_plan.without_splits(), plan.hash, readers, len(calls[0])),
         parts,
         lambda task: f"reading {describe_files(parts[task]) or input_plan.name}",
         partitions=plan.partitions,
@@ -169,18 +153,21 @@ def _shares(
         splits: dict[int | None, list[Split]] = defaultdict(list)
         for split in input_plan.plan.splits:
             splits[partition_of(split.source)].append(split)
-        sizes = [int(estimated_bytes(splits[n], input_plan.plan.layout)) for n in range(count)]
-        return [Share(None, tuple(splits[n]), 0, sizes[n]) for n in range(count)]
+        shares = []
+        for partition in range(count):
+            size_bytes = int(estimated_bytes(splits[partition], input_plan.plan.layout))
+            shares.append(Share(None, tuple(splits[partition]), 0, size_bytes))
+        return shares
     rows, size = partition_totals((output.handle for output in outputs if output.handle), count)
     source = Input(stage, range(len(outputs)))
     return [Share(source, (), *totals) for totals in zip(rows.tolist(), size.tolist(), strict=True)]
 
 
 def _check_count(input_plan: InputPlan, outputs: Sequence[Output]) -> None:
-    """A read checks that it gets all rows of the outputs."""
-    if input_plan.plan.rows not in (None, read := sum(output.rows for output in outputs)):
+    """Check that the tasks have read all rows of the input, if its files state their number."""
+    expected, read = input_plan.plan.rows, sum(output.rows for output in outputs)
+    if expected is not None and expected != read:
         raise JobError(
-            f"row count mismatch in input {input_plan.name!r}: "
-            f"{input_plan.plan.rows:,} in the files, "
+            f"row count mismatch in input {input_plan.name!r}: {expected:,} in the files, "
             f"{read:,} read; nothing was published"
         )

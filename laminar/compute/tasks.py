@@ -112,11 +112,9 @@ class ReadWork:
     def _counted(
         self, attempt: Attempt, source: FunctionInput, splits: Sequence[Split]
     ) -> Iterator[pa.RecordBatch]:
-        ahead = (
-            self.prefetch(attempt, splits)
-            if any(is_remote(split.source) for split in splits)
-            else None
-        )
+        ahead = None
+        if any(is_remote(split.source) for split in splits):
+            ahead = self.prefetch(attempt, splits)
         with closing(source.split_reader()) as reader:
             for run in runs_of(splits):
                 for batch in source.held(reader.batches(*run, ahead=ahead)):
@@ -158,7 +156,7 @@ class CallWork:
         ]
         earlier, finished = attempt.earlier_results(), attempt.finished_calls
         for partition in calls.partitions:
-            opened = [next(own) for own in by_input]
+            opened = [next(arguments) for arguments in by_input]
             if partition in earlier:
                 finished.add(partition, partial(earlier.get, partition))
             elif partition in calls.due:
@@ -174,9 +172,7 @@ class CallWork:
     ) -> Callable[[], TaskFiles]:
         pool, limit = attempt.job.buffers(), self.spec.memory_limit_bytes
         held = pool.memory_bytes
-        pool.shrink(
-            limit - WORKING_SET * sum(function_input.size_bytes for function_input in opened)
-        )
+        pool.shrink(limit - WORKING_SET * sum(argument.size_bytes for argument in opened))
         if pool.memory_bytes < held:
             pa.default_memory_pool().release_unused()
         text = DecodedText()
@@ -196,8 +192,8 @@ class CallWork:
                 attempt, partition, batches, may_differ=has_parts(result), text=text
             )
         finally:
-            for function_input in opened:
-                function_input.close()
+            for argument in opened:
+                argument.close()
 
     def _prepare(self, attempt: Attempt) -> tuple[object, Call, list[FunctionInput]]:
         specs, pool = self.spec.input_specs, attempt.job.buffers()
@@ -220,8 +216,8 @@ class CallWork:
         database = Database(self.plan.query, folder)
         attempt.job.on_end.append(database.connection.close)
         sql, limit = function.sql, self.spec.memory_limit_bytes
-        return (
-            function,
-            lambda readers: database.run(sql, readers, limit - pool.memory_bytes),
-            inputs,
-        )
+
+        def run_query(readers: dict[str, pa.RecordBatchReader]) -> object:
+            return database.run(sql, readers, limit - pool.memory_bytes)
+
+        return function, run_query, inputs

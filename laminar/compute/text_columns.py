@@ -78,11 +78,11 @@ class TextColumns:
 
     def names(self, choice: frozenset[str]) -> dict[str, frozenset[str]]:
         """By input, the names of the columns in ``choice``."""
-        chosen = [self._dirty[column] for column in choice]
-        return {
-            input_name: frozenset(name for owner, name in chosen if owner == input_name)
-            for input_name in self._schemas
-        }
+        by_input: dict[str, set[str]] = {input_name: set() for input_name in self._schemas}
+        for column in choice:
+            input_name, name = self._dirty[column]
+            by_input[input_name].add(name)
+        return {input_name: frozenset(names) for input_name, names in by_input.items()}
 
     def other_names(self, choice: frozenset[str]) -> dict[str, frozenset[str]]:
         """By input, the names of the dirty columns that are not in ``choice``."""
@@ -90,13 +90,14 @@ class TextColumns:
 
     def schemas(self, choice: frozenset[str]) -> dict[str, pa.Schema]:
         """The schemas that the inputs have with ``choice``."""
-        return {
-            name: pa.schema(
-                field.with_type(pa.string()) if column_id(name, position) in choice else field
-                for position, field in enumerate(schema)
-            )
-            for name, schema in self._schemas.items()
-        }
+        schemas = {}
+        for name, schema in self._schemas.items():
+            fields = list(schema)
+            for position, field in enumerate(schema):
+                if column_id(name, position) in choice:
+                    fields[position] = field.with_type(pa.string())
+            schemas[name] = pa.schema(fields)
+        return schemas
 
     def ids(self, input_name: str) -> dict[str, str]:
         """The :func:`column_id` of each column of an input, by its name in lower case."""
@@ -106,9 +107,8 @@ class TextColumns:
     def _with_keys(self, choice: frozenset[str]) -> frozenset[str]:
         """``choice``, and the dirty keys whose counterpart in another input is then text."""
         texts = choice.union(column for column, kind in self._kinds.items() if is_text(kind))
-        return choice.union(
-            one for one, other in self._key_pairs() if other in texts and one in self._dirty
-        )
+        beside_text = {key for key, counterpart in self._key_pairs() if counterpart in texts}
+        return choice | beside_text.intersection(self._dirty)
 
     def _keys_agree(self, choice: frozenset[str]) -> bool:
         try:

@@ -45,7 +45,7 @@ def plan_slices(
             sizes = [rows * row_bytes for rows in counts]
         slices = default_slices(sizes, rows_of, spec.workers, batch_rows or 1)
     schema = pack_schema(reading.for_function(name, reading.schemas()[name]))
-    notes = (*plan.notes, *replacement_notes(spec, (file.name for file in reading.files[name])))
+    notes = (*plan.notes, *replacement_notes(spec, reading.file_names()))
     source = InputPlan(name, plan, schema, shuffled=False)
     return ComputePlan("laminar", len(slices), (source,), notes, slices=tuple(slices))
 
