@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.spec import JobSpec
+from laminar.batch.worker.result_categories import as_text
 from laminar.errors import InputError
 from laminar.io.dialects.categories import declared
 from laminar.io.read.plan import Plan
@@ -48,7 +49,7 @@ def _read_categories(spec: JobSpec, plan: Plan, columns: list[str]) -> dict[str,
             continue
         for name, earlier_categories in categories.items():
             column: Any = batch.column(name)
-            file_categories = tuple(column.dictionary.cast(pa.string()).to_pylist())
+            file_categories = as_text(column.dictionary)
             if earlier_categories and earlier_categories != file_categories:
                 raise InputError(
                     f"{split.source}: cannot sort by column {name!r}: its categories or their "

@@ -57,5 +57,5 @@ def _recoded(name: str, chunk: Any, categories: Any) -> Any:
 
 
 def as_text(categories: Any) -> tuple[str, ...]:
-    """The form that a sort key has."""
+    """The values of a dictionary as the ``categories`` of a sort key."""
     return tuple(categories.cast(pa.string()).to_pylist())

@@ -56,12 +56,11 @@ def result_layout(spec: JobSpec, first_batch: pa.RecordBatch) -> tuple[Layout, t
     if writing.append:
         check_appendable(spec, schema)
 
-    categories = {}
+    categories: dict[str, tuple[str, ...]] = {}
     for sort_column in spec.sort_columns:
         is_ordered_categorical = getattr(schema.field(sort_column).type, "ordered", False)
         if is_ordered_categorical:
-            column: Any = first_batch.column(sort_column)
-            categories[sort_column] = tuple(column.dictionary.cast(pa.string()).to_pylist())
+            categories[sort_column] = ()  # the writer takes them from the first row group
 
     notes = check_result_types(spec, schema)
     if table is None:
