@@ -1,4 +1,4 @@
-"""Sends the source of the user's own modules from the driver to its workers."""
+"""Decides which modules are the user's own, and sends their source to the workers."""
 
 from __future__ import annotations
 
@@ -69,8 +69,11 @@ def user_modules_among(texts: Iterable[str]) -> Iterator[str]:
     names = list(filter(_DOTTED_NAME.fullmatch, texts))
     path_entries: Sequence[object] = sys.path
     for entry in path_entries:
+        if not isinstance(entry, str):
+            continue
         try:
-            if not isinstance(entry, str) or _is_installed(folder := os.path.abspath(entry)):
+            folder = os.path.abspath(entry)
+            if _is_installed(folder):
                 continue
             entries = set(os.listdir(folder))
         except OSError:  # an archive, or a folder that Python cannot import from either
@@ -86,10 +89,9 @@ def user_modules_among(texts: Iterable[str]) -> Iterator[str]:
 def install_modules(packed: str) -> None:
     """Make the result of :func:`pack_modules` importable in this process."""
     if packed:
-        modules = json.loads(zlib.decompress(base64.b64decode(packed)))
-        sys.meta_path.insert(
-            0, _Finder({name: _Module(*module_fields) for name, module_fields in modules.items()})
-        )
+        entries = json.loads(zlib.decompress(base64.b64decode(packed)))
+        modules = {name: _Module(*fields) for name, fields in entries.items()}
+        sys.meta_path.insert(0, _Finder(modules))
 
 
 def _user_modules(
@@ -104,8 +106,8 @@ def _user_modules(
             fields = object.__getattribute__(loaded, "__dict__")  # does not load a lazy module
             if isinstance(spec := fields.get("__spec__"), ModuleSpec):
                 pending.append(spec)
-            elif is_remote and (script := str(fields.get("__file__"))).endswith(".py"):
-                pending += _imports(_read(script) or "", searched)
+            elif is_remote and str(fields.get("__file__")).endswith(".py"):  # a script
+                pending += _imports(_read(str(fields["__file__"])) or "", searched)
     seen = {"__main__"}
     is_on_path = cache(_is_on_path)
     while pending:
@@ -115,7 +117,8 @@ def _user_modules(
         seen.add(spec.name)
         if not _is_users(spec) or (not is_remote and is_on_path(spec.name.partition(".")[0])):
             continue
-        if (source := _read(spec.origin) if spec.origin else "") is None:
+        source = _read(spec.origin) if spec.origin else ""
+        if source is None:
             continue
         folders = spec.submodule_search_locations
         yield spec.name, _Module(spec.origin, folders is not None, source)
@@ -205,6 +208,17 @@ def _is_installed(path: str) -> bool:
     return folder == Path(sysconfig.get_path("stdlib"))
 
 
+@cache
+def counts_in_digest(path: str) -> bool:
+    """Whether the digest of a function covers the code at ``path`` as the user's.
+
+    Map manifests store that digest, so this rule cannot follow :func:`_is_installed`. It includes
+    packages from ``pip install --target``, and excludes a folder such as ``my-packages``.
+    """
+    is_standard = path.startswith(("<frozen ", sysconfig.get_path("stdlib")))
+    return not is_standard and "-packages" not in path
+
+
 class _Finder(MetaPathFinder):
     """Prefers the driver's source to a copy on this machine, which may be out of date."""
 
@@ -216,14 +230,13 @@ class _Finder(MetaPathFinder):
     ) -> ModuleSpec | None:
         if (module := self._modules.get(fullname)) is None:
             return None
-        others = (finder for finder in sys.meta_path if not isinstance(finder, _Finder))
-        local = next(
-            filter(None, (other.find_spec(fullname, path, target) for other in others)), None
-        )
+        finders = (finder for finder in sys.meta_path if not isinstance(finder, _Finder))
+        local_specs = (finder.find_spec(fullname, path, target) for finder in finders)
+        local = next(filter(None, local_specs), None)
         if module.file is None:
             return local or ModuleSpec(fullname, None, is_package=True)
         # The location of a local copy leads to its data files and extension modules.
-        file = (local.origin if local else None) or module.file
+        file = local.origin if local and local.origin else module.file
         if local and _read(file) == module.source:
             return local
         return importlib.util.spec_from_file_location(

@@ -10,7 +10,6 @@ from __future__ import annotations
 import hashlib
 import heapq
 import sys
-import sysconfig
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import date, timedelta
@@ -20,12 +19,13 @@ from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
+from laminar.hosting.user_modules import counts_in_digest
+
 VALUES_MAX: Final = 20_000
 """A larger lookup table is covered only in part."""
 
 _PLAIN: Final = (str, bytes, int, float, complex, type(None), Decimal, date, timedelta, PurePath)
 _WRAPPERS: Final = (staticmethod, classmethod, type(cache(id)))
-_STANDARD_LIBRARY: Final = ("<frozen ", sysconfig.get_path("stdlib"))
 
 
 def digest_of(function: object) -> str:
@@ -60,7 +60,7 @@ def _parts(value: Any, *, is_root: bool) -> Iterator[object]:
     if isinstance(value, CodeType):
         yield from (value.co_code, *value.co_names, *value.co_consts)
     elif isinstance(value, FunctionType):
-        if is_root or _is_users(value.__code__.co_filename):
+        if is_root or counts_in_digest(value.__code__.co_filename):
             yield from _parts_of_function(value)
     elif isinstance(value, partial):
         yield from (value.func, value.args, value.keywords)
@@ -93,15 +93,11 @@ def _parts_of_object(value: object, *, is_root: bool) -> Iterator[object]:
         yield from (kind, getattr(value, "__dict__", None))
 
 
-def _is_users(path: str) -> bool:
-    return "-packages" not in path and not path.startswith(_STANDARD_LIBRARY)
-
-
 def _is_users_module(value: object) -> bool:
     if not isinstance(value, ModuleType):
         return False
     path = vars(value).get("__file__") or next(iter(vars(value).get("__path__", ())), "")
-    return _is_users(path) if path else value.__name__ == "__main__"
+    return counts_in_digest(path) if path else value.__name__ == "__main__"
 
 
 def _parts_of_function(function: FunctionType) -> Iterator[object]:
