@@ -7,12 +7,13 @@ import re
 import signal
 import subprocess
 from collections import Counter, defaultdict
-from contextlib import closing
+from functools import partial
 from zlib import crc32
 
 import hypothesis
 import pytest
 
+from laminar.hosting import user_modules
 from tests import no_metadata
 from tests.fork_server import client as fork_server
 
@@ -24,6 +25,9 @@ BACKENDS = {
 
 FRESH_PROCESSES = {"fresh_processes", "nightly", "interop", "tpc"}
 """Tests with one of these marks do not use the fork servers."""
+
+FORK_SERVERS = pytest.StashKey[fork_server.ForkServers]()
+SUITE_PACKAGES = {"tests", "benchmarks", "fuzz", "docs"}
 
 LOOP_ID = re.compile(rf"(?<=[\[-])({'|'.join(BACKENDS)})(?=[]-])")
 
@@ -90,6 +94,35 @@ def pytest_sessionfinish():
     gc.unfreeze()
 
 
+def pytest_configure(config):
+    if fork_server.IS_SUPPORTED:
+        config.stash[FORK_SERVERS] = fork_server.ForkServers()
+        config.add_cleanup(config.stash[FORK_SERVERS].close)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    """Make workers cheap for a test and for its fixtures, whatever their scope.
+
+    Nightly runs, which include ``--every-loop``, start every process as a user does.
+    """
+    marks = {mark.name for mark in item.iter_markers()}
+    is_fresh = item.config.getoption("--every-loop") or marks & FRESH_PROCESSES
+    with pytest.MonkeyPatch.context() as patch:
+        if fork_server.IS_SUPPORTED and not is_fresh:
+            patch.setattr(subprocess, "_fork_exec", item.config.stash[FORK_SERVERS].fork_exec)
+            patch.setattr(user_modules, "_is_users", partial(_is_users_for, item.module))
+        return (yield)
+
+
+def _is_users_for(test_module, spec, is_users=user_modules._is_users):
+    """The rest of the suite counts as a library: otherwise each job would read all its files."""
+    is_in_suite = spec.name.partition(".")[0] in SUITE_PACKAGES
+    if is_in_suite and spec.name != test_module.__name__:
+        return False
+    return is_users(spec)
+
+
 def pytest_terminal_summary(terminalreporter):
     """Report each missing dependency once, with how to install it."""
     reasons = [report.longrepr[2] for report in terminalreporter.stats.get("skipped", ())]
@@ -103,24 +136,6 @@ def pytest_terminal_summary(terminalreporter):
 @pytest.fixture(params=BACKENDS.values(), ids=BACKENDS.keys())
 def anyio_backend(request):
     return request.param
-
-
-@pytest.fixture(scope="session")
-def fork_servers():
-    with closing(fork_server.ForkServers()) as servers:
-        yield servers
-
-
-@pytest.fixture(autouse=True)
-def _fork_processes(request):
-    """Nightly runs, which include ``--every-loop``, start every process as a user does."""
-    marks = {mark.name for mark in request.node.iter_markers()}
-    fresh = request.config.getoption("--every-loop") or marks & FRESH_PROCESSES
-    with pytest.MonkeyPatch.context() as patch:
-        if fork_server.IS_SUPPORTED and not fresh:
-            servers = request.getfixturevalue("fork_servers")
-            patch.setattr(subprocess, "_fork_exec", servers.fork_exec)
-        yield
 
 
 @pytest.fixture(autouse=True)

@@ -11,12 +11,17 @@ import socket
 import subprocess
 import sys
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 MESSAGE_BYTES_MAX = 1 << 17
 
 PRELOADED = {
-    "laminar.flow": ["laminar.flow.runtime.worker", "pyarrow.acero"],  # polars starts a thread
+    # Not polars and DuckDB, which start threads. A job's functions import the module of their test.
+    "laminar.flow": [
+        *("laminar.flow.runtime.worker", "pyarrow.acero", "pandas"),
+        *("pyiceberg.catalog.sql", "pyiceberg.io.pyarrow", "pytest", "hypothesis"),
+    ],
     "laminar.cli": ["laminar.cli.main", "laminar.cli.commands.node", "laminar.admin.client"],
 }
 """What the entry point of a program imports only later."""
@@ -50,7 +55,8 @@ def preload(module):
         threadless = " ".join(it for it in sys.argv[5].split() if "polars" not in it)
         entry_point.prepare(sys.argv[3], threadless)
     for name in PRELOADED.get(module, ()):
-        import_module(name)
+        if find_spec(name.partition(".")[0]):  # not every environment has the extras
+            import_module(name)
     del sys.modules[entry_point.__name__]
     gc.freeze()
     gc.enable()
