@@ -21,7 +21,7 @@ from laminar.config import Compression
 from laminar.errors import CorruptObjectError, ProtocolError
 from laminar.partition.gather import gather_rows
 from laminar.partition.hashing import hash_columns, vnodes_of
-from laminar.state.columns import Frozen
+from laminar.state.columns import Frozen, cast_columns
 from laminar.state.snapshot import CHUNK_FORMAT, ChunkRef
 from laminar.storage.store import Data, Store, checksum, verify
 
@@ -93,26 +93,22 @@ class Delta:
         self._placed_by = placed_by
         self._rows = rows
         self._removed = removed
-        self._refs: list[ChunkRef] | None = None
+        self.refs: Sequence[ChunkRef] | None = None
+        """The chunks, once they are stored."""
         self._writing = threading.Lock()
 
     def store(self, store: Store, prefix: str) -> Sequence[ChunkRef]:
         """Store the chunks under ``prefix`` unless they are already stored, and return them."""
         with self._writing:
-            if self._refs is None:
-                batches = [entry for entry in self._batches() if entry[0].num_rows]
+            if self.refs is None:
+                batches = [(batch, removed) for batch, removed in self._batches() if batch.num_rows]
                 # One block is read whole: sorting cannot help, and compression costs more time.
                 small = sum(batch.nbytes for batch, _ in batches) <= BLOCK_BYTES
                 blocks = self._blocks(batches, small=small)
                 compression = None if small else COMPRESSION
-                self._refs = write_blocks(store, f"{prefix}@{self._name}", blocks, compression)
+                self.refs = write_blocks(store, f"{prefix}@{self._name}", blocks, compression)
                 self._rows = self._removed = ()
-            return self._refs
-
-    @property
-    def refs(self) -> Sequence[ChunkRef] | None:
-        """The chunks, once they are stored."""
-        return self._refs
+            return self.refs
 
     def _blocks(
         self, batches: Iterable[tuple[pa.RecordBatch, bool]], *, small: bool
@@ -136,10 +132,7 @@ class Delta:
     def _typed(self, block: pa.RecordBatch) -> pa.RecordBatch:
         """Cast the view columns of ``block`` to the types of the state."""
         schema = pa.schema(list(self._schema)[: block.num_columns])
-        columns = [
-            column if column.type == kind else column.cast(kind)
-            for column, kind in zip(block.columns, schema.types, strict=True)
-        ]
+        columns = cast_columns(block.columns, schema.types)
         schema = schema.with_metadata(self._schema.metadata)
         return pa.RecordBatch.from_arrays(columns, schema=schema)
 
@@ -183,20 +176,19 @@ class RestoredDelta:
 
     def add(self, chunk: ChunkRef, rows: int, vnodes: Sequence[int], vnode_count: int) -> None:
         """``chunk`` had ``rows`` rows of these vnodes."""
-        if rows:
-            self.count += rows
-            self._parts.append((chunk, None if rows == chunk.rows else vnodes, vnode_count))
-            self.refs = (
-                [*self.refs, chunk] if self.refs is not None and rows == chunk.rows else None
-            )
+        if not rows:
+            return
+        self.count += rows
+        is_whole = rows == chunk.rows
+        self._parts.append((chunk, None if is_whole else vnodes, vnode_count))
+        self.refs = [*self.refs, chunk] if is_whole and self.refs is not None else None
 
     def store(self, store: Store, prefix: str) -> Sequence[ChunkRef]:
         """See :meth:`Delta.store`."""
         with self._writing:
             if self.refs is None:
-                copies = iter(
-                    write_blocks(store, f"{prefix}@restored", self._copies(), COMPRESSION)
-                )
+                written = write_blocks(store, f"{prefix}@restored", self._copies(), COMPRESSION)
+                copies = iter(written)
                 self.refs = [
                     chunk if vnodes is None else next(copies) for chunk, vnodes, _ in self._parts
                 ]
@@ -205,9 +197,8 @@ class RestoredDelta:
     def _copies(self) -> Iterator[Block]:
         for chunk, vnodes, vnode_count in self._parts:
             if vnodes is not None:
-                for rows, _ in read_chunks(
-                    self._source, [chunk], self._placed_by, vnodes, vnode_count
-                ):
+                own = read_chunks(self._source, [chunk], self._placed_by, vnodes, vnode_count)
+                for rows, _ in own:
                     yield Block(rows, chunk.lowest, chunk.highest, chunk.removed)
 
 

@@ -7,7 +7,7 @@ block. For any other type, the cell holds a position in a :class:`~.heap.Heap`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -90,6 +90,14 @@ def view_type(kind: Any) -> pa.DataType | None:
     return None
 
 
+def cast_columns(
+    columns: Sequence[pa.Array[Any]], kinds: Sequence[pa.DataType]
+) -> list[pa.Array[Any]]:
+    """``columns`` with the first of the types ``kinds``."""
+    pairs = zip(columns, kinds, strict=False)
+    return [column if column.type == kind else column.cast(kind) for column, kind in pairs]
+
+
 def _cell_type(kind: Any) -> np.dtype[Any] | None:
     """The NumPy type of a ``kind`` cell; ``None`` unless ``kind`` has a fixed width."""
     if pat.is_boolean(kind):
@@ -98,7 +106,8 @@ def _cell_type(kind: Any) -> np.dtype[Any] | None:
         return np.dtype(f"f{kind.bit_width // 8}")
     if pat.is_primitive(kind) or pat.is_decimal(kind) or pat.is_fixed_size_binary(kind):
         width = kind.bit_width // 8
-        return np.dtype(f"u{width}" if width in (1, 2, 4, 8) else f"V{width}") if width else None
+        if width:
+            return np.dtype(f"u{width}" if width in (1, 2, 4, 8) else f"V{width}")
     return None
 
 
@@ -213,9 +222,8 @@ class TextColumn(FixedColumn):
     def get(self, slots: Slots) -> pa.Array[Any]:
         """See :class:`Column`."""
         views: Any = super().get(slots)
-        return (
-            compact(views) if self._declared_type == self._kind else views.cast(self._declared_type)
-        )
+        is_view = self._declared_type == self._kind
+        return compact(views) if is_view else views.cast(self._declared_type)
 
     def first(self, count: int) -> pa.Array[Any]:
         """See :class:`Column`."""

@@ -27,7 +27,7 @@ from laminar.partition.gather import decoded, gather
 from laminar.partition.hashing import check_key_type, hash_columns, vnodes_of
 from laminar.partition.partitioner import column_index, key_names
 from laminar.state.chunks import WRITE_BYTES, Delta, RestoredDelta, least_rows, read_chunks
-from laminar.state.columns import view_type
+from laminar.state.columns import cast_columns, view_type
 from laminar.state.index import Hashes, HashIndex, Same, Slots
 from laminar.state.slots import SlotTable
 from laminar.state.snapshot import AssignedParts, ChunkRef, StateParts
@@ -243,7 +243,8 @@ class KeyedState:
         for chunks, vnodes, vnode_count in parts:
             for batch, chunk in read_chunks(store, chunks, self.placed_by, vnodes, vnode_count):
                 self._check_identity(batch.schema)
-                (self.delete if chunk.removed else self._load)(batch.replace_schema_metadata(None))
+                apply = self.delete if chunk.removed else self._load
+                apply(batch.replace_schema_metadata(None))
                 restored.add(chunk, batch.num_rows, vnodes, vnode_count)
                 self.reserve(0)
         return restored
@@ -257,17 +258,14 @@ class KeyedState:
         names = self.schema.names[:count] or self.by
         indices = [column_index(batch.schema, name) for name in names]
         columns = [kept_values(batch.column(index)) for index in indices]
-        self._check_types(
-            pa.schema(list(zip(names, (column.type for column in columns), strict=True)))
-        )
-        types = self.schema.types or [column.type for column in columns]
-        return [
-            column if column.type == kind else column.cast(kind)
-            for column, kind in zip(columns, types, strict=False)
-        ]
+        if not len(self.schema):
+            return columns
+        types = [column.type for column in columns]
+        self._check_types(pa.schema(list(zip(names, types, strict=True))))
+        return cast_columns(columns, self.schema.types)
 
     def _check_types(self, schema: pa.Schema) -> None:
-        for field in schema if len(self.schema) else ():
+        for field in schema:
             kind = self.schema.field(field.name).type
             if not is_interchangeable(field.type, kind):
                 raise SchemaError(
@@ -357,18 +355,18 @@ class KeyedState:
         self._index.rebuild(self._table.live_blocks(), len(self))
         wanted = np.zeros(vnode_count, np.bool_)
         wanted[list(vnodes)] = True
-        hashes, slots = self._table.live()
+        slots = self._table.slots()
+        hashes = self._table.hashes(slots)
         if self.placed_by != self.by:
-            names = self.schema.names
-            placed = [[*self._table][names.index(name)].get(slots) for name in self.placed_by]
-            hashes = hash_columns(placed)
+            columns = dict(zip(self.schema.names, self._table, strict=True))
+            hashes = hash_columns([columns[name].get(slots) for name in self.placed_by])
         self._remove(slots[~wanted[vnodes_of(hashes, vnode_count)]])
         return True
 
 
-def is_interchangeable(one: pa.DataType, other: pa.DataType) -> bool:
+def is_interchangeable(left: pa.DataType, right: pa.DataType) -> bool:
     """Whether two types are equal but for the layout of text or bytes, which varies by library."""
-    return one == other or (view_type(one) is not None and view_type(one) == view_type(other))
+    return left == right or (view_type(left) is not None and view_type(left) == view_type(right))
 
 
 def kept_type(kind: Any) -> pa.DataType:

@@ -55,7 +55,10 @@ class MemoryGuard:
         self._next_check_at = now + CHECK_INTERVAL_S
         sizes = sorted(self._sizes(), key=lambda entry: -entry[1])
         state_bytes = sum(size for _, size in sizes)
-        if state_bytes + needed_bytes < STATE_BYTES_MIN or (free := free_bytes()) is None:
+        if state_bytes + needed_bytes < STATE_BYTES_MIN:
+            return
+        free = free_bytes()
+        if free is None:
             return
         free //= self._workers
         self._next_check_at += min(1.0, max(0, free - needed_bytes) / BYTES_PER_S_MAX)
@@ -80,14 +83,11 @@ def free_bytes(root: Path = Path("/")) -> int | None:
     free = (machine["MemAvailable:"] + machine.get("SwapFree:", 0)) << 10
     for version, folder in folders("memory", root):
         usage, prefix = _USAGE[version]
-        allowed, used = (
-            text_of(folder / file_name).strip() for file_name in (MEMORY_LIMITS[version], usage)
-        )
+        allowed = text_of(folder / MEMORY_LIMITS[version]).strip()
+        used = text_of(folder / usage).strip()
         if allowed.isdigit() and used.isdigit() and int(allowed) - int(used) < free:
             stat = _numbers(folder / "memory.stat")
-            cached = sum(
-                stat.get(f"{prefix}{activity}_file", 0) for activity in ("active", "inactive")
-            )
+            cached = stat.get(f"{prefix}active_file", 0) + stat.get(f"{prefix}inactive_file", 0)
             free = min(free, max(0, int(allowed) - int(used) + cached))
     return free
 

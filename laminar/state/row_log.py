@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import chain, islice
 from typing import Generic, TypeVar
 
 import numpy as np
@@ -50,14 +50,13 @@ class CapturedLog:
     def write(self, store: Store, prefix: str, /) -> Sequence[ChunkRef]:
         """See :class:`~laminar.state.snapshot.Captured`; calls must not overlap."""
         new = [segment for segment in self.segments if segment.chunks is None]
-        cuts = [_cuts(segment.rows) for segment in new]
-        blocks = (
-            block for s, starts in zip(new, cuts, strict=True) for block in _blocks(s.rows, starts)
-        )
-        large = sum(segment.rows.nbytes for segment in new) > BLOCK_BYTES
-        chunks = write_blocks(store, prefix, blocks, COMPRESSION if large else None)
-        for segment, starts, end in zip(new, cuts, accumulate(map(len, cuts)), strict=True):
-            segment.chunks = chunks[end - len(starts) : end]
+        batches = [segment.rows for segment in new]
+        cuts = list(map(_cuts, batches))
+        blocks = chain.from_iterable(map(_blocks, batches, cuts))
+        large = sum(batch.nbytes for batch in batches) > BLOCK_BYTES
+        chunks = iter(write_blocks(store, prefix, blocks, COMPRESSION if large else None))
+        for segment, starts in zip(new, cuts, strict=True):
+            segment.chunks = list(islice(chunks, len(starts)))
         return [chunk for segment in self.segments for chunk in segment.chunks or ()]
 
 

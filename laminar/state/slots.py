@@ -76,13 +76,8 @@ class SlotTable:
         """The slots of all rows."""
         return np.flatnonzero(self._live[: self._count])
 
-    def live(self) -> tuple[Hashes, Slots]:
-        """The hashes and slots of all rows."""
-        slots = self.slots()
-        return self._hashes.take(slots), slots
-
     def live_blocks(self) -> Iterator[tuple[Hashes, Slots]]:
-        """:meth:`live` in small blocks."""
+        """The hashes and slots of all rows, in small blocks."""
         for start in range(0, self._count, _BLOCK_SLOTS):
             slots = start + np.flatnonzero(self._live[start : start + _BLOCK_SLOTS])
             yield self._hashes.take(slots), slots
