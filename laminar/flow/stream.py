@@ -73,9 +73,8 @@ class Stream:
                     f"the streams of a union need the same event-time column, got {self.time!r} "
                     f"and {other.time!r}"
                 )
-        return replace(
-            self, step=Step(steps.Union(), tuple(stream.step for stream in (self, *others)))
-        )
+        inputs = tuple(stream.step for stream in (self, *others))
+        return replace(self, step=Step(steps.Union(), inputs))
 
     def event_time(
         self,
@@ -231,9 +230,8 @@ class KeyedStream:
             raise ConfigError(f"timer must name a timestamp column of the state, got {timer!r}")
         self._time("a timer")
         self._check_running("a timer")
-        return self._fold(
-            steps.Custom(function, schema, steps.Timer(timer, on_timer, delay_us)), name
-        )
+        custom = steps.Custom(function, schema, steps.Timer(timer, on_timer, delay_us))
+        return self._fold(custom, name)
 
     def aggregate(self, **columns: Aggregate) -> Stream:
         """Aggregate by key: ``aggregate(clicks="count", spent=("price", "sum"))``.
@@ -254,12 +252,13 @@ class KeyedStream:
             time = None  # updates have no timestamp, and arrive in order
             if any(function in ("count", "sum", "mean") for _, _, function in wanted):
                 _warn_of_updates("aggregate")
-        keyed = self
-        if time == WINDOW and any(function in ("first", "last") for _, _, function in wanted):
+        aggregates = Aggregates(self._state_key, wanted, time)
+        if time == WINDOW and aggregates.is_ordered:
             # A new window overwrites the column that orders the rows.
-            time, rows = _ORDER, replace(self.stream, step=self.stream.step.inputs[0])
+            rows = replace(self.stream, step=self.stream.step.inputs[0])
             keyed = replace(self, stream=rows.map(_keep_order).key_by(*self.columns).stream)
-        return keyed._fold(Aggregates(self._state_key, wanted, time), name)
+            return keyed._fold(replace(aggregates, time=_ORDER), name)
+        return self._fold(aggregates, name)
 
     def top(
         self,
@@ -287,9 +286,8 @@ class KeyedStream:
             _warn_of_updates("top")
         order = tuple(zip(names, directions, strict=True))
         known = (self.stream.time, *steps.result_key(self.stream.step))
-        later = tuple(
-            column for column in known if column and column not in (*names, *self._state_key)
-        )
+        used = (*names, *self._state_key)
+        later = tuple(column for column in known if column and column not in used)
         return self._fold(Ranking(self._state_key, int(n), order, ties, rank, later), name)
 
     def deduplicate(self, *, name: str | None = None) -> Stream:

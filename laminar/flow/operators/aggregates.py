@@ -32,6 +32,12 @@ SUM_DIGITS: Final = {128: 38, 256: 76}
 """The precision of a sum of decimals, by bit width."""
 
 _UNIT_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
+_RESULT_TYPES: Final[dict[str, Any]] = {
+    "count": pa.int64(),
+    "count_distinct": pa.int64(),
+    "mean": pa.float64(),
+}
+"""For the functions whose result has the same type whatever the input."""
 _ANY_UNIT: Final = -1
 _INT64: Final = np.iinfo(np.int64)
 _compute: Any = pc  # pyarrow's stubs lack most of its functions
@@ -49,17 +55,27 @@ class Aggregates:
     """The number of each distinct count's state, if that is not its position."""
 
     @property
+    def is_ordered(self) -> bool:
+        """Whether a result depends on the order of the rows."""
+        return any(function in ("first", "last") for _, _, function in self.columns)
+
+    @property
     def inputs(self) -> set[str]:
         """The columns that the results depend on."""
-        ordered = any(function in ("first", "last") for _, _, function in self.columns)
-        sources = {source for _, source, _ in self.columns} | {self.time if ordered else None}
+        sources = {source for _, source, _ in self.columns}
+        if self.is_ordered:
+            sources.add(self.time)
         return {*self.by, *(name for name in sources if name is not None)}
 
     @property
     def stored(self) -> list[str]:
         """The names of the accumulator columns."""
-        suffixes = dict.fromkeys(("first", "last"), ("", "#at", "#unit"))
-        return [n + suffix for n, _, f in self._accumulators() for suffix in suffixes.get(f, ("",))]
+        names = []
+        for name, _, function in self._accumulators():
+            names.append(name)
+            if function in ("first", "last"):
+                names += [f"{name}#at", f"{name}#unit"]
+        return names
 
     @property
     def distinct(self) -> dict[str, str]:
@@ -68,7 +84,11 @@ class Aggregates:
         These cannot be merged. The caller adds a column ``NAME#new`` that is null for every value
         it has seen before.
         """
-        return {n: c for n, c, f in self.columns if c is not None and f == "count_distinct"}
+        return {
+            name: source
+            for name, source, function in self.columns
+            if source is not None and function == "count_distinct"
+        }
 
     def partial(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """The accumulators of each key in a batch of input rows.
@@ -97,8 +117,7 @@ class Aggregates:
         for name, _, function in self.columns:
             counts = function in ("count", "count_distinct")
             if name not in partials.schema.names:
-                kind = pa.int64() if counts else pa.float64() if function == "mean" else pa.null()
-                values: Any = pa.nulls(partials.num_rows, kind)
+                values: Any = pa.nulls(partials.num_rows, _RESULT_TYPES.get(function, pa.null()))
             elif function == "mean":
                 values = _compute.divide(partials[name], partials[f"{name}#count"])
             else:
@@ -108,12 +127,8 @@ class Aggregates:
 
     def having(self, partials: pa.Schema) -> Aggregates:
         """Without the aggregates that were added to the job after ``partials`` were computed."""
-        return replace(
-            self,
-            columns=tuple(
-                aggregate for aggregate in self.columns if aggregate[0] in partials.names
-            ),
-        )
+        present = tuple(aggregate for aggregate in self.columns if aggregate[0] in partials.names)
+        return replace(self, columns=present)
 
     def _accumulators(self) -> Iterator[Specification]:
         for name, source, function in self.columns:
@@ -131,9 +146,10 @@ class Aggregates:
             used = name if partials else source
             values: Any = None if used is None else kept_values(column(batch, used))
             if function in ("first", "last"):
-                ticks, units = (
-                    _times(batch, name) if partials else _order(batch, self.time, function)
-                )
+                if partials:
+                    ticks, units = _times(batch, name)
+                else:
+                    ticks, units = _order(batch, self.time, function)
                 rows = _pick(values, _comparable(ticks, units), groups, function)
                 result[name], result[f"{name}#at"] = gather(values, rows), array_of(ticks[rows])
                 result[f"{name}#unit"] = array_of(units[rows].astype(np.int8))
@@ -171,9 +187,8 @@ def _reduce(name: str, function: str, values: Any, groups: Groups) -> Any:
     """The extreme of each group for ``min`` and ``max``, otherwise its sum."""
     if function in ("min", "max"):
         return _arrow_reduce(function, values, groups)
-    if function == "mean" and (
-        pa.types.is_integer(values.type) or pa.types.is_decimal(values.type)
-    ):
+    is_exact = pa.types.is_integer(values.type) or pa.types.is_decimal(values.type)
+    if function == "mean" and is_exact:
         values = values.cast(pa.float64(), safe=False)
     _check_sum(name, values, groups)
     if pa.types.is_signed_integer(values.type) and not values.null_count:
@@ -194,11 +209,11 @@ def _arrow_reduce(function: str, values: Any, groups: Groups) -> Any:
 
 def _merge(name: str, function: str, earlier: Any, later: Any) -> Any:
     kind = later.type
-    left, other = (values.cast(_merged_as(kind)) for values in (earlier, later))
+    left, right = earlier.cast(_merged_as(kind)), later.cast(_merged_as(kind))
     if function in ("min", "max"):
-        return _compute.call_function(f"{function}_element_wise", [left, other]).cast(kind)
+        return _compute.call_function(f"{function}_element_wise", [left, right]).cast(kind)
     try:
-        return _compute.coalesce(_compute.add_checked(left, other), left, other).cast(kind)
+        return _compute.coalesce(_compute.add_checked(left, right), left, right).cast(kind)
     except pa.ArrowInvalid as error:
         raise InputError(
             f"{name!r} overflows {kind}: cast its column to a wider type first"

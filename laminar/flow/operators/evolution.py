@@ -44,7 +44,8 @@ class Layout:
             return
         if len(set(schema.names)) < len(schema):
             raise SchemaError(f"duplicate column names: {', '.join(schema.names)}")
-        if len(self._known) and (added := without(schema, self._known.names).names):
+        added = without(schema, self._known.names).names
+        if added and len(self._known):
             _log.warning("the input has new columns, null in earlier rows: %s", ", ".join(added))
         self._known = merged(self._known, schema)
         if set(schema.names) != set(self.schema.names):
@@ -67,9 +68,8 @@ class EvolvingState(KeyedState):
 
     def drop_except(self, names: Collection[str]) -> None:
         """Drop the value columns that are not in ``names``."""
-        self.reshape(
-            pa.schema([field for field in self.schema if field.name in (*self.by, *names)])
-        )
+        kept = [field for field in self.schema if field.name in (*self.by, *names)]
+        self.reshape(pa.schema(kept))
 
     def reshape(self, schema: pa.Schema) -> None:
         """Rewrite all rows with the columns ``schema``."""
@@ -89,10 +89,10 @@ class EvolvingState(KeyedState):
         self.expect(keys.schema)
         columns = self._columns(keys, len(self.by))
         hashes, slots = self._find(columns)
-        if len(absent := np.flatnonzero(slots < 0)):
-            self._table.set(
-                self._add(hashes[absent], [gather(column, absent) for column in columns]), []
-            )
+        absent = np.flatnonzero(slots < 0)
+        if len(absent):
+            new_keys = [gather(column, absent) for column in columns]
+            self._table.set(self._add(hashes[absent], new_keys), [])
         return absent
 
     def clear(self) -> None:
@@ -126,7 +126,9 @@ def merged(stored: pa.Schema, given: pa.Schema) -> pa.Schema:
 def conformed(rows: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """``rows`` with the columns ``schema``; missing ones are null."""
     rows = arranged(rows, schema)
-    for index, field in enumerate(schema if rows.schema != schema else ()):
+    if rows.schema == schema:
+        return rows
+    for index, field in enumerate(schema):
         values: Any = rows.column(index)
         if values.type == field.type:
             continue

@@ -46,10 +46,7 @@ def _overlapping(parts: Sequence[pa.RecordBatch], by: str) -> Iterator[list[pa.R
     The row groups of a sorted file hardly overlap, so most of them need neither a copy nor a sort.
     """
     values = [integers(part[by]) for part in parts]
-    ranges = sorted(
-        (int(part_values.min()), number, int(part_values.max()))
-        for number, part_values in enumerate(values)
-    )
+    ranges = sorted((int(run.min()), number, int(run.max())) for number, run in enumerate(values))
     group: list[int] = []
     reach = (0, 0)
     for low, number, high in ranges:

@@ -132,7 +132,8 @@ class IntervalJoin(_Join):
             self._left.evict_before(limit)
             self._right.evict_before(limit)
             return
-        if (expired := self._left.pop_before(limit)).num_rows:
+        expired = self._left.pop_before(limit)
+        if expired.num_rows:
             expired = where(expired, integers(expired[MATCHED]) == 0)
             times, alone = self._left.instants(expired), np.ones(expired.num_rows, np.bool_)
             for match in self._right.latest(expired, times.plus(-within), times.plus(within)):
@@ -224,7 +225,8 @@ class AsofJoin(_Join):
 
     def _compact(self) -> None:
         """Evict the right rows that are superseded, or too old, for every future left row."""
-        by, (_, time) = self._join.by, self._join.times or ("", "")
+        by = self._join.by
+        _, time = self._join.times or ("", "")
         rows = concat([batch.select(list({*by, time})) for batch in self._right.batches()])
         times, keep = times_of(rows, time), np.ones(rows.num_rows, np.bool_)
         passed = np.flatnonzero(times < self.watermark)

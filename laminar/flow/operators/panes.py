@@ -76,7 +76,8 @@ class PaneWindows(Windows):
         start, self._emitted_to = self._emitted_to, limit
         parts = self._take_panes(limit)
         closed = self._assemble(concat(parts), start, limit) if parts else ()
-        if not len(whole := self._reducer.state):
+        whole = self._reducer.state
+        if not len(whole):
             return map(self._aggregates.final, closed)
         for partials in closed:
             whole.widen(partials.schema)
@@ -89,10 +90,12 @@ class PaneWindows(Windows):
         state, parts = self._panes.state, []
         complete = self._grid.first_open(self.watermark, self._grid.panes - 1)
         if len(state):
-            parts.append(stored := rows_before(state, WINDOW, complete))
+            stored = rows_before(state, WINDOW, complete)
+            parts.append(stored)
             remove(state, where(stored, integers(stored[WINDOW]) < limit))
         if self._pending:
-            parts.append(pending := concat(self._pending))
+            pending = concat(self._pending)
+            parts.append(pending)
             self._pending = [where(pending, integers(pending[WINDOW]) >= limit)]
             self._pending_bytes = self._pending[0].nbytes
         return list(filter(len, parts))

@@ -56,12 +56,9 @@ class Ranking:
         batch, ids = where(batch, candidates), groups.ids[candidates]
         columns = [_sortable(column(batch, name)) for name, _ in self.order]
         if not self.ties:
-            present = (
-                batch[column_name]
-                for column_name in self.later
-                if batch.schema.get_field_index(column_name) >= 0
-            )
-            columns += [_sortable(array) for array in present if not array.type.num_fields]
+            for name in self.later:
+                if batch.schema.get_field_index(name) >= 0 and not batch[name].type.num_fields:
+                    columns.append(_sortable(batch[name]))
         order = self._sort(ids, columns)
         new_key = run_starts(ids[order])
         places = np.arange(len(order))
@@ -84,7 +81,8 @@ class Ranking:
         if not len(low) or name not in rows.schema.names or not is_integral(rows[name]):
             return everything
         low, high = low - low.min(), high - low.min()
-        if (size := int(high.max()) + 1) > len(low):
+        size = int(high.max()) + 1
+        if size > len(low):
             return everything
 
         def members(starts: Ints, stops: Ints) -> Ints:
@@ -112,10 +110,11 @@ class Ranking:
         return candidates
 
     def _sort(self, ids: Ints, columns: list[Any]) -> Ints:
-        directions = [False, *(descending for _, descending in self.order)]
-        directions += directions[-1:] * (1 + len(columns) - len(directions))
-        keys: Any = [(str(n), "descending" if d else "ascending") for n, d in enumerate(directions)]
-        batch = pa.record_batch([array_of(ids), *columns], [name for name, _ in keys])
+        directions = ["descending" if descending else "ascending" for _, descending in self.order]
+        directions += directions[-1:] * (len(columns) - len(directions))  # for ``later``
+        labels = [str(number) for number in range(1 + len(columns))]
+        keys: Any = list(zip(labels, ["ascending", *directions], strict=True))
+        batch = pa.record_batch([array_of(ids), *columns], labels)
         try:
             return integers(pc.sort_indices(batch, keys))
         except (pa.ArrowTypeError, pa.ArrowNotImplementedError) as error:

@@ -68,9 +68,10 @@ class Reducer(ABC):
         """Evict keys and return their results."""
         for state in filter(len, self._auxiliary):
             remove(state, select(state))
-        if len(self.state) and (rows := remove(self.state, select(self.state))).num_rows:
-            return [self._results(rows)]
-        return []
+        if not len(self.state):
+            return []
+        rows = remove(self.state, select(self.state))
+        return [self._results(rows)] if rows.num_rows else []
 
     def drain(self) -> Batches:
         """Evict all keys and yield their results, without a copy of the whole state."""
@@ -117,20 +118,10 @@ class AggregateReducer(Reducer):
         ]
         self.state.drop_except(aggregates.stored)  # an aggregate that is added again starts empty
         if len(self.state.schema):
-            units = [
-                stored_name.removesuffix("at") + "unit"
-                for stored_name in self.state.schema.names
-                if stored_name.endswith("#at")
-            ]
-            self.state.widen(
-                pa.schema(
-                    [
-                        (unit_column, pa.int8())
-                        for unit_column in units
-                        if unit_column in aggregates.stored
-                    ]
-                )
-            )
+            names = self.state.schema.names
+            units = [name.removesuffix("at") + "unit" for name in names if name.endswith("#at")]
+            fields = [(unit, pa.int8()) for unit in units if unit in aggregates.stored]
+            self.state.widen(pa.schema(fields))
 
     def update(self, batch: pa.RecordBatch) -> pa.RecordBatch | None:
         """See :class:`Reducer`."""

@@ -77,6 +77,11 @@ class _Run(Segment):
     def bytes(self) -> int:
         return self.rows.nbytes
 
+    @property
+    def memory_bytes(self) -> int:
+        """With the times, and the three arrays of the same size that an index has."""
+        return self.bytes + self.times.nbytes * (4 if self.index else 1)
+
 
 class _Probes(NamedTuple):
     """The keys of a lookup, sorted by hash so that the searches hit the cache."""
@@ -109,10 +114,7 @@ class RowBuffer(RowLog[_Run]):
     @property
     def nbytes(self) -> int:
         """The memory in use."""
-        return sum(
-            segment.bytes + segment.times.nbytes * (4 if segment.index else 1)
-            for segment in self.segments
-        )
+        return sum(run.memory_bytes for run in self.segments)
 
     def times(self, batch: pa.RecordBatch) -> Ints:
         """The event times of rows of this stream; zero if it has none."""
@@ -182,7 +184,8 @@ class RowBuffer(RowLog[_Run]):
                 probing, stored = probed[owners], _rows_at(index, places)
                 for span in gather_spans((batch, probing), (run.rows, stored)):
                     rows, found = probing[span], gather_rows(run.rows, stored[span])
-                    if (equal := self._equal(found, gather_rows(keys, rows))).any():
+                    equal = self._equal(found, gather_rows(keys, rows))
+                    if equal.any():
                         yield rows[equal], self.layout.arrange(where(found, equal))
 
     def latest(self, keys: pa.RecordBatch, low: Instants | None, high: Instants) -> Iterator[Match]:
@@ -201,15 +204,14 @@ class RowBuffer(RowLog[_Run]):
                 times = index.ticks[_ranks_at(index, stop[pending])]
                 better = equal & (times >= ticks[rows])
                 rows = rows[better]
-                numbers[rows], found[rows], ticks[rows] = (
-                    len(runs),
-                    candidates[better],
-                    times[better],
-                )
+                numbers[rows] = len(runs)
+                found[rows] = candidates[better]
+                ticks[rows] = times[better]
                 pending = pending[~equal & (stop[pending] > start[pending])]
             runs.append(run)
         for number, run in enumerate(runs):
-            if len(rows := np.flatnonzero(numbers == number)):
+            rows = np.flatnonzero(numbers == number)
+            if len(rows):
                 yield Match(rows, run.rows, found[rows])
 
     def pop(self, limit: int = END_OF_TIME) -> list[pa.RecordBatch]:
@@ -222,7 +224,8 @@ class RowBuffer(RowLog[_Run]):
             elif run.latest < limit:
                 popped.append(run.rows)
             else:
-                due, rest = split_by_flag(run.rows, early := run.times < limit)
+                early = run.times < limit
+                due, rest = split_by_flag(run.rows, early)
                 popped.append(due)
                 self.segments.append(_Run(unpin(rest), run.times[~early]))
         return popped
@@ -249,10 +252,8 @@ class RowBuffer(RowLog[_Run]):
 
     def _is_apart(self, run: _Run, later: Sequence[_Run]) -> bool:
         """Whether ``run`` outlasts a lookup, and has little time in common with ``later``."""
-        earliest, latest = (
-            min(segment.earliest for segment in later),
-            max(segment.latest for segment in later),
-        )
+        earliest = min(segment.earliest for segment in later)
+        latest = max(segment.latest for segment in later)
         common = min(run.latest, latest) - max(run.earliest, earliest)
         return run.latest - run.earliest > max(self.reach_us, 2 * common)
 
@@ -270,18 +271,16 @@ class RowBuffer(RowLog[_Run]):
             return
         lows = np.full(keys.num_rows, BEGIN_OF_TIME) if low is None else low.micros
         first, last = int(lows.min()), int(high.micros.max())
-        runs = [
-            segment
-            for segment in self.segments
-            if segment.earliest <= last and segment.latest >= first
-        ]
+        runs = [run for run in self.segments if run.earliest <= last and run.latest >= first]
         if not runs:
             return
         probes = _probes(keys)
         for run in runs:
             rows, hashes = probes
-            if not (near := (high.micros >= run.earliest) & (lows <= run.latest)).all():
-                if not len(places := np.flatnonzero(near.take(rows))):
+            near = (high.micros >= run.earliest) & (lows <= run.latest)
+            if not near.all():
+                places = np.flatnonzero(near.take(rows))
+                if not len(places):
                     continue
                 rows, hashes = rows.take(places), hashes.take(places)
             index = run.index = run.index or self._index(run.rows)

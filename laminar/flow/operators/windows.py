@@ -225,7 +225,8 @@ class AggregateWindows(Windows):
         stored = self._reducer.state
         parts = [remove(stored, rows_before(stored, WINDOW, limit))] if len(stored) else []
         parts += [conformed(batch, stored.schema) for batch in self._partials.pop(limit)]
-        if not (parts := [part for part in parts if part.num_rows]):
+        parts = [part for part in parts if part.num_rows]
+        if not parts:
             return ()
         self._has_emitted = True
         totals = self._aggregates.having(stored.schema).combine(concat(parts))
