@@ -63,24 +63,21 @@ class Branch:
     @property
     def functions(self) -> list[object]:
         """The functions and conditions of the branch's maps and filters."""
-        return [
-            operation.function if isinstance(operation, Map) else operation.condition
-            for operation in self.operations
-            if not isinstance(operation, EventTime)
-            and not (isinstance(operation, Map) and operation.planned)
-        ]
+        functions: list[object] = []
+        for operation in self.operations:
+            if isinstance(operation, steps.Filter):
+                functions.append(operation.condition)
+            elif isinstance(operation, Map) and not operation.planned:
+                functions.append(operation.function)
+        return functions
 
     @property
     def event_time(self) -> EventTime | None:
         """The last event-time operation, which generates the watermarks."""
-        return next(
-            (
-                operation
-                for operation in reversed(self.operations)
-                if isinstance(operation, EventTime)
-            ),
-            None,
-        )
+        for operation in reversed(self.operations):
+            if isinstance(operation, EventTime):
+                return operation
+        return None
 
     @property
     def up_to_event_time(self) -> tuple[Stateless, ...]:
@@ -114,18 +111,25 @@ class Stage:
     """How the input is put into event-time order, if results depend on that."""
 
     @property
+    def output_links(self) -> list[str]:
+        """The names of the links that the stage feeds."""
+        return [branch.name for branch in self.outputs if branch.sink is None]
+
+    @property
+    def reduction(self) -> steps.Reduction | None:
+        """What the operator keeps for each key, if it is a fold."""
+        return self.operator.reduction if isinstance(self.operator, Fold) else None
+
+    @property
     def description(self) -> str:
         """Names the stateful step in messages."""
-        operator = self.operator
-        if operator is not None and operator.name is not None:
-            return f"the step {operator.name!r}"
-        names = {Aggregates: "aggregate", Ranking: "top", steps.Custom: "fold"}
-        what = (
-            names.get(type(operator.reduction), "deduplicate")
-            if isinstance(operator, Fold)
-            else "join"
-        )
-        return f"the {what} by {', '.join(self.inputs[0].columns)}"
+        if self.operator is not None and self.operator.name is not None:
+            return f"the step {self.operator.name!r}"
+        methods = {Aggregates: "aggregate", Ranking: "top", steps.Custom: "fold"}
+        method = "join"
+        if self.reduction is not None:
+            method = methods.get(type(self.reduction), "deduplicate")
+        return f"the {method} by {', '.join(self.inputs[0].columns)}"
 
     @property
     def has_dead_letters(self) -> bool:
@@ -173,28 +177,30 @@ class Plan:
         """The sources, then the stages."""
         return [*self.sources, *self.stages]
 
+    @property
+    def source_branches(self) -> list[Branch]:
+        """The outputs of all sources."""
+        return [branch for source in self.sources for branch in source.outputs]
+
     def origins(self) -> dict[str, set[str]]:
         """For each link, the source links whose event time reaches it."""
-        origins = {
-            branch.name: {branch.name} if branch.event_time else set()
-            for source in self.sources
-            for branch in source.outputs
-        }
+        origins: dict[str, set[str]] = {}
+        for branch in self.source_branches:
+            origins[branch.name] = {branch.name} if branch.event_time else set()
         for stage in self.stages:
             inputs = {name for link in stage.inputs for name in origins[link.name]}
-            origins |= {branch.name: inputs for branch in stage.outputs if branch.sink is None}
+            origins |= dict.fromkeys(stage.output_links, inputs)
         return origins
 
     def time_groups(self) -> dict[str, set[str]]:
         """For each source link, those whose watermarks an operator combines with its own."""
         origins = self.origins()
-        groups: dict[str, set[str]] = {
-            b.name: set() for source in self.sources for b in source.outputs
-        }
+        groups: dict[str, set[str]] = {branch.name: set() for branch in self.source_branches}
         for stage in self.stages:
-            inputs = {name for link in stage.inputs for name in origins[link.name]}
-            for name in inputs if stage.uses_time else ():
-                groups[name] |= inputs
+            if stage.uses_time:
+                inputs = {name for link in stage.inputs for name in origins[link.name]}
+                for name in inputs:
+                    groups[name] |= inputs
         return groups
 
 
@@ -212,7 +218,7 @@ def make_plan(job: Job, *, shared: bool = True) -> Plan:
 
 def late_sink_name(stage: str, side: int) -> str:
     """The name under which the transactions of a sink for late rows are checkpointed."""
-    return f"{stage}-late{'-right' * side}"
+    return f"{stage}-late-right" if side else f"{stage}-late"
 
 
 class _Planner:
@@ -260,11 +266,10 @@ class _Planner:
     def _add_stage(
         self, operator: Fold | Join | None, key: tuple[str, ...], sides: list[Step]
     ) -> Stage:
-        feeds = {
-            self._add_link(key, side): path
-            for side, step in enumerate(sides)
-            for path in _paths(step)
-        }
+        feeds: dict[Link, _Path] = {}
+        for side, step in enumerate(sides):
+            for path in _paths(step):
+                feeds[self._add_link(key, side)] = path
         stage = Stage(str(next(self._numbers)), tuple(feeds), operator)
         for link, (origin, operations) in feeds.items():
             outputs = self._stage_of(origin).outputs
@@ -308,30 +313,30 @@ def _combiner(fold: Fold, key: tuple[str, ...]) -> steps.Function | None:
 
 def _add_orders(plan: Plan) -> None:
     """Order the input of each stage whose results depend on it, if it has an order."""
-    times = {b.name: b.event_time for source in plan.sources for b in source.outputs}
-    timed = {name for name, time in times.items() if time and not time.processing}
     # By link, how far rows that are in order may be ahead of its watermark.
-    lateness = {name: time.lateness_us for name, time in times.items() if time and name in timed}
+    lateness: dict[str, int] = {}
+    for branch in plan.source_branches:
+        if branch.event_time and not branch.event_time.processing:
+            lateness[branch.name] = branch.event_time.lateness_us
+    timed = set(lateness)
     origins = plan.origins()
     orders: dict[str, Order | None] = {}
     for stage in plan.stages:
         fold, names = stage.operator, [link.name for link in stage.inputs]
         if not all(origins[name] and origins[name] <= timed for name in names):
             continue
-        given = min(map(lateness.__getitem__, names)) if lateness.keys() >= {*names} else None
         if isinstance(fold, Fold) and fold.time is not None:
             if fold.timer:
                 stage.order = Order(fold.time, 0, sorts=True)
-            elif given is not None and _depends_on_order(fold):
-                stage.order = Order(fold.time, given)
+            elif lateness.keys() >= set(names) and _depends_on_order(fold):
+                stage.order = Order(fold.time, min(lateness[name] for name in names))
         orders |= dict.fromkeys(names, stage.order)
         if (emitted := _output_lateness(stage)) is not None:
-            lateness |= {branch.name: emitted for branch in stage.outputs if branch.sink is None}
+            lateness |= dict.fromkeys(stage.output_links, emitted)
     for sender in plan.senders:
-        sender.outputs = [
-            branch if branch.sink is not None else replace(branch, order=orders.get(branch.name))
-            for branch in sender.outputs
-        ]
+        for index, branch in enumerate(sender.outputs):
+            if branch.sink is None:
+                sender.outputs[index] = replace(branch, order=orders.get(branch.name))
 
 
 def _depends_on_order(fold: Fold) -> bool:

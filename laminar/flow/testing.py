@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from itertools import chain, product
 from typing import Any, Final, TypeVar
 
 import pyarrow as pa
@@ -15,7 +16,7 @@ from laminar.config import JobConfig
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import DEAD_LETTER, Batches, Source
-from laminar.flow.execution_plan import make_plan
+from laminar.flow.execution_plan import Link, make_plan
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.source_reader import SourceReader, Turn, initial_reports
@@ -52,11 +53,9 @@ class JobTester:
         self._positions: dict[str, Json] = {}
         self._cores: list[list[StageCore]] = []
         """By worker, then by stage."""
-        self._consumers = {
-            link.name: (number, link)
-            for number, stage in enumerate(plan.stages)
-            for link in stage.inputs
-        }
+        self._consumers: dict[str, tuple[int, Link]] = {}
+        for number, stage in enumerate(plan.stages):
+            self._consumers |= {link.name: (number, link) for link in stage.inputs}
         self._written: list[tuple[Sink, pa.RecordBatch]] = []
         self._ended: set[str] = set()
         self.restart(workers)
@@ -84,13 +83,12 @@ class JobTester:
         batch = single_batch(pa.table(dict(rows)) if isinstance(rows, Mapping) else rows)
         if getattr(source, "dead_letters", None) and DEAD_LETTER not in batch.schema.names:
             batch = batch.append_column(DEAD_LETTER, pa.nulls(len(batch), pa.struct([])))
-        readers = [
-            entry for entry in self._open_readers(source) if str(split) in entry[1].positions
-        ]
-        if not readers:
+        name, readers = str(split), self._open_readers(source)
+        owners = [(worker, reader) for worker, reader in readers if name in reader.positions]
+        if not owners:
             raise ConfigError("this source has ended: send rows before calling finish()")
-        for worker, reader in readers:
-            self._apply(worker, reader.take((str(split), None, batch), self._now_us, 0))
+        for worker, reader in owners:
+            self._apply(worker, reader.take((name, None, batch), self._now_us, 0))
         self._poll(0)
 
     def advance_watermark(self, time: datetime, source: Source | None = None) -> None:
@@ -120,17 +118,14 @@ class JobTester:
 
         ``sink`` is required if the job has several, not counting late and dead-letter sinks.
         """
-        stages = [
-            candidate
-            for candidate in self._plan.stages
-            if sink is not None or not candidate.has_dead_letters
-        ]
-        branches = [branch for stage in stages for branch in stage.outputs]
-        if sink is not None:
-            branches += [branch for stage in stages for branch in stage.late.values()]
-        sink = _choose(
-            sink, [output.sink for output in branches if output.sink is not None], "sink"
-        )
+        branches = []
+        for stage in self._plan.stages:
+            if sink is not None:
+                branches += [*stage.outputs, *stage.late.values()]
+            elif not stage.has_dead_letters:
+                branches += stage.outputs
+        sinks = [branch.sink for branch in branches if branch.sink is not None]
+        sink = _choose(sink, sinks, "sink")
         written = [batch for target, batch in self._written if target == sink]
         return pa.Table.from_batches(written) if written else pa.table({})
 
@@ -142,21 +137,19 @@ class JobTester:
         plan, states = self._plan, list(self._states())
         saved, reports = SavedPositions(plan, self._positions), initial_reports(plan, workers)
         nodes = [str(worker) for worker in range(workers)]
+        keys = {link.columns for link in plan.links if link.columns}
+        vnodes = JobConfig().vnodes_max
         self._partitioners = {
-            key: HashPartitioner(key, nodes, JobConfig().vnodes_max, keep_order=True)
-            for key in {link.columns for link in plan.links if link.columns}
+            key: HashPartitioner(key, nodes, vnodes, keep_order=True) for key in keys
         }
         self._watermarks: dict[str, dict[int, int]] = {link.name: {} for link in plan.links}
+        restorers = [partial(self._restore, states, worker) for worker in range(workers)]
         self._cores = [
-            restore_stages(
-                plan, saved, partial(self._restore, states, worker), self._counts, reports
-            )
-            for worker in range(workers)
+            restore_stages(plan, saved, restore, self._counts, reports) for restore in restorers
         ]
         self._readers = [
             (worker, SourceReader(plan, stage, saved, reports, worker, workers))
-            for stage in plan.sources
-            for worker in range(workers)
+            for stage, worker in product(plan.sources, range(workers))
         ]
         for worker, reader in self._readers:
             self._apply(worker, reader.start())
@@ -164,14 +157,16 @@ class JobTester:
                 self._apply(worker, reader.advance_to(END_OF_TIME))
 
     def _states(self) -> Iterator[tuple[str, State]]:
-        for core in (core for cores in self._cores for core in cores):
+        for core in chain.from_iterable(self._cores):
             core.operator.flush()
             yield from core.states.items()
 
     def _restore(
         self, states: Sequence[tuple[str, State]], worker: int, name: str, empty: AnyState
     ) -> AnyState:
-        for state in (state for known, state in states if known == name and len(state)):
+        for known, state in states:
+            if known != name or not len(state):
+                continue
             for rows in state.batches():
                 parts = dict(self._partitioners[empty.placed_by].split(rows))
                 if worker in parts:
@@ -216,9 +211,8 @@ class JobTester:
             core = cores[number]
             if core.advance(link, min(sent.values())):
                 self._deliver(worker, core.fire())
-                for branch in core.stage.outputs:
-                    if branch.sink is None:
-                        self._advance(worker, branch.name, core.output_watermark)
+                for output in core.stage.output_links:
+                    self._advance(worker, output, core.output_watermark)
 
     def _deliver(self, worker: int, emitted: Emitted) -> None:
         for branch, batch in emitted:

@@ -7,6 +7,7 @@ files are read makes no row late.
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import chain
 from typing import Final
 
 import pyarrow as pa
@@ -36,23 +37,21 @@ def folder_branches(plan: Plan, stage: SourceStage) -> list[Branch]:
 
 def event_times_of(branches: Collection[Branch]) -> EventTimes | None:
     """How the source finds the earliest event time of its rows in any of ``branches``."""
-    chains = [
-        (branch.up_to_event_time, branch.event_time.column)
-        for branch in branches
-        if branch.event_time
-    ]
-    if not chains:
+    chains, columns = [], []
+    for branch in branches:
+        if branch.event_time:
+            chains.append(branch.up_to_event_time)
+            columns.append(branch.event_time.column)
+    if not columns:
         return None
-    is_computed = any(isinstance(step, Map) for steps, _ in chains for step in steps)
+    is_computed = any(isinstance(step, Map) for step in chain.from_iterable(chains))
 
     def earliest(batch: pa.RecordBatch) -> int:
         evaluation = Evaluation(batch)
-        return min(
-            earliest_of(evaluation.after(steps if is_computed else ()), column)
-            for steps, column in chains
-        )
+        results = (evaluation.after(steps if is_computed else ()) for steps in chains)
+        return min(map(earliest_of, results, columns))
 
-    return EventTimes(() if is_computed else tuple(column for _, column in chains), earliest)
+    return EventTimes(() if is_computed else tuple(columns), earliest)
 
 
 class FolderClock(Clock):

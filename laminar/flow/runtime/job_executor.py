@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
@@ -20,7 +20,7 @@ from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
 from laminar.flow.runtime.source_executor import SourceRun, receive_reports, send_reports
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.source_reader import SourceReader, initial_reports
-from laminar.flow.runtime.stage_core import restore_stages
+from laminar.flow.runtime.stage_core import StageCore, restore_stages
 from laminar.flow.runtime.stage_executor import StageRun
 from laminar.flow.runtime.stage_output import abandon_uncommitted, open_removed_sinks
 from laminar.flow.runtime.stage_states import AnyState, State
@@ -45,12 +45,10 @@ class Runtime:
     @property
     def watermark(self) -> int | None:
         """The event time up to which this worker has read, if any."""
-        sent = [
-            reader.sent.get(branch.name, BEGIN_OF_TIME)
-            for reader in self._readers
-            for branch in reader.stage.outputs
-            if branch.event_time
-        ]
+        sent = []
+        for reader in self._readers:
+            timed = (branch.name for branch in reader.stage.outputs if branch.event_time)
+            sent += [reader.sent.get(name, BEGIN_OF_TIME) for name in timed]
         watermark = min(sent, default=BEGIN_OF_TIME)
         return None if watermark in (BEGIN_OF_TIME, END_OF_TIME) else watermark
 
@@ -68,10 +66,9 @@ class Runtime:
             SourceReader(plan, stage, saved, reports, worker, len(nodes)) for stage in plan.sources
         ]
         async with AsyncExitStack() as stack:
-            links = {
-                link.name: await stack.enter_async_context(self._exchange(epoch, link))
-                for link in plan.links
-            }
+            links = {}
+            for link in plan.links:
+                links[link.name] = await stack.enter_async_context(self._exchange(epoch, link))
             progress = None
             if reports and len(nodes) > 1:
                 progress = epoch.exchange("progress", BroadcastPartitioner(nodes))
@@ -80,10 +77,7 @@ class Runtime:
             cores = await anyio.to_thread.run_sync(
                 restore_stages, plan, saved, restore, self.counts, reports
             )
-            self._states = {name: state for core in cores for name, state in core.states.items()}
-            self._kept = {
-                n: state for n, state in self._states.items() if isinstance(state, EvolvingState)
-            }
+            self._keep_states(cores)
             runs = [StageRun(core, epoch, links, self.counts) for core in cores]
             sinks = {name: sink for run in runs for name, sink in run.sinks.items()}
             open_removed_sinks(epoch, sinks, is_committed=plan.is_committed)
@@ -104,6 +98,15 @@ class Runtime:
                     tasks.start_soon(send_reports, progress, reports, worker, sources)
                     tasks.start_soon(receive_reports, progress, reports, worker, nodes)
 
+    def _keep_states(self, cores: Sequence[StageCore]) -> None:
+        """Track the states that the stages use, and keep the keyed ones for the next epoch."""
+        self._states, self._kept = {}, {}
+        for core in cores:
+            self._states |= core.states
+        for name, state in self._states.items():
+            if isinstance(state, EvolvingState):
+                self._kept[name] = state
+
     def _restore(self, epoch: JobEpoch, name: str, empty: AnyState) -> AnyState:
         state: AnyState = self._kept.get(name, empty)
         self._states[name], state.reserve = state, self._guard.check
@@ -118,9 +121,8 @@ class Runtime:
                 yield stage.description, sum(state.nbytes for state in own)
 
     def _exchange(self, epoch: JobEpoch, link: Link) -> JobExchange:
-        sources = self._plan.sources
         by = link.columns or SinglePartitioner(self._node)
-        forwards = all(stage.outputs[0].name != link.name for stage in sources)
+        forwards = all(source.outputs[0].name != link.name for source in self._plan.sources)
         # Restored watermarks are those of the sources: rows that a barrier overtook would be late.
-        timed = any(branch.event_time for stage in sources for branch in stage.outputs)
+        timed = any(branch.event_time for branch in self._plan.source_branches)
         return epoch.exchange(link.name, by, forwards=forwards, aligned=timed, keep_order=True)

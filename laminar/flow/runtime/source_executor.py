@@ -100,7 +100,8 @@ async def send_reports(
         while not ended:
             await anyio.sleep(REPORT_INTERVAL_S)
             ended = all(run.is_done for run in sources)
-            if (own := [link_reports[worker] for link_reports in reports.values()]) != sent:
+            own = [link_reports[worker] for link_reports in reports.values()]
+            if own != sent:
                 sent = own
                 await source.send(encode_reports(reports, worker), {})
 

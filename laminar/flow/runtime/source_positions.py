@@ -29,12 +29,12 @@ def rows_at_field(branch: Branch) -> str:
 
 def positions_of(source: SourceStage, saved: Mapping[str, Json]) -> dict[str, Json]:
     """The position of each split of a source that a checkpoint has."""
+    return {split: entry.get(AT) for split, entry in _split_entries(source, saved).items()}
+
+
+def _split_entries(source: SourceStage, saved: Mapping[str, Json]) -> dict[str, Json]:
     prefix = f"{source.name}/"
-    return {
-        key.removeprefix(prefix): entry.get(AT)
-        for key, entry in saved.items()
-        if key.startswith(prefix)
-    }
+    return {key.removeprefix(prefix): saved[key] for key in saved if key.startswith(prefix)}
 
 
 def sent_entry(
@@ -64,9 +64,8 @@ class SavedPositions:
         for source in plan.sources:
             for branch in source.outputs:
                 entries = self._sent(source, branch)
-                watermark = min(
-                    (entry.get("time", BEGIN_OF_TIME) for entry in entries), default=END_OF_TIME
-                )
+                times = (entry.get("time", BEGIN_OF_TIME) for entry in entries)
+                watermark = min(times, default=END_OF_TIME)
                 highest = (entry.get("highest", BEGIN_OF_TIME) for entry in entries)
                 self.highest[branch.name] = max(highest, default=BEGIN_OF_TIME)
                 target = self.discarded if self.too_far(branch, watermark) else self.watermarks
@@ -83,18 +82,15 @@ class SavedPositions:
 
     def splits(self, source: SourceStage) -> dict[str, Json]:
         """The entries of a source, by split."""
-        prefix = f"{source.name}/"
-        return {k.removeprefix(prefix): v for k, v in self._saved.items() if k.startswith(prefix)}
+        return _split_entries(source, self._saved)
 
     def farthest(self, links: Collection[str]) -> int:
         """The highest watermark of the splits of these source links that have not ended."""
-        watermarks = (
-            entry.get(time_field(branch), BEGIN_OF_TIME)
-            for source in self._plan.sources
-            for branch in source.outputs
-            if branch.name in links
-            for entry in self.splits(source).values()
-        )
+        watermarks = []
+        for source in self._plan.sources:
+            fields = [time_field(branch) for branch in source.outputs if branch.name in links]
+            for entry in self.splits(source).values():
+                watermarks += [entry.get(field, BEGIN_OF_TIME) for field in fields]
         return max((time for time in watermarks if time < END_OF_TIME), default=BEGIN_OF_TIME)
 
     def too_far(self, branch: Branch, watermark: int) -> bool:

@@ -100,15 +100,10 @@ class SourceReader:
         self._announced: set[str] = set()
         self._ordered = {branch.name for branch in stage.outputs if branch.order is not None}
         # Rows that are only merged would wait for a deferred watermark, and be checkpointed.
-        self._may_defer = all(
-            output.order is None or output.order.sorts for output in stage.outputs
-        )
+        self._may_defer = all(branch.order.sorts for branch in stage.outputs if branch.order)
         for branch in stage.outputs:
             if branch.event_time is not None:
-                times = {
-                    s: entry.get(time_field(branch), BEGIN_OF_TIME) for s, entry in entries.items()
-                }
-                self._add_clock(branch, branch.event_time, times, saved)
+                self._add_clock(branch, branch.event_time, entries, saved)
                 self._restore_activity(branch, entries)
 
     def start(self) -> Turn:
@@ -142,8 +137,9 @@ class SourceReader:
             changed = list(self.positions) if shared_time else [split]
         self._advance_clocks(now_us)
         self._deferred_us += elapsed_us
-        defer = turn.rows >= BACKLOG_ROWS and self._deferred_us < BACKLOG_WATERMARK_INTERVAL_US
-        if not (defer := defer and self._may_defer):
+        is_due = self._deferred_us >= BACKLOG_WATERMARK_INTERVAL_US
+        defer = self._may_defer and turn.rows >= BACKLOG_ROWS and not is_due
+        if not defer:
             self._deferred_us = 0
         return self._complete(turn, changed, defer=defer)
 
@@ -213,12 +209,15 @@ class SourceReader:
         return own
 
     def _add_clock(
-        self, branch: Branch, time: EventTime, times: dict[str, int], saved: SavedPositions
+        self, branch: Branch, time: EventTime, entries: Mapping[str, Json], saved: SavedPositions
     ) -> None:
         floor = saved.watermarks[branch.name]
-        times = {split: floor if saved.too_far(branch, at) else at for split, at in times.items()}
-        if isinstance(self.stage.source, GrowingSource):  # a split that ended may have new rows
-            times = {split: floor if at == END_OF_TIME else at for split, at in times.items()}
+        can_grow = isinstance(self.stage.source, GrowingSource)
+        times = {}
+        for split, entry in entries.items():
+            watermark = entry.get(time_field(branch), BEGIN_OF_TIME)
+            is_reopened = can_grow and watermark == END_OF_TIME  # it may have new rows
+            times[split] = floor if is_reopened or saved.too_far(branch, watermark) else watermark
         kind = Clock
         if branch.name in self._folder_links and times:  # its backlog protects the unread rows
             kind, times = FolderClock, {SHARE: max(times.values())}
@@ -244,7 +243,8 @@ class SourceReader:
     def _evaluate(
         self, split: str, batch: pa.RecordBatch, now_us: int
     ) -> list[tuple[str, pa.RecordBatch]]:
-        evaluation, batches, split = Evaluation(batch, now_us), [], self._clock_split(split)
+        evaluation, split = Evaluation(batch, now_us), self._clock_split(split)
+        batches = []
         for branch in self.stage.outputs:
             before = after = BEGIN_OF_TIME
             if clock := self._clocks.get(branch.name):
@@ -288,9 +288,8 @@ class SourceReader:
                 turn.positions |= sent_entry(
                     branch, self._worker, self._workers, watermark, highest
                 )
-        turn.positions |= {
-            f"{self.stage.name}/{split}": split_entry for split, split_entry in entries.items()
-        }
+        for split, entry in entries.items():
+            turn.positions[f"{self.stage.name}/{split}"] = entry
         return turn
 
     def _reports_of(self, links: Iterable[str]) -> list[Report]:

@@ -141,8 +141,8 @@ class StageCore:
 
     def _send(self, branch: Branch, batch: pa.RecordBatch) -> Emitted:
         if branch.order is not None:
-            fold, after = self.stage.operator, self.operator.emitted_to
-            ordered = isinstance(fold, Fold) and isinstance(fold.reduction, Deduplicate)
+            after = self.operator.emitted_to
+            ordered = isinstance(self.stage.reduction, Deduplicate)
             batch = branch.order.stamp(batch, self._emitted_to, after, ordered=ordered)
         if branch.sink is None and branch.name not in self._announced:
             self._announced.add(branch.name)
@@ -168,6 +168,7 @@ class StageCore:
         self._counts["late"] += int(integers(late[ROWS]).sum()) if combined else late.num_rows
         if dropped and self._counts["late"] >= self._next_late_warning:
             self._next_late_warning = 10 * self._counts["late"]
+            is_asof = isinstance(self.operator, AsofJoin)
             _log.warning(
                 "this worker has dropped %d late rows, without a timestamp or behind the watermark "
                 "(%s): order the input by time (files are read by name), raise "
@@ -175,9 +176,7 @@ class StageCore:
                 "is in the future%s",
                 self._counts["late"],
                 format_time(self.operator.watermark),
-                ". A late version still applies to later rows"
-                if isinstance(self.operator, AsofJoin)
-                else "",
+                ". A late version still applies to later rows" if is_asof else "",
             )
 
 
@@ -203,7 +202,7 @@ def restore_stages(
         # be late downstream.
         pending = not saved.exact and isinstance(getattr(stage.operator, "window", None), Window)
         watermark = BEGIN_OF_TIME if pending else core.operator.output_watermark
-        watermarks |= {branch.name: watermark for branch in stage.outputs if branch.sink is None}
+        watermarks |= dict.fromkeys(stage.output_links, watermark)
         cores.append(core)
     return cores
 

@@ -51,13 +51,13 @@ class StageRun:
         self._sent_watermark: int | None = None
         self._turn = anyio.Lock(fast_acquire=True)
         self._gate = Gate(len(stage.inputs))
-        self._outputs = [links[branch.name] for branch in stage.outputs if branch.sink is None]
-        self.sinks = {
-            branch.name: ToSink(branch.name, branch.sink, epoch, epoch.node, counter)
-            for branches, counter in ((stage.outputs, counts), (stage.late.values(), Counter()))
-            for branch in branches
-            if branch.sink is not None
-        }
+        self._outputs = [links[name] for name in stage.output_links]
+        self.sinks: dict[str, ToSink] = {}
+        # Late rows do not count as written.
+        for branches, counter in ((stage.outputs, counts), (stage.late.values(), Counter())):
+            for branch in branches:
+                if branch.sink is not None:
+                    self.sinks[branch.name] = ToSink(branch.name, branch.sink, epoch, counter)
 
     async def receive(self, number: int) -> None:
         """Process one input until it ends."""
@@ -73,7 +73,7 @@ class StageRun:
                 async with self._turn:
                     if self._core.advance(link, message.timestamp):
                         await self._fire()
-            elif isinstance(message, Barrier) and await self._gate.arrive(number, message):
+            elif isinstance(message, Barrier) and await self._gate.arrive(number):
                 async with self._turn:
                     await self._checkpoint(message)
                 self._gate.open()

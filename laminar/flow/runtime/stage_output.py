@@ -24,9 +24,7 @@ from laminar.wire.messages import Barrier
 class ToSink:
     """Writes rows, one transaction for each checkpoint."""
 
-    def __init__(
-        self, name: str, sink: Sink, epoch: JobEpoch, node: str, counts: Counter[str]
-    ) -> None:
+    def __init__(self, name: str, sink: Sink, epoch: JobEpoch, counts: Counter[str]) -> None:
         prefix, worker = sink_prefix(epoch.job, name), epoch.nodes.index(epoch.node)
         if isinstance(sink, AttachableSink):
             context = SinkContext(epoch.store, prefix, worker, len(epoch.nodes), epoch.number)
@@ -34,7 +32,7 @@ class ToSink:
         self.sink = sink
         self._epoch = epoch
         self._counts = counts
-        self._writer = f"{node}-{secrets.token_hex(6)}"
+        self._writer = f"{epoch.node}-{secrets.token_hex(6)}"
         """Workers of other runs and jobs have the same names, and a sink may remember theirs."""
         self._begun = 0
         self._transaction = self._begin()
@@ -92,15 +90,13 @@ def abandon_uncommitted(epoch: JobEpoch, sinks: Mapping[str, ToSink]) -> None:
     if epoch.node != min(epoch.nodes):
         return
     # Sinks that share an output are cleaned up together, or each would delete the other's rows.
-    outputs = {name: _output_of(branch.sink) for name, branch in sinks.items()}
+    outputs = {name: _output_of(writer.sink) for name, writer in sinks.items()}
     for name, output in outputs.items():
-        sharing = [other for other in outputs if other == name or outputs[other] == output]
+        sharing = [peer for peer in outputs if peer == name or outputs[peer] == output]
         if name == sharing[0]:
-            prepared = [
-                transaction
-                for other in sharing
-                for transaction in epoch.transactions.get(other, ())
-            ]
+            prepared: list[Json] = []
+            for peer in sharing:
+                prepared += epoch.transactions.get(peer, ())
             sinks[name].sink.abandon(epoch.number, _written(prepared))
 
 

@@ -45,7 +45,8 @@ class StageStates:
         buffer = self._keep(f"{name}-log", RowBuffer(self._key, time, searched=searched))
         # Up to flow plan 3, rows were keyed state with a sequence number.
         empty = EvolvingState([*self._key, _NUMBER], placed_by=self._key)
-        if len(numbered := self._restore(f"{self._prefix}{name}-rows", empty)):
+        numbered = self._restore(f"{self._prefix}{name}-rows", empty)
+        if len(numbered):
             rows = plain(numbered.rows())
             rows = gather_rows(rows, np.argsort(integers(rows[_NUMBER])))
             buffer.load(rows.drop_columns([_NUMBER]))

@@ -71,6 +71,11 @@ class Report(NamedTuple):
     """Whether the split that holds the watermark back has long had no rows."""
     phase: int = Phase.READING
 
+    @property
+    def frontier(self) -> int:
+        """The watermark without its lateness."""
+        return self.watermark + self.lateness_us
+
 
 Reports: TypeAlias = dict[str, list[Report]]
 """By link, then by worker index."""
@@ -78,9 +83,7 @@ Reports: TypeAlias = dict[str, list[Report]]
 
 def encode_reports(reports: Reports, worker: int) -> pa.RecordBatch:
     """The reports of one worker, as a column for each link."""
-    columns = [
-        array_of(np.array(link_reports[worker], np.int64)) for link_reports in reports.values()
-    ]
+    columns = [array_of(np.array(by_worker[worker], np.int64)) for by_worker in reports.values()]
     return pa.record_batch(columns, list(reports))
 
 
@@ -170,7 +173,7 @@ class Clock:
         known = [split_time for split_time in self.splits.values() if split_time < END_OF_TIME]
         splits = self._active() if self.watermark < END_OF_TIME else {}
         slowest = min(splits.values(), default=None)
-        seen_at = [self._seen_at[split] for split, at in splits.items() if at == slowest]
+        seen_at = [self._seen_at[split] for split in splits if splits[split] == slowest]
         active = bool(splits)
         quiet = active and self._elapsed_us - min(seen_at) >= self._quiet_us
         advancing = active and self._elapsed_us - self._advanced_at < STALLED_US
@@ -181,17 +184,17 @@ class Clock:
         """Whether too many rows are waiting in state for other sources to catch up."""
         if not self._ahead or self._ahead[-1][1] < self._rows:
             self._ahead.append((self.watermark + self.time.lateness_us, self._rows))
-        slowest = min(
-            (report.watermark + report.lateness_us for report in others if report.advancing),
-            default=None,
-        )
+        slowest = min((report.frontier for report in others if report.advancing), default=None)
         while self._ahead and (slowest is None or self._ahead[0][0] <= slowest):
             self._rows_caught_up = self._ahead.popleft()[1]
         return self._rows - self._rows_caught_up >= AHEAD_ROWS_MAX
 
     def warn_if_held(self, peers: Collection[Report]) -> None:
         """Name the split that holds the watermark back, if it has long had no rows."""
-        if self.time.idle_timeout_us is not None or not (active := self._active()):
+        if self.time.idle_timeout_us is not None:
+            return
+        active = self._active()
+        if not active:
             return
         split = min(active, key=active.__getitem__)
         quiet_us = self._elapsed_us - self._seen_at[split]
@@ -246,10 +249,8 @@ class Clock:
 
 def is_stalled(reports: Collection[Report]) -> bool:
     """Whether the slowest of these splits has no rows to wait for."""
-    slowest = min((report.watermark + report.lateness_us for report in reports), default=None)
-    return any(
-        report.quiet and report.watermark + report.lateness_us == slowest for report in reports
-    )
+    slowest = min((report.frontier for report in reports), default=None)
+    return any(report.quiet and report.frontier == slowest for report in reports)
 
 
 def _followed(reports: Collection[Report]) -> int:

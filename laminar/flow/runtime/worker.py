@@ -138,11 +138,8 @@ async def serve(assignment: Assignment, pipes: DriverPipes) -> None:
 
 async def work(runtime: Runtime, node: Node, epoch: JobEpoch) -> None:
     """Run this worker's part of an epoch, and print the traceback of a failed user function."""
-    hosts = {
-        name: member.addr.rpartition(":")[0]
-        for name, member in node.members().items()
-        if member.addr
-    }
+    members = node.members().items()
+    hosts = {name: member.addr.rpartition(":")[0] for name, member in members if member.addr}
     neighbours = sum(hosts.get(name) == hosts.get(node.id) for name in epoch.nodes)
     try:
         await runtime.work(epoch, neighbours)
