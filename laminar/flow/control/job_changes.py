@@ -39,18 +39,17 @@ def check_changes(before: Graph, now: Graph, matches: Matches, plan: Plan) -> li
     added = [node for node in now if node.key not in matches]
     removed = [node for node in before if node.key not in kept]
     if added and removed and not all(node.name for node in (*added, *removed)):
-        old = next((step for step in removed if step.key[0] == "stage"), removed[0])
-        new = next((step for step in added if step.key[0] == old.key[0]), added[0])
-        other = _other_inputs(removed, added) if str(old) == str(new) else ""
-        remedy = NEW_NAME if old.key[0] == new.key[0] == "stage" else TWO_RUNS
-        raise Refusal(f"{old} was replaced by {new}{other}. {remedy}")
-    for old, below in descendants(before) if not added else ():
-        if old.key[0] == "stage" and old.key not in kept and kept & below.keys():
-            raise Refusal(f"{old} was removed, but not the steps after it. {REVERT}")
+        raise _replaced(removed, added)
+    if not added:
+        for old, below in descendants(before):
+            if old.key[0] == "stage" and old.key not in kept and kept & below.keys():
+                raise Refusal(f"{old} was removed, but not the steps after it. {REVERT}")
     notes = [f"{node} is new, and {_STARTS[node.key[0]]}" for node in added]
     notes += [f"{node} was removed, with its part of the checkpoint" for node in removed]
     final = _depending_on_watermarks(now, plan)
-    for node in (step for step in now if step.key in matches):
+    for node in now:
+        if node.key not in matches:
+            continue
         old = matches[node.key]
         if node.what != old.what:
             raise Refusal(f"{old} is now {node}. {REVERT}, give it another name to reset it")
@@ -62,11 +61,19 @@ def check_changes(before: Graph, now: Graph, matches: Matches, plan: Plan) -> li
     return notes
 
 
+def _replaced(removed: Graph, added: Graph) -> Refusal:
+    """Names one removed step, preferably a stateful one, and an added step of the same role."""
+    old = next((step for step in removed if step.key[0] == "stage"), removed[0])
+    new = next((step for step in added if step.key[0] == old.key[0]), added[0])
+    difference = _other_inputs(removed, added) if str(old) == str(new) else ""
+    remedy = NEW_NAME if old.key[0] == new.key[0] == "stage" else TWO_RUNS
+    return Refusal(f"{old} was replaced by {new}{difference}. {remedy}")
+
+
 def _other_inputs(removed: Graph, added: Graph) -> str:
     """Why a step does not match one with the same description."""
-    old, new = (
-        [str(node) for node in nodes if node.key[0] == "source"] for nodes in (removed, added)
-    )
+    old = [str(node) for node in removed if node.key[0] == "source"]
+    new = [str(node) for node in added if node.key[0] == "source"]
     if old and new and old != new:
         return f", which reads {' and '.join(new)} instead of {' and '.join(old)}"
     return " with other inputs or functions"
@@ -78,15 +85,16 @@ def check_checkpoint(checkpoint: Checkpoint, before: Graph, now: Graph, plan: Pl
     def has_rows(state: str) -> bool:
         return any(checkpoint.state.get(state, {}).values())
 
-    old, new = ({node.key: node for node in graph} for graph in (before, now))
+    old = {node.key: node for node in before}
+    new = {node.key: node for node in now}
     final = _depending_on_watermarks(now, plan)
     for stage in SavedPositions(plan, checkpoint.positions).reopened:
         if (key := _key(stage)) in final:
             raise Refusal(f"{new[key]} has a new input, but has emitted its results. {REVERT}")
-    for stage in (
-        candidate for candidate in plan.stages if _key(candidate) in old and _key(candidate) in new
-    ):
-        node = new[_key(stage)]
+    for stage in plan.stages:
+        node = new.get(_key(stage))
+        if node is None or node.key not in old:
+            continue
         in_flight = any(has_rows(in_flight_into(link.name)) for link in stage.inputs)
         expires = getattr(stage.operator, "ttl", None)  # rows are in flight only without event time
         if in_flight and (node.columns != old[node.key].columns or stage.order or expires):
@@ -125,10 +133,10 @@ def _check_inputs(old: Node, new: Node, matches: Matches) -> None:
     Only a source can be started at that watermark.
     """
     had = Counter((edge.side, edge.origin) for edge in old.inputs)
-    origins = [matches.get(edge.origin) for edge in new.inputs]
-    has = Counter(
-        (new_edge.side, of and of.key) for new_edge, of in zip(new.inputs, origins, strict=True)
-    )
+    has: Counter[tuple[int, Key | None]] = Counter()
+    for edge in new.inputs:
+        origin = matches.get(edge.origin)
+        has[edge.side, origin.key if origin else None] += 1
     from_sources = all(edge.origin[0] == "source" for edge in new.inputs)
     if had != has and not (from_sources and had <= has):
         raise Refusal(

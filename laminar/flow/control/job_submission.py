@@ -100,8 +100,9 @@ def run(
     """
     _check_arguments(workers, node, on, available_now=available_now)
     network = NetworkOptions(wire_compression, ports, interface, encryption)
+    local_workers = workers or default_workers()
     if on is None:  # the supervisor and the standbys listen too
-        network.check_ports((workers or default_workers()) + SPARES + 1)
+        network.check_ports(local_workers + SPARES + 1)
     serve_elsewhere(on, advertise, scheduler, network)
     opened = open_store(store)
     log = StoreLog(opened, check_name(name))
@@ -126,7 +127,7 @@ def run(
             on_note=notify,
             available_now=available_now,
             history=history,
-            workers=workers or default_workers(),
+            workers=local_workers,
             allow_duplicates=allow_duplicates,
         )
         if available_now and at is not None and has_nothing_to_do(plan, opened, name, at):
@@ -155,14 +156,14 @@ def run(
 
     work: Callable[[], Awaitable[Progress | None]]
     if node is not None:
-        loaded = LoadedHost(workers or default_workers(), network)
+        loaded = LoadedHost(local_workers, network)
         work = partial(
             run_in_turn, node, Outcome(opened, name), loaded, partial(begin, loaded), notify
         )
     else:
         host: Host
         if on is None:
-            host = LocalHost(workers or default_workers(), network)
+            host = LocalHost(local_workers, network)
         else:
             host = cluster_host(
                 on, one_per_core(workers), scheduler=scheduler, advertise=advertise, options=network

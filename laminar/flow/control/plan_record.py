@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from graphlib import TopologicalSorter
-from itertools import count, zip_longest
+from itertools import count, starmap, zip_longest
 from typing import Final
 
 import msgspec
@@ -69,9 +69,8 @@ class PlanRecord(_Header, omit_defaults=True):
         """The steps of ``checkpoint``. A record of format 2 is only compared with ``plan``."""
         if self.format == TEXT_FORMAT:
             now = entries(plan)
-            for number, (before, after) in enumerate(
-                zip_longest(self.steps, map(_as_text, now)), 1
-            ):
+            pairs = zip_longest(self.steps, map(_as_text, now))
+            for number, (before, after) in enumerate(pairs, 1):
                 if before != after:
                     raise ConfigError(
                         f"the job {job!r} changed since its checkpoint: step {number} was "
@@ -144,7 +143,8 @@ def _graph_of_entries(steps: Sequence[Entry]) -> Graph:
     """Links were numbered in the order of the ``input`` entries, and stages in that of theirs."""
     nodes: dict[Key, Node] = {}
     origins: dict[str, tuple[Key, int]] = {}
-    links, stages, previous, outputs = count(), count(), None, 0
+    links, stages = count(), count()
+    previous, outputs = None, 0
     key: Key = ("stage", "")
     inputs: list[Edge] = []
     by: list[str] = []
@@ -155,20 +155,30 @@ def _graph_of_entries(steps: Sequence[Entry]) -> Graph:
             origins |= {link: (key, slot) for slot, link in enumerate(step["links"])}
         elif step["op"] == "input":
             if previous != "input":
-                key, inputs, by, outputs = ("stage", str(next(stages))), [], step["key"], 0
+                key = ("stage", str(next(stages)))
+                inputs, by, outputs = [], step["key"], 0
             inputs.append(Edge(key, str(next(links)), step["side"]))
         elif step["op"] == "send":
-            origins[step["link"]], outputs = (key, 0), outputs + 1
+            origins[step["link"]] = key, 0
+            outputs += 1
         elif step["op"] == "write":
             sink: Key = ("sink", f"{key[1]}-{outputs}" if outputs else key[1])
-            nodes[sink], outputs = Node(sink, step, [Edge(key)] if by else inputs), outputs + 1
+            nodes[sink] = Node(sink, step, [Edge(key)] if by else inputs)
+            outputs += 1
         else:
             nodes[key] = stateful_node(key, step, by, inputs)
         previous = step["op"]
-    for edge in (edge for node in nodes.values() for edge in node.inputs):
-        if edge.link is not None:
-            edge.origin, edge.slot = origins[edge.link]
-    feeds = {key: [edge.origin for edge in node.inputs] for key, node in nodes.items()}
+    return _connected(nodes, origins)
+
+
+def _connected(nodes: dict[Key, Node], origins: dict[str, tuple[Key, int]]) -> Graph:
+    """Give each link the step and slot in ``origins``, and sort each step after its inputs."""
+    feeds = {}
+    for key, node in nodes.items():
+        for edge in node.inputs:
+            if edge.link is not None:
+                edge.origin, edge.slot = origins[edge.link]
+        feeds[key] = [edge.origin for edge in node.inputs]
     return [nodes[key] for key in TopologicalSorter(feeds).static_order()]
 
 
@@ -191,6 +201,9 @@ def _as_text(entry: Entry) -> str | Entry:
                 prefix = "window {} us every {} us: ".format(*rest["window_us"])
             if op == "fold":
                 return f"{prefix}fold {', '.join(map(' '.join, columns))}"
-            expressions = (f"{n}={f}" if c is None else f"{n}={f}({c})" for n, c, f in columns)
-            return f"{prefix}aggregate {', '.join(expressions)}"
+            return f"{prefix}aggregate {', '.join(starmap(_aggregate_text, columns))}"
     return entry
+
+
+def _aggregate_text(name: str, source: str | None, function: str) -> str:
+    return f"{name}={function}" if source is None else f"{name}={function}({source})"

@@ -78,28 +78,27 @@ def prepared(
     match = _match(plan, graph, record, name, at) if record else _Match([], graph, 0, [])
     open_table, own_folder = cache(load_table), f"{str(store).rstrip('/')}/{name}"
     known = record.excluded if record else {}
-    outputs = {
-        source: reached._replace(store=own_folder, excluded=dict(known.get(source, {})))
-        for source, reached in outputs_by_source(plan, open_table).items()
-    }
+    outputs = outputs_by_source(plan, open_table)
+    for source, reached in outputs.items():
+        outputs[source] = reached._replace(store=own_folder, excluded=dict(known.get(source, {})))
     inputs = _inspect_sources(plan, record.inputs if record else {}, outputs)
     excluded = known | {
         source: reached.excluded for source, reached in outputs.items() if reached.excluded
     }
+    planned_sources = [(stage.source, inputs[stage.name]) for stage in plan.sources]
     check = JobCheck(
         store,
         name,
         history,
-        registration_of(
-            name, store, [(stage.source, inputs[stage.name]) for stage in plan.sources]
-        ),
+        registration_of(name, store, planned_sources),
         is_committed=plan.is_committed,
         has_merged_records=record is not None and record.format < COMMIT_ORDER_FORMAT,
         workers=workers,
         allow_duplicates=allow_duplicates,
         open_table=open_table,
     )
-    _inspect_sinks(plan, _sinks(match.before), check, resuming=bool(record and record.inputs))
+    resumed_sinks = {node.key[1] for node in match.before if node.key[0] == "sink"}
+    _inspect_sinks(plan, resumed_sinks, check, resuming=bool(record and record.inputs))
     if record is None:
         if available_now and read_history(StoreLog(store, name)).checkpoint is not None:
             raise JobTakenError(f"another process has started the job {name!r} meanwhile")
@@ -175,10 +174,6 @@ def _check_names(graph: Graph) -> None:
             raise ConfigError(f"{uses} {what}s are named {name!r}: give each its own name")
 
 
-def _sinks(graph: Graph) -> set[str]:
-    return {name for role, name in (node.key for node in graph) if role == "sink"}
-
-
 def _inspect_sources(
     plan: Plan, known: Mapping[str, Json], outputs: Mapping[str, Outputs]
 ) -> dict[str, Json]:
@@ -208,15 +203,11 @@ def _inspect_sinks(
     plan: Plan, resumed: Collection[str], check: JobCheck, *, resuming: bool
 ) -> None:
     for stage in plan.stages:
-        stage.outputs = [
-            _with_planned_sink(
-                branch, check, branch.name in resumed or (resuming and stage.has_dead_letters)
-            )
-            for branch in stage.outputs
-        ]
-        stage.late = {
-            side: _with_planned_sink(branch, check, resuming) for side, branch in stage.late.items()
-        }
+        for index, branch in enumerate(stage.outputs):
+            is_resumed = branch.name in resumed or (resuming and stage.has_dead_letters)
+            stage.outputs[index] = _with_planned_sink(branch, check, is_resumed)
+        for side, branch in stage.late.items():
+            stage.late[side] = _with_planned_sink(branch, check, resuming)
 
 
 def _redacted(facts: Json) -> Json:
@@ -244,18 +235,14 @@ def _compare_inputs(before: Json, now: Json) -> None:
         return
     what, advice = f"{before} is now {now}", ""
     if isinstance(before, Mapping) and isinstance(now, Mapping):
-        changed = sorted(
-            file for file in before.keys() | now.keys() if before.get(file) != now.get(file)
-        )
-        how = (
-            "is new"
-            if changed[0] not in before
-            else "changed"
-            if changed[0] in now
-            else "is missing from the inputs"
-        )
-        what = f"{changed[0]} {how}"
-        if how == "is new" and "folder" not in now.values() and not what.startswith("option "):
+        names = before.keys() | now.keys()
+        changed = sorted(name for name in names if before.get(name) != now.get(name))
+        first = changed[0]
+        if first in before:
+            what = f"{first} changed" if first in now else f"{first} is missing from the inputs"
+        else:
+            what = f"{first} is new"
+        if first not in before and "folder" not in now.values() and not what.startswith("option "):
             advice = f". To read new files in each run, use flow.folder and {AVAILABLE_NOW_OPTION}"
     raise InputError(
         f"the input changed since the last checkpoint: {what}. Restore it, or {START_OVER}{advice}"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from laminar.support.units import plural
+
 if TYPE_CHECKING:
     from laminar.flow.control.supervisor import Progress
     from laminar.hosting.progress_writer import ProgressWriter
@@ -31,13 +33,13 @@ def describe(progress: Progress) -> str:
     if progress.rows_late:
         parts.append(f"{progress.rows_late:,} late")
     if progress.dead_letters:
-        parts.append(_dead_letters(progress.dead_letters))
+        parts.append(plural(progress.dead_letters, "dead letter"))
     if progress.lag_s is not None and progress.lag_s < LAG_S_MAX:
         parts.append(f"{progress.lag_s:,.1f} s behind")
     if progress.checkpoint:
         size_mib, took_s = progress.checkpoint_bytes / (1 << 20), progress.checkpoint_s
         parts.append(f"checkpoint {progress.checkpoint} ({size_mib:,.1f} MiB, {took_s:.2f} s)")
-    parts.append(f"{progress.workers} worker{'' if progress.workers == 1 else 's'}")
+    parts.append("1 worker" if progress.workers == 1 else f"{progress.workers} workers")
     if progress.restarts:
         parts.append(f"{progress.restarts} replaced")
     return "  ".join(parts)
@@ -51,12 +53,8 @@ def outcome(progress: Progress, ending: str = "finished") -> str:
     if progress.rows_late:
         text += f", {progress.rows_late:,} late"
     if progress.dead_letters:
-        text += f", {_dead_letters(progress.dead_letters)}"
+        text += f", {plural(progress.dead_letters, 'dead letter')}"
     if progress.restarts:
         subject = "a worker was" if progress.restarts == 1 else f"{progress.restarts} workers were"
         text += f", including replays after {subject} replaced"
     return f"{text}, in {seconds:.1f} s ({speed:,.0f} rows/s)"
-
-
-def _dead_letters(count: int) -> str:
-    return f"{count:,} dead letter{'' if count == 1 else 's'}"

@@ -81,7 +81,7 @@ def has_unread(stage: SourceStage, store: Store, job: str, checkpoint: Checkpoin
 
 
 def _depends_on_wall_clock(plan: Plan) -> bool:
-    times = (branch.event_time for stage in plan.sources for branch in stage.outputs)
+    times = (branch.event_time for branch in plan.source_branches)
     return any(time and (time.processing or time.idle_timeout_us is not None) for time in times)
 
 

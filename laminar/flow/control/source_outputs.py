@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache
+from itertools import chain
 from typing import Literal
 
 import pyarrow as pa
@@ -15,7 +15,7 @@ from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.table_sink import TableSink
 from laminar.flow.execution_plan import Branch, Plan, SourceStage, Stage
 from laminar.flow.operators.aggregates import Aggregates
-from laminar.flow.steps import Filter, Fold, Map
+from laminar.flow.steps import Filter, Map
 from laminar.io.commit.tables import Table, load_table
 from laminar.io.nested import is_text
 from laminar.io.output_options import OutputOptions
@@ -24,68 +24,59 @@ from laminar.io.output_options import OutputOptions
 def outputs_by_source(
     plan: Plan, open_table: Callable[[OutputOptions], Table] = load_table
 ) -> dict[str, Outputs]:
-    """Opens the tables that the job writes to."""
-
-    @cache
-    def table(name: str) -> Table | None:
-        sink = sinks.get(name)
-        try:
-            return open_table(sink.writing) if isinstance(sink, TableSink) else None
-        except OutputError:  # planning the sink reports it
-            return None
-
-    def columns(name: str) -> pa.Schema:
-        with suppress(OutputError):  # likewise
-            if (opened := table(name)) is not None:
-                return opened.schema_for(pa.schema([]))
-        return pa.schema([])
-
-    sinks = {
-        branch.name: branch.sink
-        for stage in plan.stages
-        for branch in stage.outputs
-        if branch.sink is not None
-    }
-    texts = frozenset(
-        field.name for name in sinks for field in columns(name) if is_text(field.type)
-    )
+    """Where the rows of each source go, by its name. Opens the tables that the job writes to."""
+    tables, columns = _written_tables(plan, open_table)
+    fields = chain.from_iterable(columns.values())
+    texts = frozenset(field.name for field in fields if is_text(field.type))
     outputs = {}
     for source in plan.sources:
-        direct = [
-            branch.name
-            for branch in _direct(plan, source)
-            if isinstance(branch.sink, ParquetFolder)
-        ]
-        is_only = len(direct) == 1 == len(source.outputs)
+        direct = list(_direct_file_sinks(plan, source))
+        is_only_output = len(direct) == len(source.outputs) == 1
+        only_columns = columns.get(direct[0]) if is_only_output else None
         stages = _downstream(plan, source)
-        branches = [branch for stage in stages for branch in (*stage.outputs, *stage.late.values())]
-        places = tuple(
-            place for branch in branches for place in _places(branch, table(branch.name))
-        )
+        places, plain_folders = [], []
+        for stage in stages:
+            for branch in (*stage.outputs, *stage.late.values()):
+                places += _places(branch, tables.get(branch.name))
+                if type(branch.sink) is ParquetFolder:
+                    plain_folders.append(branch.sink.path)
         outputs[source.name] = Outputs(
-            bool(direct),
-            (columns(direct[0]) or None) if is_only else None,
-            texts,
-            places,
-            plain_folders=tuple(
-                branch.sink.path for branch in branches if type(branch.sink) is ParquetFolder
-            ),
+            are_files=bool(direct),
+            table=only_columns or None,
+            texts=texts,
+            places=tuple(places),
+            plain_folders=tuple(plain_folders),
             is_filtered=_is_filtered(source, stages),
             order=_order(source, stages),
         )
     return outputs
 
 
-def _direct(plan: Plan, source: SourceStage) -> Iterator[Branch]:
-    """The sinks that get the source's rows with no function or stateful step in between."""
-    links = {
-        branch.name
-        for branch in source.outputs
-        if not any(isinstance(op, Map) for op in branch.operations)
-    }
+def _written_tables(
+    plan: Plan, open_table: Callable[[OutputOptions], Table]
+) -> tuple[dict[str, Table], dict[str, pa.Schema]]:
+    """The table of each table sink and its columns, both by the name of the sink."""
+    tables, columns = {}, {}
+    for stage in plan.stages:
+        for branch in stage.outputs:
+            if isinstance(branch.sink, TableSink):
+                with suppress(OutputError):  # planning the sink reports it
+                    tables[branch.name] = open_table(branch.sink.writing)
+                    columns[branch.name] = tables[branch.name].schema_for(pa.schema([]))
+    return tables, columns
+
+
+def _direct_file_sinks(plan: Plan, source: SourceStage) -> Iterator[str]:
+    """The file and table sinks that get the source's rows with no function or stateful step."""
+    links = set()
+    for branch in source.outputs:
+        if not any(isinstance(operation, Map) for operation in branch.operations):
+            links.add(branch.name)
     for stage in plan.stages:
         if stage.operator is None and any(link.name in links for link in stage.inputs):
-            yield from stage.outputs
+            for output in stage.outputs:
+                if isinstance(output.sink, ParquetFolder):
+                    yield output.name
 
 
 def _downstream(plan: Plan, source: SourceStage) -> list[Stage]:
@@ -93,7 +84,7 @@ def _downstream(plan: Plan, source: SourceStage) -> list[Stage]:
     links, stages = {branch.name for branch in source.outputs}, []
     for stage in plan.stages:
         if any(link.name in links for link in stage.inputs):
-            links |= {branch.name for branch in stage.outputs if branch.sink is None}
+            links.update(stage.output_links)
             stages.append(stage)
     return stages
 
@@ -118,18 +109,15 @@ def _places(branch: Branch, table: Table | None) -> list[str]:
 def _order(source: SourceStage, stages: list[Stage]) -> Literal["direct", "indirect"] | None:
     """See :attr:`.Outputs.order`."""
     links = {branch.name for branch in source.outputs}
-    by_clock = {
-        branch.name
-        for branch in source.outputs
-        if branch.event_time and branch.event_time.processing
-    }
+    times = {branch.name: branch.event_time for branch in source.outputs}
+    by_clock = {name for name, time in times.items() if time and time.processing}
     are_direct = []
     for stage in stages:
-        fold, inputs = stage.operator, {link.name for link in stage.inputs}
-        if isinstance(fold, Fold) and isinstance(fold.reduction, Aggregates):
-            functions = {function for _, _, function in fold.reduction.columns}
-            if functions & {"first", "last"} and (fold.reduction.time is None or inputs & by_clock):
-                are_direct.append(bool(inputs & links))
+        reduction, inputs = stage.reduction, {link.name for link in stage.inputs}
+        if not (isinstance(reduction, Aggregates) and reduction.is_ordered):
+            continue
+        if reduction.time is None or inputs & by_clock:
+            are_direct.append(bool(inputs & links))
     if not are_direct:
         return None
     return "direct" if all(are_direct) else "indirect"

@@ -14,7 +14,7 @@ import msgspec
 import pyarrow as pa
 
 from laminar.flow.control.traits import target_of, traits_of
-from laminar.flow.execution_plan import Branch, Plan, Stage
+from laminar.flow.execution_plan import Branch, Plan
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.steps import Custom, Deduplicate, Fold, Join, Reduction, Session, Window
@@ -58,9 +58,12 @@ class Node(msgspec.Struct, omit_defaults=True):
         what = dict(self.what)
         operation, key, kind = what.pop("op"), what.pop("key", ()), what.pop("kind", None)
         if kind is not None:
-            text = f"the {kind} {self.key[0]}" + (f" {self.target}" if self.target else "")
+            text = f"the {kind} {self.key[0]}"
+            if self.target:
+                text += f" {self.target}"
         else:
-            options = [f"{name}={f}({of or ''})" for name, (of, f) in self.columns.items()]
+            columns = self.columns.items()
+            options = [f"{name}={function}({source or ''})" for name, (source, function) in columns]
             options += [f"{name}={value}" for name, value in what.items()]
             text = f"{operation}({', '.join(options)}) by {', '.join(key)}"
         return text if self.name is None else f"{text} named {self.name!r}"
@@ -80,16 +83,18 @@ def graph_of(plan: Plan) -> Graph:
         what = {"op": "read", "kind": source.source.kind}
         traits, target = traits_of(source.source), target_of(source.source)
         graph.append(Node(key, what, [], source.label, traits, target))
-    for stage in (candidate for candidate in plan.stages if not candidate.has_dead_letters):
+    for stage in plan.stages:
+        if stage.has_dead_letters:
+            continue
         key = ("stage", stage.name)
         inputs = [
             msgspec.structs.replace(edges[link.name], side=link.side) for link in stage.inputs
         ]
         if stage.operator is not None:
-            node = stateful_node(
-                key, operator_entry(stage.operator), stage.inputs[0].columns, inputs
-            )
-            graph.append(_with_traits(node, stage))
+            entry = operator_entry(stage.operator)
+            node = stateful_node(key, entry, stage.inputs[0].columns, inputs)
+            node.name = stage.operator.name
+            graph.append(_with_traits(node, stage.reduction))
         for branch in stage.outputs:
             if branch.sink is None:
                 edges[branch.name] = _edge(key, branch, branch.name)
@@ -107,11 +112,10 @@ def stateful_node(key: Key, entry: Entry, by: Json, inputs: list[Edge]) -> Node:
     what.pop("ttl", None)  # it may be added or removed
     node = Node(key, what, inputs)
     if what["op"] == "aggregate":
-        node.columns = {name: (source, function) for name, source, function in what.pop("columns")}
-        names = [
-            name for name, (_, function) in node.columns.items() if function == "count_distinct"
-        ]
-        node.distinct = {name: number for number, name in enumerate(names)}
+        for name, source, function in what.pop("columns"):
+            node.columns[name] = source, function
+            if function == "count_distinct":
+                node.distinct[name] = len(node.distinct)
     return node
 
 
@@ -140,9 +144,7 @@ def _edge(origin: Key, branch: Branch, link: str | None) -> Edge:
     return Edge(origin, link, slot=slot, traits=traits_of(*branch.functions))
 
 
-def _with_traits(node: Node, stage: Stage) -> Node:
-    node.name = None if stage.operator is None else stage.operator.name
-    reduction = stage.operator.reduction if isinstance(stage.operator, Fold) else None
+def _with_traits(node: Node, reduction: Reduction | None) -> Node:
     if isinstance(reduction, Custom):
         node.traits = traits_of(reduction.function, reduction.timer)
     elif isinstance(reduction, Aggregates) and reduction.distinct_states:

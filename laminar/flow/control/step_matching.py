@@ -11,6 +11,7 @@ import json
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import product
 from typing import Final, NamedTuple, TypeAlias
 
 from laminar.flow.control.step_graph import Graph, Key, Node, descendants
@@ -83,18 +84,18 @@ class _Matcher:
         return self._matches, self._notes
 
     def _match(self, nodes: Sequence[Node], olds: Sequence[Node]) -> None:
-        found = (self._pair(new, old, len(olds)) for new in nodes for old in olds)
+        found = (self._pair(new, old, len(olds)) for new, old in product(nodes, olds))
         # The sort is stable, so pairs with equal scores keep their order.
-        pairs = sorted(filter(None, found), key=lambda candidate: candidate.score, reverse=True)
-        rivals: dict[tuple[bool, Key], list[_Pair]] = defaultdict(list)
+        pairs = sorted(filter(None, found), key=lambda pair: pair.score, reverse=True)
+        by_new: dict[Key, list[_Pair]] = defaultdict(list)
+        by_old: dict[Key, list[_Pair]] = defaultdict(list)
         for pair in pairs:
-            rivals[True, pair.new.key].append(pair)
-            rivals[False, pair.old.key].append(pair)
+            by_new[pair.new.key].append(pair)
+            by_old[pair.old.key].append(pair)
         for pair in filter(self._is_open, pairs):
-            sides = [rivals[True, pair.new.key], rivals[False, pair.old.key]]
-            self._check(
-                pair, *([rival for rival in side if self._is_open(rival)] for side in sides)
-            )
+            for_new = list(filter(self._is_open, by_new[pair.new.key]))
+            for_old = list(filter(self._is_open, by_old[pair.old.key]))
+            self._check(pair, for_new, for_old)
             self._take(pair.new, pair.old)
 
     def _check(self, best: _Pair, for_new: list[_Pair], for_old: list[_Pair]) -> None:
@@ -107,9 +108,10 @@ class _Matcher:
                 f"it is ambiguous which step continues {best.old}, because there are several "
                 f"like it. Revert the change, {NAMING_REMEDY}"
             )
+        advice = ": give them a name=" if self._has_traits else ""
         note = (
             f"only their order tells the steps like {best.old} apart, so it must be that of the "
-            "previous run" + (": give them a name=" if self._has_traits else "")
+            f"previous run{advice}"
         )
         if len(olds) > 1 and note not in self._notes:
             self._notes.append(note)
@@ -123,11 +125,8 @@ class _Matcher:
         if new.key[0] == "sink":
             upstream = self._same_inputs(new, old) * (1 + upstream) / 2
             if old.target is not None and old.target in self._targets:
-                return (
-                    _Pair(new, old, upstream, 1, ours == theirs)
-                    if new.target == old.target
-                    else None
-                )
+                is_same_target = new.target == old.target
+                return _Pair(new, old, upstream, 1, ours == theirs) if is_same_target else None
             return _Pair(new, old, upstream, downstream, ours == theirs) if upstream else None
         if not self._same_inputs(new, old):
             return None
@@ -141,11 +140,11 @@ class _Matcher:
     def _same_inputs(self, new: Node, old: Node) -> bool:
         """Whether each side still has an input that it had."""
         known = {(edge.side, edge.origin) for edge in old.inputs}
-        kept = {
-            edge.side
-            for edge in new.inputs
-            if (match := self._matches.get(edge.origin)) and (edge.side, match.key) in known
-        }
+        kept = set()
+        for edge in new.inputs:
+            origin = self._matches.get(edge.origin)
+            if origin and (edge.side, origin.key) in known:
+                kept.add(edge.side)
         return kept == {edge.side for edge in new.inputs}
 
     def _is_open(self, pair: _Pair) -> bool:
@@ -162,12 +161,11 @@ def _evidence(graph: Graph, *, traits: bool) -> dict[Key, _Evidence]:
     for node, below in descendants(graph):
         upstream = {f"{name} {spec}" for name, spec in node.columns.items()}
         sinks = [step for step in (node, *below.values()) if step.key[0] == "sink"]
-        downstream = {
-            f"{edge.side} {_what(other)}"
-            for other in below.values()
-            for edge in other.inputs
-            if edge.origin == node.key or edge.origin in below
-        }
+        downstream = set()
+        for step in below.values():
+            for edge in step.inputs:
+                if edge.origin == node.key or edge.origin in below:
+                    downstream.add(f"{edge.side} {_what(step)}")
         if traits:
             upstream.update(node.traits, *(edge.traits for edge in node.inputs))
             downstream.update(*(sink.traits for sink in sinks))

@@ -95,47 +95,50 @@ def _traits(subject: object, depth: int) -> Iterator[str]:
 
 def _parts(subject: object) -> Iterator[tuple[str, object]]:
     if isinstance(subject, FunctionType):
-        yield from (("function", subject.__qualname__), ("code", _code(subject.__code__)))
-        yield from (("defaults", subject.__defaults__), *(subject.__kwdefaults__ or {}).items())
-        for name, cell in zip(subject.__code__.co_freevars, subject.__closure__ or (), strict=True):
-            with suppress(ValueError):  # the variable is not assigned yet
-                yield name, cell.cell_contents
+        yield from _function_parts(subject)
     elif isinstance(subject, MethodType):
-        yield from (("method", subject.__func__), ("self", subject.__self__))
+        yield "method", subject.__func__
+        yield "self", subject.__self__
     elif isinstance(subject, partial):
-        yield from (
-            ("partial", subject.func),
-            ("arguments", subject.args),
-            *subject.keywords.items(),
-        )
+        yield "partial", subject.func
+        yield "arguments", subject.args
+        yield from subject.keywords.items()
     elif isinstance(subject, Mapping | list | tuple | set | frozenset):
         if len(subject) > ITEMS_MAX:
             return
         if isinstance(subject, Mapping):
             yield from ((key, value) for key, value in subject.items() if isinstance(key, str))
+        elif isinstance(subject, list | tuple):
+            yield from ((str(number), item) for number, item in enumerate(subject))
         else:
-            ordered = isinstance(subject, list | tuple)
-            yield from ((str(number * ordered), item) for number, item in enumerate(subject))
+            yield from (("0", item) for item in subject)
     else:
         yield "type", getattr(subject, "__qualname__", type(subject).__qualname__)
         if is_dataclass(subject) and not isinstance(subject, type):
-            yield from (
-                (field.name, getattr(subject, field.name, None))
-                for field in fields(subject)
-                if field.repr
-            )
+            names = [field.name for field in fields(subject) if field.repr]
+            yield from ((name, getattr(subject, name, None)) for name in names)
         elif isinstance(attributes := getattr(subject, "__dict__", None), dict):
             yield from _parts(attributes)
 
 
+def _function_parts(function: FunctionType) -> Iterator[tuple[str, object]]:
+    yield "function", function.__qualname__
+    yield "code", _code(function.__code__)
+    yield "defaults", function.__defaults__
+    yield from (function.__kwdefaults__ or {}).items()
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # the variable is not assigned yet
+            yield name, cell.cell_contents
+
+
 def _code(code: CodeType) -> str:
     """Independent of line numbers."""
-    constants = [
-        _code(constant)
-        if isinstance(constant, CodeType)
-        else "".join(sorted(_traits(constant, DEPTH_MAX)))
-        for constant in code.co_consts
-    ]
+    constants = []
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            constants.append(_code(constant))
+        else:
+            constants.append("".join(sorted(_traits(constant, DEPTH_MAX))))
     return repr((code.co_code, code.co_names, constants))
 
 

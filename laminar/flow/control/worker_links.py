@@ -29,9 +29,8 @@ class WorkerLinks:
     def diagnosis(self, worker: str, reported: Sequence[str]) -> str:
         """Why the worker is not connected, given the failures that it ``reported``, if known."""
         own = self._node.bus.failures().get(NodeId(worker))
-        return own or min(
-            reported, key=lambda failure: self._node.local_addr not in failure, default=""
-        )
+        about_supervisor = (failure for failure in reported if self._node.local_addr in failure)
+        return own or next(about_supervisor, reported[0] if reported else "")
 
     def requirement(self) -> str:
         """The remedy if there is no diagnosis."""
