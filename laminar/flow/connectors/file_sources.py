@@ -67,7 +67,8 @@ class Files(FixedSource):
         earlier = list(first) if rules.legacy and isinstance(first, Mapping) else []
         sources = find_sources(self.inputs, kinds, rules=rules, earlier=earlier)
         by_name = {without_secrets(file.name): file for file in sources}
-        if by_name.keys() == set(order := list(map(without_secrets, earlier))):
+        order = list(map(without_secrets, earlier))
+        if by_name.keys() == set(order):
             sources = [by_name[name] for name in order]  # positions refer to this order
         check_report_path(options.bad_rows, (*self.inputs, *(file.name for file in sources)))
         inspect = partial(inspect_whole, options, stored=table, siblings=Siblings())

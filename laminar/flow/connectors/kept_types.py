@@ -33,7 +33,8 @@ class KeptTypes:
         if self._store is None:
             return False
         names = self._store.names(self._prefix)
-        if is_new := len(names) > self._links:
+        is_new = len(names) > self._links
+        if is_new:
             self.schema = _read(self._store, names[-1])
             self._links = len(names)
         return is_new
@@ -56,37 +57,32 @@ def _read(store: Store, name: str) -> pa.Schema:
 
 def extended(kept: pa.Schema, found: pa.Schema, ignored: Collection[str] = ()) -> pa.Schema:
     """``kept`` with the fields of ``found`` that it lacks or has only nulls for, at every depth."""
-    own = [
-        field for field in found if field.name not in ignored and found.names.count(field.name) == 1
-    ]
+    unique = (field for field in found if found.names.count(field.name) == 1)
+    own = [field for field in unique if field.name not in ignored]
     return pa.schema(_extended(pa.struct(kept), pa.struct(own)))
 
 
 def _extended(kept: Any, found: Any) -> Any:
     if pa.types.is_null(kept):
         return found
-    if not (kept.id == found.id or (is_list(kept) and is_list(found))):
+    if not _is_same_family(kept, found):
         return kept
-    theirs = children(found)
+    ours, theirs = children(kept), children(found)
 
     def child(name: str, field: Field) -> Field:
-        return (
-            field.with_type(_extended(field.type, theirs[name].type)) if name in theirs else field
-        )
+        if name not in theirs:
+            return field
+        return field.with_type(_extended(field.type, theirs[name].type))
 
     merged = map_children(kept, child)
     if not pa.types.is_struct(kept):
         return merged
-    return pa.struct(
-        [
-            *merged,
-            *(
-                new_field.with_nullable(True)
-                for new_field in found
-                if new_field.name not in children(kept)
-            ),
-        ]
-    )
+    added = [field.with_nullable(True) for field in found if field.name not in ours]
+    return pa.struct([*merged, *added])
+
+
+def _is_same_family(kept: Any, found: Any) -> bool:
+    return kept.id == found.id or (is_list(kept) and is_list(found))
 
 
 def holds(kept: Any, found: Any, *, by_value: bool) -> bool:
@@ -96,7 +92,7 @@ def holds(kept: Any, found: Any, *, by_value: bool) -> bool:
     if wider(kept, found) == kept:
         return True
     ours, theirs = children(kept), children(found)
-    if ours and theirs and (kept.id == found.id or (is_list(kept) and is_list(found))):
+    if ours and theirs and _is_same_family(kept, found):
         return all(
             name in ours and holds(ours[name].type, field.type, by_value=by_value)
             for name, field in theirs.items()

@@ -79,9 +79,8 @@ class LastCommit(NamedTuple):
     @classmethod
     def among(cls, names: Iterable[str]) -> LastCommit:
         """The latest of the names that start with ``EPOCH-WRITER-NUMBER``."""
-        return max(
-            (cls(CommitId.of(name), name.rpartition("-")[0]) for name in names), default=cls()
-        )
+        commits = (cls(CommitId.of(name), name.rpartition("-")[0]) for name in names)
+        return max(commits, default=cls())
 
 
 class Receipt(NamedTuple):
@@ -274,12 +273,12 @@ class OutputCheck:
             # Several machines may each have a store of this path, and write to one output.
             own = own._replace(store=f"{own.store}{zlib.crc32(platform.node().encode()):08x}")
         known = output.registrations()
-        outdated = [other for other in known if other.identity == identity and other != own]
-        alike = [other for other in known if other.job == own.job and other.identity != identity]
+        outdated = [entry for entry in known if entry.identity == identity and entry != own]
+        alike = [entry for entry in known if entry.job == own.job and entry.identity != identity]
         if alike:
             siblings = self._identities()
-            alike = [other for other in alike if other.identity not in siblings]
-        lost = [other for other in alike if own.store and other.store == own.store]
+            alike = [entry for entry in alike if entry.identity not in siblings]
+        lost = [entry for entry in alike if own.store and entry.store == own.store]
         # A store that replaces this one removes its registration. Release 0.5 made none.
         if run.history.checkpoint and identity and (own in known or self.predates_receipts):
             lost = []  # other machines or containers may have stores of the same path
@@ -338,11 +337,9 @@ class OutputCheck:
     def receipts(self) -> list[Receipt]:
         """The sink's receipts in the last checkpoint."""
         checkpoint = self.run.history.checkpoint
-        return [
-            msgspec.convert(position, Receipt)
-            for key, position in (checkpoint.positions if checkpoint else {}).items()
-            if key.startswith(receipt_prefix(self.sink))
-        ]
+        positions = checkpoint.positions if checkpoint else {}
+        keys = (key for key in positions if key.startswith(receipt_prefix(self.sink)))
+        return [msgspec.convert(positions[key], Receipt) for key in keys]
 
     def _require_consent(self, output: object) -> None:
         run = self.run
@@ -359,9 +356,8 @@ class OutputCheck:
 
 
 def _has_rows_of(output: SharedOutput, jobs: Sequence[Registration]) -> bool:
-    return (
-        any(output.last_commit(job.identity).id != NO_COMMIT for job in jobs) and output.has_rows()
-    )
+    has_committed = any(output.last_commit(job.identity).id != NO_COMMIT for job in jobs)
+    return has_committed and output.has_rows()
 
 
 OUTPUT_CHECK: Final[ContextVar[OutputCheck | None]] = ContextVar("output_check", default=None)

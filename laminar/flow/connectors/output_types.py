@@ -56,12 +56,13 @@ class OutputTypes:
         If the store or the folder ``is_restored``, the files also overrule the store.
         """
         files = StagedFolder(self._path)
-        if (is_restored or not self._kept.schema) and (schema := self._types_of_files()):
-            self._kept.propose(extended(schema, self._kept.schema))
-        elif self._kept.schema and not (
-            any(published_files(files)) or any(map(files.size, self._staged))
-        ):
-            self._kept.propose(pa.schema([]))
+        of_files = self._types_of_files() if is_restored or not self._kept.schema else None
+        if of_files:
+            self._kept.propose(extended(of_files, self._kept.schema))
+        elif self._kept.schema:
+            has_files = any(published_files(files)) or any(map(files.size, self._staged))
+            if not has_files:
+                self._kept.propose(pa.schema([]))
         self._earlier = self._kept.schema
 
     def fitted(self, schema: pa.Schema, folders: Sequence[str]) -> tuple[pa.Schema, list[str]]:
@@ -114,10 +115,11 @@ class OutputTypes:
         changed = _conflicts(kept, columns)
         unused = {field.name for field in self._earlier if field.name in changed and field in kept}
         self._earlier = without(self._earlier, columns.names)  # this run now writes them
-        for schema in self._file_schemas() if unused else ():
-            unused -= _conflicts(schema, columns)
-            if not unused:
-                break
+        if unused:
+            for schema in self._file_schemas():
+                unused -= _conflicts(schema, columns)
+                if not unused:
+                    break
         return without(kept, unused)
 
     def _file_schemas(self, *, latest_first: bool = True) -> Iterator[pa.Schema]:
@@ -141,9 +143,9 @@ def published_files(
             yield folder + name
 
 
-def _conflicts(one: pa.Schema, other: pa.Schema) -> set[str]:
+def _conflicts(first: pa.Schema, second: pa.Schema) -> set[str]:
     """The columns that have different types at some depth."""
-    ours, theirs = _typed_fields(one), _typed_fields(other)
+    ours, theirs = _typed_fields(first), _typed_fields(second)
     return {path[0] for path in ours.keys() & theirs.keys() if ours[path] != theirs[path]}
 
 

@@ -101,9 +101,7 @@ class ParquetFolder:
             names = [] if resuming else files.names()
             is_used = any(not name.startswith(HIDDEN) for name in names)
             may_repeat = check is not None and check.run.allow_duplicates
-            if is_used and not (
-                may_repeat and (HIDDEN + MARKS in names or any(published_files(files)))
-            ):
+            if is_used and not (may_repeat and _is_output_of_job(files, names)):
                 raise OutputError(
                     f"{self} is not empty, and this job has no checkpoint for it: use an empty "
                     "folder, or the store of the job that wrote it. If that store is lost, run "
@@ -112,7 +110,7 @@ class ParquetFolder:
             if check is not None:
                 sink = sink._checked(check, is_new=not (resuming or is_used))
             if not (check and check.expected(sink)):  # else the job has written there before
-                self._writable()
+                self._check_writable()
         return sink
 
     def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
@@ -121,7 +119,8 @@ class ParquetFolder:
         place = str(self.writing.table if self.kind == "iceberg" else self).rstrip("/")
         output = f"{zlib.crc32(os.fsencode(place)):08x}"
         published = [transaction for transaction in in_order(prepared) if transaction.files]
-        published += recoveries(prepared) if is_restored else []
+        if is_restored:
+            published += recoveries(prepared)
         return Receipt(NO_COMMIT, output).merged(
             Receipt(CommitId.of(part.name), output, (part.slot or part.writer,))
             for part in published
@@ -151,30 +150,28 @@ class ParquetFolder:
                 files = [_recover(store, segments, epoch) for segments in recovery.pending]
                 transactions.append(Prepared(recovery.name, files, slot=recovery.slot))
                 self._publish(store, transactions[-1])
-            kept = {file.name for transaction in transactions for file in transaction.files}
-            writers = {transaction.writer for transaction in transactions}
-            for writer in writers:
-                if (number := number_in_file(store, writer)) >= 0:
-                    write_mark(store, writer, number, read_marks(store))
-            listed = store.files.names(store.prefix.removesuffix(HIDDEN))
-            hidden = {name.removeprefix(HIDDEN) for name in listed if name.startswith(HIDDEN)}
-            unused = [
-                file_name for file_name in hidden - kept - {MARKS} if epoch_of(file_name) < epoch
-            ]
-            marks = read_marks(store)
-            if not self.writing.table:  # a table's log shows what it lacks
-                self._warn_of_unpublished(unused, transactions, marks)
-            if self.types or self.writing.table:  # the next run compares the latest with its store
-                latest = last_marked(marks).id
-                marks = [mark for mark in marks if mark.commit < latest]
-            unused += (
-                f"{MARKS}/{mark.name}"
-                for mark in marks
-                if mark.writer not in writers
-                and mark.commit.epoch < epoch
-                and not mark.accepts_loss
-            )
-            store.files.delete(store.prefix + file_name for file_name in unused)
+            self._delete_unused(store, transactions, epoch)
+
+    def _delete_unused(self, store: SegmentStore, restored: Sequence[Prepared], epoch: int) -> None:
+        """Delete the segments and marks from before ``epoch`` that ``restored`` does not need."""
+        kept = {file.name for transaction in restored for file in transaction.files}
+        writers = {transaction.writer for transaction in restored}
+        for writer in writers:
+            if (number := number_in_file(store, writer)) >= 0:
+                write_mark(store, writer, number, read_marks(store))
+        listed = store.files.names(store.prefix.removesuffix(HIDDEN))
+        hidden = {name.removeprefix(HIDDEN) for name in listed if name.startswith(HIDDEN)}
+        unused = [name for name in hidden - kept - {MARKS} if epoch_of(name) < epoch]
+        marks = read_marks(store)
+        if not self.writing.table:  # a table's log shows what it lacks
+            self._warn_of_unpublished(unused, restored, marks)
+        if self.types or self.writing.table:  # the next run compares the latest with its store
+            latest = last_marked(marks).id
+            marks = [mark for mark in marks if mark.commit < latest]
+        for mark in marks:
+            if mark.writer not in writers and mark.commit.epoch < epoch and not mark.accepts_loss:
+                unused.append(f"{MARKS}/{mark.name}")
+        store.files.delete(store.prefix + name for name in unused)
 
     def __str__(self) -> str:
         return display_name(location(self.path))
@@ -260,11 +257,10 @@ class ParquetFolder:
         check_folders(schema, self.writing.partition_by)
         return schema
 
-    def _writable(self) -> StagedFolder:
+    def _check_writable(self) -> None:
         files, probe = StagedFolder(self.path), f"{HIDDEN}0-probe-{secrets.token_hex(4)}"
         files.create(probe).close()
         files.delete([probe])
-        return files
 
     def _publish(self, store: SegmentStore, transaction: Prepared) -> None:
         files = store.files
@@ -362,9 +358,8 @@ class FileTransaction:
             self._writer = SegmentWriter(
                 sink.store(), self._names, sink.in_kept_types(stored), folders, sink.file_bytes
             )
-            self._source = without(
-                self._writer.physical, [column.name for column in sink.writing.derived]
-            )
+            derived = [column.name for column in sink.writing.derived]
+            self._source = without(self._writer.physical, derived)
         self._received, self._since_s = schema, min(self._since_s, time.monotonic())
 
     def _close(self) -> None:
@@ -388,6 +383,10 @@ class FileTransaction:
         return Prepared(self._name, files, merged, self._policy.pending, self._sink.slot).encode()
 
 
+def _is_output_of_job(files: StagedFolder, names: Sequence[str]) -> bool:
+    return HIDDEN + MARKS in names or any(published_files(files))
+
+
 def _merged_name(segments: Sequence[Segment]) -> str:
     return f"{segments[-1].name}m"
 
@@ -397,9 +396,8 @@ def _recover(store: SegmentStore, segments: Sequence[Segment], epoch: int) -> Se
     if len(segments) == 1:
         return segments[0]
     files, parts = store.files, [store.prefix + segment.name for segment in segments]
-    whole = Segment(
-        f"{segments[-1].name}r", segments[0].folder, sum(part.rows for part in segments), 0
-    )
+    rows = sum(segment.rows for segment in segments)
+    whole = Segment(f"{segments[-1].name}r", segments[0].folder, rows, 0)
     hidden = store.prefix + whole.name
     if all(map(files.size, parts)):
         merged = store.merge(segments, f"{epoch:06}-{secrets.token_hex(6)}")
@@ -414,9 +412,11 @@ def _is_at_least(value: object, least: int) -> bool:
 
 
 def _columns(schema: pa.Schema) -> str:
-    return ", ".join(
-        f"{column.name} {column.type}{'' if column.nullable else ' not null'}" for column in schema
-    )
+    described = []
+    for column in schema:
+        constraint = "" if column.nullable else " not null"
+        described.append(f"{column.name} {column.type}{constraint}")
+    return ", ".join(described)
 
 
 def published_name(segment: Segment) -> str:

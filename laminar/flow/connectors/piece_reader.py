@@ -74,7 +74,8 @@ def recorded(options: InputOptions, rules: Rules) -> dict[str, Json]:
     changed = {f"option csv.{name}": csv[name] for name in csv if csv[name] != default[name]}
     changed["option folder_types"] = options.folder_types
     changed["option json_types"] = options.json_types
-    changed[RULES_KEY] = rules.since_0_3 and rules.value
+    if rules.since_0_3:
+        changed[RULES_KEY] = rules.value
     return {name: value for name, value in changed.items() if value not in (False, {})}
 
 

@@ -44,9 +44,8 @@ class Prepared(msgspec.Struct, frozen=True):
         """The oldest format that holds the transaction; None if there is nothing to commit."""
         if not (self.files or self.pending):
             return None
-        if [file[:2] for file in self.files] == [(self.name, "")] and not (
-            self.pending or self.slot
-        ):
+        is_one_file = [(file.name, file.folder) for file in self.files] == [(self.name, "")]
+        if is_one_file and not (self.pending or self.slot):
             return self.name
         return msgspec.json.decode(msgspec.json.encode(self))
 
@@ -70,16 +69,13 @@ def in_order(prepared: Sequence[Json]) -> list[Prepared]:
 def recoveries(prepared: Sequence[Json]) -> list[Prepared]:
     """The pending files of each writer. Renamed, since other workers commit the original."""
     latest = {transaction.writer: transaction for transaction in in_order(prepared)}
-    return [
-        Prepared(
-            f"{last.writer}{RECOVERED}-{last.number}",
-            [],
-            pending=last.pending,
-            slot=last.slot and last.slot + RECOVERED,
-        )
-        for last in latest.values()
-        if last.pending
-    ]
+    renamed = []
+    for last in latest.values():
+        if last.pending:
+            name = f"{last.writer}{RECOVERED}-{last.number}"
+            slot = last.slot + RECOVERED if last.slot else ""
+            renamed.append(Prepared(name, [], pending=last.pending, slot=slot))
+    return renamed
 
 
 def epoch_of(name: str) -> int:

@@ -79,9 +79,9 @@ def as_first_run(
     file order and types.
     """
     text = json.dumps(facts)  # a user's source may have nested the facts in its own
-    recorded = (
-        release for release in Rules if facts is None or f'"{RULES_KEY}": {release.value}' in text
-    )
+    recorded = list(Rules)
+    if facts is not None:
+        recorded = [release for release in Rules if f'"{RULES_KEY}": {release.value}' in text]
     rules = Rules.RELEASE_0_1 if legacy else max(recorded, default=Rules.RELEASE_0_2)
     token = FIRST_RUN.set(FirstRun(facts, rules, outputs))
     run_token = AVAILABLE_NOW.set(available_now)
@@ -125,17 +125,12 @@ class SourceContext:
         found = [record for _, record in records(StoreLog(self.store, self.job))]
         if any(isinstance(record, str) for record in found):
             return None
-        return [
-            json.dumps(
-                [
-                    position
-                    for key, position in record.positions.items()
-                    if key.startswith(f"{self.source}/")
-                ]
-            )
-            for record in found
-            if isinstance(record, Checkpoint)
-        ]
+        prefix, retained = f"{self.source}/", []
+        for record in found:
+            if isinstance(record, Checkpoint):
+                own = [entry for key, entry in record.positions.items() if key.startswith(prefix)]
+                retained.append(json.dumps(own))
+        return retained
 
 
 READING: Final[ContextVar[SourceContext | None]] = ContextVar("reading", default=None)

@@ -178,12 +178,12 @@ class Batches:
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
         """See :class:`Source`. Takes a batch of each split in turn."""
-        open_ones = {split: self._open(split, at or 0) for split, at in positions.items()}
-        while open_ones:
-            for split, items in list(open_ones.items()):
+        unfinished = {split: self._open(split, start or 0) for split, start in positions.items()}
+        while unfinished:
+            for split, items in list(unfinished.items()):
                 item = next(items, None)
                 if item is None:
-                    del open_ones[split]
+                    del unfinished[split]
                 else:
                     yield item
 
@@ -202,10 +202,11 @@ def _check_uses_start(function: object) -> None:
     if not inspect.isfunction(function) or not function.__code__.co_argcount:
         return
     start = function.__code__.co_varnames[0]
-    operands = [step.argval for step in dis.get_instructions(function)]
-    if not any(
-        start in (operand if isinstance(operand, tuple) else [operand]) for operand in operands
-    ):
+    operands: list[object] = []
+    for instruction in dis.get_instructions(function):
+        value = instruction.argval
+        operands += value if isinstance(value, tuple) else [value]
+    if start not in operands:
         raise ConfigError(
             f"{function.__name__} does not use `{start}`, so it cannot be replayed after a "
             "failure: yield the batches from that batch number on"

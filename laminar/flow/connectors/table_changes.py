@@ -20,9 +20,10 @@ def rows_of(raw: Any, name: str, *, with_folders: bool) -> Iterator[pa.RecordBat
     """The rows of an open file, with the columns of the partition folders in its ``name``."""
     file = pq.ParquetFile(raw)
     kinds = hive.recorded_types(file.schema_arrow)
+    folders = hive.keys_of(name) if with_folders else ()
     for batch in file_batches(raw, file, None, BATCH_BYTES_MAX):
         columns = dict(zip(batch.schema.names, batch.columns, strict=True))
-        for key, value in hive.keys_of(name) if with_folders else ():
+        for key, value in folders:
             columns[key] = hive.column(value, kinds.get(key, pa.string()), len(batch))
         yield pa.record_batch(columns)
 
@@ -30,12 +31,8 @@ def rows_of(raw: Any, name: str, *, with_folders: bool) -> Iterator[pa.RecordBat
 def in_types(batch: pa.RecordBatch, table: pa.Schema, derived: Collection[str]) -> pa.RecordBatch:
     """The columns that ``table`` has, as its types. Raises ``pyarrow.ArrowException``."""
     names = [name for name in batch.schema.names if name in table.names and name not in derived]
-    return pa.record_batch(
-        {
-            column_name: _converted(batch[column_name], table.field(column_name).type)
-            for column_name in names
-        }
-    )
+    columns = {name: _converted(batch[name], table.field(name).type) for name in names}
+    return pa.record_batch(columns)
 
 
 def _converted(column: Any, kind: Any) -> Any:

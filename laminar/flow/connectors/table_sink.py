@@ -41,6 +41,7 @@ from laminar.io.commit.tables import (
     table_errors,
 )
 from laminar.io.output_options import OutputOptions
+from laminar.io.schema import without
 from laminar.io.target import File, Target
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
@@ -83,7 +84,7 @@ class TableSink(ParquetFolder):
             if check is not None:
                 TableCheck(sink, table, sink._store_of, check).run()
             if not (check and check.expected(sink)):  # else the job has written there before
-                sink._writable()
+                sink._check_writable()
         return sink
 
     def attached(self, context: SinkContext) -> Sink:
@@ -134,7 +135,8 @@ class TableSink(ParquetFolder):
                 if with_retries(self.path, partial(own.table.has, transaction.slot, version)):
                     return
                 columns = None if own.table.accepts(files) else own.table.schema_for(pa.schema([]))
-            files = files if columns is None else self._rewritten(store, files, columns)
+            if columns is not None:
+                files = self._rewritten(store, files, columns)
 
         def attempt() -> bool:
             with own.lock, table_errors(self.writing):
@@ -158,14 +160,10 @@ class TableSink(ParquetFolder):
             place = f"{self}/{file.name}"
             with store.files.open(file.name) as raw:
                 for batch in rows_of(raw, file.name, with_folders=self.kind == "delta"):
-                    self._warn_once(
-                        [
-                            f"the table has lost column {column_name!r}; "
-                            f"its last values stay in {place}"
-                            for column_name in batch.schema.names
-                            if column_name not in columns.names
-                        ]
-                    )
+                    for lost in without(batch.schema, columns.names).names:
+                        self._warn_once(
+                            [f"the table has lost column {lost!r}; its last values stay in {place}"]
+                        )
                     try:
                         rewrite.write(in_types(batch, columns, derived))
                     except (OutputError, pa.ArrowException) as error:

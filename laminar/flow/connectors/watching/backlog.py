@@ -94,7 +94,8 @@ class BacklogReader:
             index = None
             if opened.facts is not None and not isinstance(opened.batches, list):
                 index = index_of_statistics(opened.facts, times.columns)
-            self._indexes[file.name] = index = index or self._scanned(opened, times)
+            index = index or self._scanned(opened, times)
+            self._indexes[file.name] = index
             self._earliest[file.name] = index.after(file.lane.begun.get(file.name))
             yield self._item(file, NO_ROWS, BEGIN_OF_TIME)
 

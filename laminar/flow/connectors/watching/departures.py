@@ -88,25 +88,9 @@ class Departures:
 
     def update(self) -> None:
         """Call after each listing, before its files are read."""
-        latest = list(self._watcher.departed)
-        if self._at_start is None:
-            departed = [
-                _Departed(name.removesuffix(REPLACED), version)
-                for lane in (*self._lanes.values(), *self._restored_others())
-                for name, version in lane.done.items()
-                if version and not self._watcher.is_unchanged(name, version)
-            ]
-            # Inodes are reused, so the latest file must win.
-            departed.sort(
-                key=lambda file: (missing_since(file.version) or math.inf, file.version[1])
-            )
-            self._at_start = {key: file for file in departed for key in _content_keys(*file)}
-            for file in departed:
-                self._leave_hints(file, file.version)
-            latest = [file.name for file in departed if missing_since(file.version) is None]
-        self._latest = [
-            _Departed(name, version) for name in latest if (version := self._own_version(name))
-        ]
+        latest = self._index_at_start() if self._at_start is None else list(self._watcher.departed)
+        files = (_Departed(name, self._own_version(name)) for name in latest)
+        self._latest = [file for file in files if file.version]
         self._checkpointed = {}
         self._last_positions.cache_clear()
         self._former_names = {
@@ -115,18 +99,35 @@ class Departures:
             if lane_of(name) in self._lanes and name in self._watcher
         }
         for name, stamp in self._watcher.departed.items():
-            self._leave_hints(_Departed(name, self._own_version(name)), stamp)
-            if (lane := self._lanes.get(lane_of(name))) is None:
-                self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
-                equal = self._by_size.setdefault(stamp[0], deque(maxlen=EQUAL_SIZES_MAX))
-                equal.append((name, time.time()))
-            elif version := lane.done.get(name):
-                self._recent.update(
-                    dict.fromkeys(_content_keys(name, version), _Departed(name, version))
-                )
+            self._index_recent(name, stamp)
         for known in (self._recent, self._hints, self._by_size):
             while len(known) > RECENT_KEYS_MAX:
                 known.popitem(last=False)
+
+    def _index_at_start(self) -> list[str]:
+        """Index the read files that the first listing lacks; returns the newly missing ones."""
+        departed = []
+        for lane in (*self._lanes.values(), *self._restored_others()):
+            for name, version in lane.done.items():
+                if version and not self._watcher.is_unchanged(name, version):
+                    departed.append(_Departed(name.removesuffix(REPLACED), version))
+        # Inodes are reused, so the latest file must win.
+        departed.sort(key=lambda file: (missing_since(file.version) or math.inf, file.version[1]))
+        self._at_start = {}
+        for file in departed:
+            self._at_start |= dict.fromkeys(_content_keys(*file), file)
+            self._leave_hints(file, file.version)
+        return [file.name for file in departed if missing_since(file.version) is None]
+
+    def _index_recent(self, name: str, stamp: Json) -> None:
+        self._leave_hints(_Departed(name, self._own_version(name)), stamp)
+        if (lane := self._lanes.get(lane_of(name))) is None:
+            self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
+            equal = self._by_size.setdefault(stamp[0], deque(maxlen=EQUAL_SIZES_MAX))
+            equal.append((name, time.time()))
+        elif version := lane.done.get(name):
+            file = _Departed(name, version)
+            self._recent.update(dict.fromkeys(_content_keys(name, version), file))
 
     def _leave_hints(self, file: _Departed, stamp: Json) -> None:
         missing_s = missing_since(stamp) or time.time()
@@ -140,9 +141,11 @@ class Departures:
     def _moves_by_earlier_copies(self) -> Iterator[tuple[str, str]]:
         """A copy can be listed, and read, before its original is deleted."""
         gone = {copy_hint(*file): file for file in self._latest if file.name not in self._watcher}
+        if not gone:
+            return
         base_names = {os.path.basename(file.name) for file in gone.values()}
         alike: dict[Hashable, list[str]] = {}
-        for name in self._watcher if gone else ():
+        for name in self._watcher:
             if name.rpartition("/")[2] in base_names:
                 alike.setdefault(copy_hint(name, self._watcher.stamp(name)), []).append(name)
         for hint, original in gone.items():
@@ -169,8 +172,8 @@ class Departures:
             if lane_of(name) in self._lanes or not read:
                 continue
             version = self._present_version(name)
-            for earlier in read if version else ():
-                if self._has_rows_of(name, version, self._own_version(earlier)):
+            for earlier in read:
+                if version and self._has_rows_of(name, version, self._own_version(earlier)):
                     yield earlier, name
                     break
 
@@ -297,7 +300,8 @@ def lane_positions(positions: Json) -> Iterator[Json]:
     if isinstance(positions, Mapping) and isinstance(positions.get("done"), Mapping):
         yield positions
     elif isinstance(positions, Mapping | list):
-        for value in positions.values() if isinstance(positions, Mapping) else positions:
+        nested = positions.values() if isinstance(positions, Mapping) else positions
+        for value in nested:
             yield from lane_positions(value)
 
 

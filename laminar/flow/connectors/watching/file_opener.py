@@ -226,7 +226,8 @@ class FileOpener:
             return
         for note in opened.notes:
             if note not in self._noted:
-                _log.warning("%s", without_secrets(f"{location}: {note}" if opened.facts else note))
+                text = f"{location}: {note}" if opened.facts else note
+                _log.warning("%s", without_secrets(text))
         if opened.facts is not None:
             self._noted = set(opened.notes)
 

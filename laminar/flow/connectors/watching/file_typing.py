@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import accumulate
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -76,9 +75,8 @@ class FileTyping:
         new_fields: tuple[str, ...] = ()
         while True:
             facts = self._fitted(name, file)
-            absent = [
-                column for column in self.options.select or () if column not in facts.schema.names
-            ]
+            select = self.options.select or ()
+            absent = [column for column in select if column not in facts.schema.names]
             known = facts.schema
             if absent and file.schema is None:
                 if waiting is None and not {*absent} <= {*self._stored().names}:
@@ -124,9 +122,8 @@ class FileTyping:
         types = {name: type_named(declared[name]) for name in absent if name in declared}
         if not {*absent} <= {*types, *self._stored().names}:
             self.kept.refresh()
-            types = {
-                field.name: field.type for field in self._common(facts.source, waiting())
-            } | types
+            common = self._common(facts.source, waiting())
+            types = {field.name: field.type for field in common} | types
         types |= {field.name: field.type for field in self._stored()}
         for name in absent:
             if name not in types:  # more likely a misspelling than an optional column
@@ -147,23 +144,20 @@ class FileTyping:
         except InputError as error:
             [facts] = self._inspected([file], report, write=True, is_exact=False)
             if self.outputs.are_files:
-                raise InputError(
-                    f"{error}; {_REMEDY}" if not self.outputs.table else str(error)
-                ) from error
+                message = str(error) if self.outputs.table else f"{error}; {_REMEDY}"
+                raise InputError(message) from error
             return facts
 
     def _common(self, file: SourceFile, waiting: Iterable[SourceFile]) -> pa.Schema:
         """The types that a shuffle would give these files; none if it would refuse them."""
-        others = [other for other in waiting if other.name != file.name]
-        sizes = accumulate(other.size_bytes * (other.format in ("csv", "json")) for other in others)
-        files = [
-            file,
-            *(
-                other
-                for other, size in zip(others, sizes, strict=True)
-                if size <= SAMPLED_BYTES_MAX
-            ),
-        ]
+        files, text_bytes = [file], 0
+        for sample in waiting:
+            if sample.name == file.name:
+                continue
+            if sample.format in ("csv", "json"):  # only these are read whole
+                text_bytes += sample.size_bytes
+            if text_bytes <= SAMPLED_BYTES_MAX:
+                files.append(sample)
         with suppress(InputError):  # the worker that reads a faulty file reports it
             facts = self._inspected(files, self.options.bad_rows, write=False, is_exact=True)
             return unshredded(reconcile(facts, self.options.select, union_by_name=True)[0])
@@ -178,19 +172,17 @@ class FileTyping:
         inspect = partial(
             inspect_whole, options, stored=stored if is_exact else None, siblings=self._siblings
         )
-        facts = [
-            _comparable(file_facts)
-            for file_facts in inspect_all(files, inspect, report, write=write, write_empty=False)
-        ]
+        inspected = inspect_all(files, inspect, report, write=write, write_empty=False)
+        facts = list(map(_comparable, inspected))
         first = facts[0]
         keys = {key for key, _ in keys_of(first.source.name) if first.source.keys is None}
-        if {name.lower() for name in first.schema.names if name not in stored.names} & {
-            name.lower() for name in stored.names
-        }:
+        new_names = {name.lower() for name in first.schema.names if name not in stored.names}
+        if new_names.intersection(map(str.lower, stored.names)):
             model = replace(first, schema=without(stored, keys))
             facts = with_common_names([*facts, model], (), stored.names)[:-1]
         folders = keys.difference(first.schema.names, dict(first.source.outer_keys))
-        folders -= recorded_types(first.schema).keys() if rules.since_0_3 else set()
+        if rules.since_0_3:
+            folders -= recorded_types(first.schema).keys()
         texts = {*self.text_keys, *(field.name for field in stored if is_text(field.type))}
         types = dict.fromkeys(folders & texts, "text") | dict(options.folder_types)
         inferred = without(stored, keys)  # a folder such as zip=007 must not become a number
@@ -203,7 +195,8 @@ class FileTyping:
     def _conformed(self, facts: FileFacts, own: pa.Schema) -> Typed:
         """A job of an earlier release keeps the types of each file, and only gets the notes."""
         converts, notes = facts.source.rules.since_0_4, list(notes_of([facts], own))
-        notes += _text_notes(facts, own, self.options) if converts else ()
+        if converts:
+            notes += _text_notes(facts, own, self.options)
         fields: list[Field] = []
         for kept in self.kept.schema:
             if (position := own.get_field_index(kept.name)) < 0:
@@ -213,7 +206,8 @@ class FileTyping:
                     )
                     fields.append(kept)
                 continue
-            fields.append(field := own.field(position))
+            field = own.field(position)
+            fields.append(field)
             if field.type == kept.type or all(map(pa.types.is_dictionary, (field.type, kept.type))):
                 continue
             change = f"column {kept.name!r} is {field.type}, but {kept.type} in earlier files"
@@ -225,9 +219,7 @@ class FileTyping:
                 raise InputError(f"{facts.source.name}: {change}; {_REMEDY}")
             else:
                 notes.append(f"{change}: cast it in a map(), or declare its type and {START_OVER}")
-        others = [
-            own_field for own_field in own if own_field.name not in {field.name for field in fields}
-        ]
+        others = without(own, {field.name for field in fields})
         schema = pa.schema([*fields, *others]).with_metadata(own.metadata) if converts else own
         return Typed(facts, schema, tuple(notes))
 
@@ -259,11 +251,9 @@ def _text_notes(facts: FileFacts, own: pa.Schema, options: InputOptions) -> Iter
 def _comparable(facts: FileFacts) -> FileFacts:
     """Without what would depend on the values that one file happens to have."""
     orders = DATE_ORDERS.values()
-    fitting = tuple(
-        of and tuple(candidate for candidate in of if candidate not in orders)
-        for of in facts.fitting
-    )
-    precision = (
-        facts.precision if facts.source.rules.since_0_4 else replace(facts.precision, digits={})
-    )
-    return replace(facts, fitting=fitting, precision=precision)
+    fitting = []
+    for types in facts.fitting:
+        fitting.append(types and tuple(kind for kind in types if kind not in orders))
+    if not facts.source.rules.since_0_4:
+        facts = replace(facts, precision=replace(facts.precision, digits={}))
+    return replace(facts, fitting=tuple(fitting))

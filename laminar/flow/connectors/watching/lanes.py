@@ -13,7 +13,7 @@ import json
 import re
 import secrets
 import zlib
-from collections import ChainMap
+from collections import ChainMap, Counter
 from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
@@ -55,6 +55,11 @@ def missing_since(version: Json) -> int | None:
     return int(version[3]) if len(version) > 4 else None
 
 
+def _identity(version: Json) -> tuple[int, str]:
+    """The inode and the content hash."""
+    return inode_of(version), version[-1]
+
+
 def _with_missing_since(version: Json, since_s: int) -> Json:
     return [*version[:2], inode_of(version), since_s, version[-1]]
 
@@ -63,28 +68,24 @@ class Lane:
     """One split. Names are relative to the folder."""
 
     def __init__(self, name: str, position: Json, segments: Segments | None) -> None:
-        at = position or {}
+        saved = position or {}
         self.name = name
         self._store = segments
-        self._names: list[str] = list(at.get("segments", ()))
+        self._names: list[str] = list(saved.get("segments", ()))
         """Oldest first."""
-        stored = (
-            [segments.read(segment_name) for segment_name in reversed(self._names)]
-            if segments
-            else []
-        )
-        self.done: ChainMap[str, Json] = ChainMap(dict(at.get("done", {})), *stored)
+        stored = list(map(segments.read, reversed(self._names))) if segments else []
+        self.done: ChainMap[str, Json] = ChainMap(dict(saved.get("done", {})), *stored)
         """The version of each completed file: ``[size, time, inode, missing since, content hash]``.
 
         The fourth item, or both the third and the fourth, may be left out.
         A file of a table has None, and is listed until the table's cursor has passed it.
         """
-        self.begun: dict[str, Json] = dict(at.get("begun", {}))
+        self.begun: dict[str, Json] = dict(saved.get("begun", {}))
         """The fingerprint of each partly read file, and the piece and row to continue at."""
-        if "file" in at:  # up to release 0.3
-            self.begun[at["file"]] = {**at, "of": without_inode(at["of"])}
-            del self.begun[at["file"]]["done"]
-        self.tables: dict[str, Json] = dict(at.get("tables", {}))
+        if "file" in saved:  # up to release 0.3
+            self.begun[saved["file"]] = {**saved, "of": without_inode(saved["of"])}
+            del self.begun[saved["file"]]["done"]
+        self.tables: dict[str, Json] = dict(saved.get("tables", {}))
         """The cursor in each table; see :mod:`.tables`."""
         self._reported = self.position
 
@@ -96,9 +97,8 @@ class Lane:
             "begun": self.begun.copy(),
             "tables": self.tables.copy(),
         }
-        return {"done": dict(self.done.maps[0])} | {
-            key: part for key, part in parts.items() if part
-        }
+        filled = {key: part for key, part in parts.items() if part}
+        return {"done": dict(self.done.maps[0]), **filled}
 
     @property
     def has_unreported_changes(self) -> bool:
@@ -117,11 +117,7 @@ class Lane:
         """
         self.begun.pop(name, None)
         before = self.done.get(name)
-        if (
-            before
-            and version
-            and (inode_of(before), before[-1]) != (inode_of(version), version[-1])
-        ):
+        if before and version and _identity(before) != _identity(version):
             self.done[name + REPLACED] = before
         self.done[name] = version
 
@@ -231,15 +227,18 @@ class Segments:
         self.written, store = 0, self._context.store
         if not (retained := self._context.retained_positions()):
             return
-        named = [list(_SEGMENT.finditer(positions)) for positions in retained]
-        kept = {reference[0] for found in named for reference in found}
-        limits = {
-            lane: min(
-                max((int(reference[2]) for reference in found if reference[1] == lane), default=0)
-                for found in named
-            )
-            for lane in lanes
-        }
+        kept: set[str] = set()
+        latest_numbers: dict[str, list[int]] = {lane: [] for lane in lanes}
+        for positions in retained:
+            latest: Counter[str] = Counter()
+            for reference in _SEGMENT.finditer(positions):
+                kept.add(reference[0])
+                lane, number = reference[1], int(reference[2])
+                latest[lane] = max(latest[lane], number)
+            for lane, numbers in latest_numbers.items():
+                numbers.append(latest[lane])
+        # Every retained checkpoint names a segment of the lane with this number or a later one.
+        limits = {lane: min(numbers) for lane, numbers in latest_numbers.items()}
         for name in store.names(self._prefix):
             match = _SEGMENT.fullmatch(name.removeprefix(self._prefix))
             if match and match[0] not in kept and int(match[2]) < limits.get(match[1], 0):

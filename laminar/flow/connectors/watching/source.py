@@ -126,12 +126,14 @@ class Folder(WatchedSource):
             text = _text_keys(available.names if available else folder.watcher().poll())
         else:
             text = tuple(facts.get("text", ())) if isinstance(facts, Mapping) else ()
-        more = recorded(self.options, rules) | ({"text": text} if text else {})
+        more = recorded(self.options, rules)
+        if text:
+            more["text"] = text
         if not rules.since_0_4:
             outputs = Outputs(order=outputs.order)
-        has_one_reader = outputs.order == "direct" and bool(
-            (available or folder._available()).versions
-        )
+        has_one_reader = False
+        if outputs.order == "direct":
+            has_one_reader = bool((available or folder._available()).versions)
         planned = replace(
             folder,
             text_keys=text,
@@ -279,7 +281,7 @@ class _Reading:
         changed, tables = self._listing()
         begun = [name for lane in self._lanes.values() for name in lane.begun]
         for name in begun:
-            is_in_table = any(key == "." or name.startswith(f"{key}/") for key in tables)
+            is_in_table = any(_is_in_table(name, key) for key in tables)
             if name not in self._watcher and not is_in_table:
                 raise moved_away(below(self._folder.path, name))
         names = dict.fromkeys([*filter(self._watcher.__contains__, begun), *changed])
@@ -307,8 +309,7 @@ class _Reading:
     def _check_not_in_table(self, file: UnreadFile, tables: Collection[str]) -> None:
         """Without its log, the files of a table would look like new ones."""
         for key in file.lane.tables.keys() - tables:
-            is_inside = key == "." or file.name.startswith(f"{key}/")
-            if not (is_inside and file.name.endswith(".parquet")):
+            if not (_is_in_table(file.name, key) and file.name.endswith(".parquet")):
                 continue
             place = below(self._folder.display, file.name)
             if MISSING_SINCE not in file.lane.tables[key]:
@@ -327,8 +328,9 @@ class _Reading:
         if self._folder.is_remote:
             pause_s = PAUSE_PER_LISTING * (time.monotonic() - began)
             self._due_at = began + max(REMOTE_POLL_INTERVAL_S, min(PAUSE_S_MAX, pause_s))
-        for note in self._watcher.take_notes() if "0" in self._lanes else ():
-            _log.warning("%s: %s", self._folder.display, note)
+        if "0" in self._lanes:
+            for note in self._watcher.take_notes():
+                _log.warning("%s: %s", self._folder.display, note)
         return changed, self._watcher.tables
 
     def _compact(self, lane: Lane, listed_max: int) -> None:
@@ -365,14 +367,18 @@ class _Reading:
         return json.loads(self._context.agreed(key, json.dumps(value).encode()))
 
     def _read_before(self) -> set[str]:
-        own = {name for lane in self._lanes.values() for name in (*lane.done, *lane.begun)}
-        return own | set(_names_in(self._context.restored if self._context else None))
+        """The files that this worker's lanes, or the restored positions of any worker, list."""
+        names = {name for lane in self._lanes.values() for name in (*lane.done, *lane.begun)}
+        restored = self._context.restored if self._context else None
+        for position in lane_positions(restored):
+            names.update(position["done"])
+            if position.get("file"):
+                names.add(position["file"])
+        return names
 
 
-def _names_in(positions: Json) -> Iterator[str]:
-    """The files that positions list."""
-    for position in lane_positions(positions):
-        yield from (*position["done"], *filter(None, [position.get("file")]))
+def _is_in_table(name: str, table: str) -> bool:
+    return table == "." or name.startswith(f"{table}/")
 
 
 def _text_keys(names: Iterable[str]) -> tuple[str, ...]:

@@ -148,12 +148,13 @@ class TableFollower:
         table, kinds = self._table, Kinds()
         if table is None or table[0] == "Iceberg":  # the name may be that of its metadata file
             table = _table_at(self._location, kinds)
-        if table is None or (
-            self._opened and table == self._table and self._call(self._opened.is_current)
-        ):
+        if table is None:
             return None
-        for note in kinds.notes if self._opened is None and "0" in self._lanes else ():
-            _log.warning("%s", note)
+        if self._opened and table == self._table and self._call(self._opened.is_current):
+            return None
+        if self._opened is None and "0" in self._lanes:
+            for note in kinds.notes:
+                _log.warning("%s", note)
         self._opened = open_log(*table, self._part_of(table[1]), self._until)
         self._table, self._first = table, None
         return self._opened

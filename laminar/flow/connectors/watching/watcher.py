@@ -128,7 +128,8 @@ class Watcher(ABC):
 
     def _record_departure(self, name: str, stamp: list[int], trace: int) -> None:
         self.departed[name] = stamp
-        if len(names := self._traces.setdefault(trace, [])) < FORMER_NAMES_MAX:
+        names = self._traces.setdefault(trace, [])
+        if len(names) < FORMER_NAMES_MAX:
             names.append(name)
 
     def _record_arrival(self, name: str, trace: int) -> None:
@@ -283,7 +284,8 @@ class FolderWatcher(Watcher):
             directory = before.get(path) or _Directory()
             try:
                 status, now = os.stat(path), time.monotonic()
-                if directory.stamp != (stamp := (status.st_ctime_ns, status.st_ino)):
+                stamp = status.st_ctime_ns, status.st_ino
+                if directory.stamp != stamp:
                     directory.stamp, directory.settles_at = stamp, now + SETTLE_S
                     directory.settled = False
                 if not directory.settled:
