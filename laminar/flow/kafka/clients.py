@@ -7,10 +7,10 @@ import random
 import re
 import time
 from base64 import b64encode
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
@@ -20,6 +20,7 @@ from laminar.errors import ConfigError, JobError
 from laminar.support.backoff import backoff_s
 
 _log = logging.getLogger(__name__)
+_T = TypeVar("_T")
 
 REQUEST_TIMEOUT_S: Final = 20.0
 WARNING_INTERVAL_S: Final = 30.0
@@ -110,6 +111,17 @@ class Cluster:
         except KafkaException as error:
             raise kind(f"{self}: {self.reason(error.args[0])}") from None
 
+    def with_retries(self, request: Callable[[], _T], outage: Outage) -> _T:
+        """Repeat ``request`` while a leader is moving, or a new topic has none yet."""
+        while True:
+            try:
+                return request()
+            except KafkaException as exception:
+                error = exception.args[0]
+                if not may_recover(error):
+                    raise
+                outage.back_off(self.reason(error))
+
     def reason(self, error: Any) -> str:
         """The text of a ``KafkaError``, which can quote the settings, without their secrets."""
         return redact(error.str(), self.settings)
@@ -167,6 +179,11 @@ class Outage:
 def is_transient(error: Any) -> bool:
     """Whether a ``KafkaError`` is expected while brokers restart or leaders move."""
     return bool(error.retriable()) or error.code() in _TRANSIENT
+
+
+def may_recover(error: Any) -> bool:
+    """Like :func:`is_transient`, but also for an unknown topic, which may only be new."""
+    return is_transient(error) or error.code() in UNKNOWN_TOPIC
 
 
 def is_mock(metadata: Any) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -14,7 +15,6 @@ from confluent_kafka.admin import ConfigResource, NewTopic  # type: ignore[attr-
 from laminar.errors import OutputError
 from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
-    UNKNOWN_TOPIC,
     Cluster,
     Outage,
     is_transient,
@@ -29,6 +29,7 @@ TOPIC_CONFIG: Final = {
     "delete.retention.ms": "3600000",
 }
 SCAN_OFFSETS: Final = 4096
+_SCAN_SETTINGS: Final = {"auto.offset.reset": "earliest", "fetch.wait.max.ms": 10}
 
 
 class CommitRecord(msgspec.Struct, frozen=True):
@@ -84,11 +85,7 @@ def last_commit(cluster: Cluster, topic: str, transactional_id: str) -> CommitRe
     # The record may lie beyond the last stable offset, behind another writer's open transaction.
     with closing(cluster.consumer({"isolation.level": "read_uncommitted"})) as probe:
         low, end = probe.get_watermark_offsets(TopicPartition(topic, 0), REQUEST_TIMEOUT_S)
-    settings = {
-        "isolation.level": "read_committed",
-        "auto.offset.reset": "earliest",
-        "fetch.wait.max.ms": 10,
-    }
+    settings = {"isolation.level": "read_committed", **_SCAN_SETTINGS}
     span = SCAN_OFFSETS
     with closing(cluster.consumer(settings)) as consumer:
         while end > low:
@@ -103,22 +100,11 @@ def last_commit(cluster: Cluster, topic: str, transactional_id: str) -> CommitRe
 def latest_values(cluster: Cluster, topic: str) -> dict[str, bytes]:
     """The last value of each key, even if its transaction is open or was aborted."""
     outage = Outage(f"the commit topic {topic!r}", REQUEST_TIMEOUT_S, OutputError)
-    while True:
-        try:
-            return _latest_values(cluster, topic)
-        except KafkaException as exception:  # a new topic may have no leader yet
-            error = exception.args[0]
-            if not (is_transient(error) or error.code() in UNKNOWN_TOPIC):
-                raise
-            outage.back_off(cluster.reason(error))
+    return cluster.with_retries(partial(_latest_values, cluster, topic), outage)
 
 
 def _latest_values(cluster: Cluster, topic: str) -> dict[str, bytes]:
-    settings = {
-        "isolation.level": "read_uncommitted",
-        "auto.offset.reset": "earliest",
-        "fetch.wait.max.ms": 10,
-    }
+    settings = {"isolation.level": "read_uncommitted", **_SCAN_SETTINGS}
     with closing(cluster.consumer(settings)) as consumer:
         low, end = consumer.get_watermark_offsets(TopicPartition(topic, 0), REQUEST_TIMEOUT_S)
         if end == low:

@@ -65,10 +65,9 @@ class DeadLetterLog:
 
 def with_keys(letters: pa.RecordBatch) -> pa.RecordBatch:
     """Use the location of a message in place of a null key, which a compacted topic rejects."""
-    keys = zip(letters["key"].to_pylist(), _locations(letters), strict=True)
-    return _replace(
-        letters, key=[json.dumps(at).encode() if key is None else key for key, at in keys]
-    )
+    pairs = zip(letters["key"].to_pylist(), _locations(letters), strict=True)
+    keys = [json.dumps(location).encode() if key is None else key for key, location in pairs]
+    return _replace(letters, key=keys)
 
 
 def as_base64(letters: pa.RecordBatch) -> pa.RecordBatch:
@@ -80,11 +79,9 @@ def as_base64(letters: pa.RecordBatch) -> pa.RecordBatch:
     columns: dict[str, Any] = dict(zip(letters.schema.names, letters.columns, strict=True))
     for name in ("key", "value"):
         columns[name] = pa.array(list(map(text, columns[name].to_pylist())), pa.string())
-    headers = columns["headers"].to_pylist()
-    encoded = [
-        [(header["key"], text(header["value"])) for header in record_headers or ()]
-        for record_headers in headers
-    ]
+    encoded = []
+    for headers in columns["headers"].to_pylist():
+        encoded.append([(header["key"], text(header["value"])) for header in headers or ()])
     return pa.record_batch(columns | {"headers": pa.array(encoded, _headers(pa.string()))})
 
 
@@ -104,8 +101,10 @@ def _locations(letters: pa.RecordBatch) -> list[dict[str, Any]]:
 
 
 def _replace(letters: pa.RecordBatch, **columns: list[Any]) -> pa.RecordBatch:
-    arrays = [
-        pa.array(columns[field.name], field.type) if field.name in columns else letters[field.name]
-        for field in DEAD_LETTERS
-    ]
+    arrays: list[Any] = []
+    for field in DEAD_LETTERS:
+        if field.name in columns:
+            arrays.append(pa.array(columns[field.name], field.type))
+        else:
+            arrays.append(letters[field.name])
     return pa.RecordBatch.from_arrays(arrays, schema=DEAD_LETTERS)

@@ -25,7 +25,8 @@ class MessageDecoder:
     def __init__(self, form: Format | None, metadata: Sequence[str], *, dead_letters: bool) -> None:
         self._decode = None if form is None else form.decoder()
         self._decoded = pa.schema([]) if form is None else required(form.schema)
-        self._fields = list(dict.fromkeys([*(() if form else _RAW), *metadata]))
+        raw = () if form else _RAW
+        self._fields = list(dict.fromkeys([*raw, *metadata]))
         self._dead_letters, self._log = dead_letters, DeadLetterLog()
         for name in metadata:
             if name not in FIELDS:
@@ -33,7 +34,9 @@ class MessageDecoder:
             if name in self._decoded.names:
                 raise ConfigError(f"{name!r} is both metadata and a schema column: remove one")
         fields = [*self._decoded, *(pa.field(name, FIELDS[name][0]) for name in self._fields)]
-        self._schema = pa.schema(fields + [pa.field(DEAD_LETTER, _LETTER)] * dead_letters)
+        if dead_letters:
+            fields.append(pa.field(DEAD_LETTER, _LETTER))
+        self._schema = pa.schema(fields)
         self.empty = pa.RecordBatch.from_pylist([], self._schema)
 
     def batch(self, messages: Sequence[Any]) -> pa.RecordBatch:

@@ -91,11 +91,10 @@ class Publisher:
             self.close()  # the outcome is unknown; the next producer reads it
             failures += not (is_transient(error) or error.code() in _FENCED)
             if failures >= ATTEMPTS_MAX:
-                missing = error.code() in UNKNOWN_TOPIC
+                remedy = "create the topic" if error.code() in UNKNOWN_TOPIC else "fix the cause"
                 raise OutputError(
                     f"{self._cluster} rejects the commit to topic {self._topic!r}: {reason}. "
-                    f"The rows are kept: {'create the topic' if missing else 'fix the cause'} and "
-                    "run the job again"
+                    f"The rows are kept: {remedy} and run the job again"
                 )
             outage.back_off(reason)
 
@@ -146,10 +145,8 @@ class Publisher:
             keys, values, *rest = (column.to_pylist() for column in batch.columns)
             headers: Iterable[Any] = repeat(None)
             if names := batch.schema.names[2:]:
-                headers = (
-                    list(zip(names, header_values, strict=True))
-                    for header_values in zip(*rest, strict=True)
-                )
+                rows = zip(*rest, strict=True)
+                headers = (list(zip(names, row, strict=True)) for row in rows)
             empty = self._empty_key_partition(producer) if b"" in keys else _UNASSIGNED
             for key, value, pairs in zip(keys, values, headers, strict=False):
                 partition = empty if key == b"" else _UNASSIGNED
@@ -195,9 +192,8 @@ class Publisher:
                 return
             stream = pa.ipc.open_stream(data)
             key = "key" if "key" in stream.schema.names else None  # 0.1 did not check its type
-            messages = list(
-                map(MessageEncoder(self._topic, None, key, (), limits).messages, stream)
-            )
+            encoder = MessageEncoder(self._topic, None, key, (), limits)
+            messages = list(map(encoder.messages, stream))
             producer.begin_transaction()
             self._produce(producer, messages)
             metadata = group.consumer_group_metadata()

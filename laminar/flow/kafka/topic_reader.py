@@ -18,7 +18,7 @@ from confluent_kafka import KafkaError, KafkaException, Message, TopicCollection
 
 from laminar.errors import InputError
 from laminar.flow.connectors.sources import START_OVER, Backlog, Item
-from laminar.flow.kafka.clients import UNKNOWN_TOPIC, Outage, is_mock, is_transient
+from laminar.flow.kafka.clients import UNKNOWN_TOPIC, Outage, is_mock, is_transient, may_recover
 from laminar.flow.kafka.subscription import Subscription
 from laminar.flow.operators.grouping import BATCH_BYTES_MAX, bounded
 from laminar.state.snapshot import Json
@@ -83,12 +83,12 @@ class TopicReader:
         self._admin = source.cluster.admin()
         self._decoder = source.decoder()
         self._outage = Outage(source.cluster, source.outage_timeout_s, InputError)
-        self._at = {
-            split: Position.of(source.starts.get(split, 0) if saved is None else saved)
-            for split, saved in positions.items()
-            if source.endless or split in source.ends
-        }
+        self._at: dict[str, Position] = {}
         """The splits that are not finished."""
+        for split, saved in positions.items():
+            if source.endless or split in source.ends:
+                start = source.starts.get(split, 0) if saved is None else saved
+                self._at[split] = Position.of(start)
         self._unstarted = {split for split, saved in positions.items() if saved is None}
         self._backlog = {split: positions[split] for split in self._at}
         """The splits that are not known to be at their end, with their last emitted position."""
@@ -177,7 +177,7 @@ class TopicReader:
     def _handle(self, event: Any) -> Iterator[Item]:
         error = event.error()
         if error.code() not in (KafkaError._PARTITION_EOF, KafkaError._AUTO_OFFSET_RESET):
-            if is_transient(error) or error.code() in UNKNOWN_TOPIC:
+            if may_recover(error):
                 return  # the next refresh reports it, if it lasts
             raise KafkaException(error)
         split = self._source.split(*_topic_and_partition(event))

@@ -22,11 +22,10 @@ from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
-    UNKNOWN_TOPIC,
     Cluster,
     check_connection,
     is_mock,
-    is_transient,
+    may_recover,
     names,
     usable_servers,
 )
@@ -103,8 +102,7 @@ class TopicSink:
             found = admin.list_topics(self.topic, REQUEST_TIMEOUT_S).topics[self.topic]
             if found.error is None:
                 return len(found.partitions[0].replicas)
-            creating = found.error.code() in UNKNOWN_TOPIC or is_transient(found.error)
-            if not creating or time.monotonic() > deadline:
+            if not may_recover(found.error) or time.monotonic() > deadline:
                 raise OutputError(f"{self._cluster}: topic {self.topic!r}: {found.error.str()}")
             time.sleep(0.1)
 
@@ -136,19 +134,17 @@ class TopicSink:
 
     def commit(self, prepared: Sequence[Json]) -> None:
         """See :class:`.Sink`."""
-        for name in (transaction for transaction in prepared if isinstance(transaction, str)):
+        legacy_names = [saved for saved in prepared if isinstance(saved, str)]
+        for name in legacy_names:
             if self.waiting is None:
                 raise OutputError(
                     "the checkpoint has Kafka rows in a folder: pass the same waiting= as before"
                 )
             self._publisher.publish_legacy(Path(self.waiting), name, self.limits)
             self._publisher.close()
-        parsed = [
-            Prepared.of(transaction) for transaction in prepared if not isinstance(transaction, str)
-        ]
-        if work := [
-            (f"{self._id_prefix}-{transaction.writer}", transaction) for transaction in parsed
-        ]:
+        parsed = [Prepared.of(saved) for saved in prepared if not isinstance(saved, str)]
+        if parsed:
+            work = [(f"{self._id_prefix}-{part.writer}", part) for part in parsed]
             self._publisher.publish(*self._place, work)
             own = parsed[-1].writer if self.context is None else self.context.worker
             self._publisher.close(keep=f"{self._id_prefix}-{own}")
@@ -158,15 +154,13 @@ class TopicSink:
         store, prefix = self._place
         kept: set[str] = set()
         for transaction in prepared:
-            kept.update(
-                [f"{transaction}.arrow"]
-                if isinstance(transaction, str)
-                else Prepared.of(transaction).object_names()
-            )
+            if isinstance(transaction, str):
+                kept.add(f"{transaction}.arrow")
+            else:
+                kept.update(Prepared.of(transaction).object_names())
+        pattern = rf"(\d+)-[^/@]*(@{self._tag}\+\d+)?\.arrow"
         for name in store.names(prefix):
-            pending = re.fullmatch(
-                rf"(\d+)-[^/@]*(@{self._tag}\+\d+)?\.arrow", name.removeprefix(prefix)
-            )
+            pending = re.fullmatch(pattern, name.removeprefix(prefix))
             if pending and int(pending[1]) < epoch and pending[0] not in kept:
                 store.delete(name)
 

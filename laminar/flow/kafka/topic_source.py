@@ -24,7 +24,6 @@ from laminar.flow.kafka.clients import (
     UNKNOWN_TOPIC,
     Outage,
     check_connection,
-    is_transient,
     names,
     usable_servers,
 )
@@ -53,10 +52,10 @@ class Topic(Subscription):
         with self.cluster.failing_as(InputError), closing(self.cluster.consumer()) as consumer:
             ids = self._topic_ids()
             ends = self._offsets(consumer, list(ids), OFFSET_END)
-            starts = {
-                split: [ends[split] if offset < 0 else offset, ids[split]]
-                for split, offset in self._offsets(consumer, list(ids), first).items()
-            }
+            offsets = self._offsets(consumer, list(ids), first)
+        starts = {}
+        for split, offset in offsets.items():
+            starts[split] = [ends[split] if offset < 0 else offset, ids[split]]
         facts: Json = {"version": FORMAT, "topics": self.topics, "starts": starts}
         if self.start == "earliest" and not self.more_topics:
             # Behind a user's delegating source the facts must stay equal to those of version 1.
@@ -84,17 +83,10 @@ class Topic(Subscription):
         """The first offset at or after a time, in one request per broker; negative if none."""
         requested = [TopicPartition(*self.partition(split), time_ms) for split in splits]
         outage = Outage(self.cluster, REQUEST_TIMEOUT_S, InputError)
-        while True:
-            try:
-                found = _checked(consumer.offsets_for_times(requested, REQUEST_TIMEOUT_S))
-                return {
-                    self.split(partition.topic, partition.partition): partition.offset
-                    for partition in found
-                }
-            except KafkaException as error:  # a leader is moving, or the topic was just created
-                if not (is_transient(error.args[0]) or error.args[0].code() in UNKNOWN_TOPIC):
-                    raise
-                outage.back_off(self.cluster.reason(error.args[0]))
+        found = self.cluster.with_retries(
+            lambda: _checked(consumer.offsets_for_times(requested, REQUEST_TIMEOUT_S)), outage
+        )
+        return {self.split(answer.topic, answer.partition): answer.offset for answer in found}
 
     def resumed(self, facts: Json) -> Source:
         """See :class:`.ResumableSource`."""

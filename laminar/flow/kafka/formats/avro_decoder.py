@@ -74,10 +74,10 @@ def _union(values: Sequence[Any], node: AvroType, kind: Any) -> Any:
     branches = node.branches
     if len(branches) == 1:
         return _present(values, next(iter(branches.values())), kind)
-    parts = [
-        _column([value[name] for value in values if name in value], branch, kind)
-        for name, branch in branches.items()
-    ]
+    parts = []
+    for name, branch in branches.items():
+        in_branch = [value[name] for value in values if name in value]
+        parts.append(_column(in_branch, branch, kind))
     return interleave(parts, [int(name) for (name,) in values])
 
 

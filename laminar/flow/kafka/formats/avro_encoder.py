@@ -122,18 +122,28 @@ def _rank(kind: Any, node: AvroType) -> int | None:
     """Lower if ``node`` suits the type ``kind`` better; None if it suits none of its values."""
     if node.kind == "array":
         return 0 if is_list(kind) else None
-    if node.kind == "map":
-        return 0 if pa.types.is_map(kind) else 2 if pa.types.is_struct(kind) else None
-    if node.kind == "record":
-        if pa.types.is_struct(kind):
-            return 0 if set(kind.names) == set(node.names) else 1 + 2 * bool(_extra(kind, node))
-        return 2 if pa.types.is_map(kind) else None
+    if node.kind in ("map", "record"):
+        return _nested_rank(kind, node)
     if node.arrow is None:  # a union directly in a union is invalid
         return None
     if storage(kind) == node.arrow or (is_text(kind) and node.arrow == pa.string()):
         return 0
     families = (_family(kind), *_FALLBACKS.get(_family(kind), ()))
-    return 1 + families.index(_family(node.arrow)) if _family(node.arrow) in families else None
+    wanted = _family(node.arrow)
+    return 1 + families.index(wanted) if wanted in families else None
+
+
+def _nested_rank(kind: Any, node: AvroType) -> int | None:
+    """:func:`_rank` for a map or a record."""
+    if pa.types.is_map(kind):
+        return 0 if node.kind == "map" else 2
+    if not pa.types.is_struct(kind):
+        return None
+    if node.kind == "map":
+        return 2
+    if set(kind.names) == set(node.names):
+        return 0
+    return 3 if _extra(kind, node) else 1
 
 
 def _extra(kind: Any, record: AvroType) -> list[str]:
@@ -151,8 +161,7 @@ def _present(array: Any, node: AvroType) -> list[Any]:
         return [_record_from_map(array[row : row + 1], node) for row in range(len(array))]
     if node.kind == "map":
         keys = convert(convert(items.field(0), pa.large_string()), pa.large_binary()).to_pylist()
-        pairs = zip(keys, _values(items.field(1), node.children[0]), strict=True)
-        flat = iter([{"key": key, "value": value} for key, value in pairs])
+        flat = iter(_map_entries(keys, _values(items.field(1), node.children[0])))
     else:
         flat = iter(_values(items, node.children[0]))
     return [list(islice(flat, length)) for length in lengths.tolist()]
@@ -176,12 +185,13 @@ def _from_structs(array: Any, node: AvroType) -> list[Any]:
     rows = zip(*columns, strict=True) if columns else [()] * len(array)
     if node.kind == "map":
         keys = [name.encode() for name in fields]
-        return [
-            [{"key": k, "value": v} for k, v in zip(keys, row_values, strict=True)]
-            for row_values in rows
-        ]
+        return [_map_entries(keys, row) for row in rows]
     names = [f"f{index}" for index in range(len(columns))]
     return [dict(zip(names, row, strict=True)) for row in rows]
+
+
+def _map_entries(keys: Sequence[bytes], values: Sequence[Any]) -> list[dict[str, Any]]:
+    return [{"key": key, "value": value} for key, value in zip(keys, values, strict=True)]
 
 
 def _record_from_map(row: Any, node: AvroType) -> Any:
@@ -238,6 +248,16 @@ def _field_default(record: AvroType, name: str, node: AvroType) -> Any:
     return _default(record.defaults[name], node)
 
 
+def _record_default(given: dict[str, Any], record: AvroType) -> dict[str, Any]:
+    fields = {}
+    for index, (name, child) in enumerate(zip(record.names, record.children, strict=True)):
+        if name in given:
+            fields[f"f{index}"] = _default(given[name], child)
+        else:
+            fields[f"f{index}"] = _field_default(record, name, child)
+    return fields
+
+
 def _default(value: Any, node: AvroType) -> Any:
     """The physical form of a default, which the schema gives in JSON."""
     if value is None and node.nullable:
@@ -258,12 +278,7 @@ def _default(value: Any, node: AvroType) -> Any:
             items = node.children[0]
             return [{"key": k.encode(), "value": _default(v, items)} for k, v in value.items()]
         case "record":
-            return {
-                f"f{n}": _default(value[key], child)
-                if key in value
-                else _field_default(node, key, child)
-                for n, (key, child) in enumerate(zip(node.names, node.children, strict=True))
-            }
+            return _record_default(value, node)
         case "float" | "double":
             return float(value)
         case "bytes" | "fixed":

@@ -78,9 +78,8 @@ class AvroType:
     @property
     def nullable(self) -> bool:
         """Whether null is a value of this type."""
-        return any(
-            child.kind == "null" for child in (self.children if self.kind == "union" else [self])
-        )
+        options = self.children if self.kind == "union" else [self]
+        return any(option.kind == "null" for option in options)
 
 
 def parse(text: str, named: dict[str, AvroType]) -> AvroType:
@@ -117,15 +116,10 @@ def _parse(schema: Any, namespace: str, named: dict[str, AvroType]) -> AvroType:
         node.arrow = _logical(schema) or pa.binary(node.size)
     else:
         fields = schema["fields"]
-        node.names = [declaration["name"] for declaration in fields]
-        node.defaults = {
-            declaration["name"]: declaration["default"]
-            for declaration in fields
-            if "default" in declaration
-        }
-        node.children = [
-            _parse(declaration["type"], name.rpartition(".")[0], named) for declaration in fields
-        ]
+        node.names = [entry["name"] for entry in fields]
+        node.defaults = {entry["name"]: entry["default"] for entry in fields if "default" in entry}
+        inner_namespace = name.rpartition(".")[0]
+        node.children = [_parse(entry["type"], inner_namespace, named) for entry in fields]
     return node
 
 
@@ -171,11 +165,10 @@ def _physical(node: AvroType, defined: dict[AvroType, str], numbers: Iterator[in
             return {"type": "array", "items": children[0]}
         case "map":
             return {"type": "array", "items": record(name, key="bytes", value=children[0])}
-        case "union" if len(node.branches) > 1:
-            return [
-                record(f"{name}_{n}", **{str(n): child}) if str(n) in node.branches else child
-                for n, child in enumerate(children)
-            ]
         case "union":
+            if len(node.branches) > 1:
+                for branch in node.branches:
+                    index = int(branch)
+                    children[index] = record(f"{name}_{branch}", **{branch: children[index]})
             return children
     return {"string": "bytes", "enum": "int"}.get(node.kind, node.kind)

@@ -128,8 +128,9 @@ def _present(values: Sequence[Any], kind: Any) -> Any:
         return decimal_array(values, kind)
     if pa.types.is_time(kind):  # text, or a count of the type's unit
         is_count = [type(value) is int for value in values]
-        parts = ([value for value in values if type(value) is form] for form in (str, int))
-        return interleave([convert(pa.array(part), kind) for part in parts], is_count)
+        texts = convert(pa.array([value for value in values if type(value) is str]), kind)
+        counts = convert(pa.array([value for value in values if type(value) is int]), kind)
+        return interleave([texts, counts], is_count)
     if pa.types.is_null(kind):
         raise ValueError("expected null")
     return convert(pa.array(values), kind)
@@ -137,16 +138,16 @@ def _present(values: Sequence[Any], kind: Any) -> Any:
 
 def _nested(values: Sequence[Any], kind: Any) -> Any:
     if pa.types.is_struct(kind):
-        return struct_array(
-            kind,
-            len(values),
-            lambda index, field: _column(_field_getter(index)(values), field.type),
-        )
+        return struct_array(kind, len(values), partial(_struct_field, values))
     lengths, flat = np.fromiter(map(len, values), np.int64), list(chain.from_iterable(values))
     if is_list(kind):
         return list_array(kind, lengths, _column(flat, kind.value_type))
     items = _column(list(chain.from_iterable(map(dict.values, values))), kind.item_type)
     return map_array(kind, lengths, pa.array(flat, kind.key_type), items)
+
+
+def _struct_field(rows: Sequence[Any], index: int, field: Any) -> Any:
+    return _column(_field_getter(index)(rows), field.type)
 
 
 def _as_float(value: int | str, kind: Any) -> float:

@@ -51,8 +51,9 @@ def _objects(names: list[str], columns: list[Any], rows: int) -> Any:
                 return _polars_objects(pa.record_batch(direct, names)).view(_TEXT)
     parts: list[Any] = []
     for name, column in zip(names, columns, strict=True):
+        separator = "," if parts else ""
         with in_field(name):
-            parts += ["," * bool(parts) + json.dumps(name, ensure_ascii=False) + ":", _text(column)]
+            parts += [f"{separator}{json.dumps(name, ensure_ascii=False)}:", _text(column)]
     return _concat("{", *parts, "}") if parts else pa.array(["{}"] * rows, _TEXT)
 
 
@@ -93,9 +94,8 @@ def _text(array: Any) -> Any:
 
 
 def _joined(lengths: Any, items: Any) -> Any:
-    return _arrow.binary_join(
-        list_array(pa.large_list(_TEXT), lengths, items), pa.scalar(",", _TEXT)
-    )
+    lists = list_array(pa.large_list(_TEXT), lengths, items)
+    return _arrow.binary_join(lists, pa.scalar(",", _TEXT))
 
 
 def _leaf(array: Any) -> Any:

@@ -30,7 +30,7 @@ def client_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
         user_info, _, address = rest.rpartition("@")
         urls.append(f"{scheme}://{address}")
         if user_info:
-            credentials.append(unquote(user_info) + ":" * (":" not in user_info))
+            credentials.append(unquote(user_info if ":" in user_info else f"{user_info}:"))
     if credentials and _USER_INFO in settings:
         raise ConfigError(f"pass the registry's credentials in its URL or {_USER_INFO}, not both")
     moved = {_USER_INFO: credentials[0]} if credentials else {}
