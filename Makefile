@@ -2,7 +2,7 @@
 #
 #   make demo      repartition six million rows and check the result with another engine
 #   make test      run the tests
-#   make test-slow  run the tests that take five seconds or more
+#   make test-slow  run the tests that take about a second or more
 #   make test-clusters  run the tests on clusters of Ray and Dask
 #   make test-tpc  check the results of laminar.sql on TPC-H and TPC-DS
 #   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases

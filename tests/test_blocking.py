@@ -188,6 +188,7 @@ def test_no_thread_waits_for_the_source_while_an_item_is_prefetched():
         assert {taken.result(30) for taken in taking} == {1, 2}
 
 
+@pytest.mark.slow
 def test_several_threads_share_an_exchange():
     with pair() as (_, _, outgoing, incoming), ThreadPoolExecutor(8) as threads:
 
@@ -280,6 +281,7 @@ def raise_in_the_reader(exchange):
     exchange.send(pa.RecordBatchReader.from_batches(numbered(0, 0).schema, batches))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "error"),
     [

@@ -132,6 +132,7 @@ RECEIVERS = {
 """Every class with ``recv`` or ``__anext__`` that can be fed, and how."""
 
 
+@pytest.mark.slow
 def test_every_class_with_a_receive_method_is_covered():
     found, within = set(), ""
     for path in Path(laminar.__file__).parent.rglob("*.py"):
@@ -201,6 +202,7 @@ async def cancelled_at(call, wait, at_first_wait=lambda: None):
     return received
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", [1, 2, 3])
 @pytest.mark.parametrize("kind", RECEIVERS, ids=lambda kind: kind.__name__)
 async def test_a_cancelled_receive_loses_no_queued_message(kind, wait):
@@ -215,6 +217,7 @@ async def test_a_cancelled_receive_loses_no_queued_message(kind, wait):
         assert cancelled or wait > 1, "the call never yields to the event loop"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", [1, 2, 3])
 @pytest.mark.parametrize("kind", RECEIVERS, ids=lambda kind: kind.__name__)
 async def test_a_cancelled_receive_loses_no_concurrently_arriving_message(kind, wait):
@@ -232,6 +235,7 @@ async def test_a_cancelled_receive_loses_no_concurrently_arriving_message(kind, 
         assert received == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait", [1, 2, 3, 4])
 async def test_a_cancelled_read_of_retained_output_loses_no_batch(wait):
     shuffle = ShuffleConfig(network_memory_bytes=20 * KIB)  # each output is a fetch of its own
@@ -265,6 +269,7 @@ async def test_a_sender_that_never_blocks_yields_to_the_event_loop(through):
         pytest.fail("half a window was filled without a pause")
 
 
+@pytest.mark.slow
 async def test_small_sends_on_many_channels_yield_to_the_event_loop():
     """Each channel coalesces thousands of batches before its window is full."""
     rows, sent, others_ran_at = numbered(0, 1), 0, 0

@@ -5,6 +5,7 @@ import sys
 from graphlib import TopologicalSorter
 
 import grimp
+import pytest
 
 PARTITION_A_BATCH = """
 import sys
@@ -43,6 +44,7 @@ print([name for name in {HEAVY} if name in sys.modules])
 """
 
 
+@pytest.mark.slow
 def test_workers_import_no_more_than_they_need() -> None:
     run = subprocess.run(
         [sys.executable, "-c", IMPORT_A_WORKER], capture_output=True, text=True, check=True
@@ -50,6 +52,7 @@ def test_workers_import_no_more_than_they_need() -> None:
     assert run.stdout.strip() == "[]"
 
 
+@pytest.mark.slow
 def test_a_sql_worker_imports_no_planner() -> None:
     """A single call starts its own workers, so it pays for their imports."""
     code = (
@@ -61,6 +64,7 @@ def test_a_sql_worker_imports_no_planner() -> None:
     assert not modules & {"laminar.query.compiling", "laminar.batch.planner.planning"}
 
 
+@pytest.mark.slow
 def test_the_driver_of_a_function_imports_neither_a_node_nor_a_planner() -> None:
     """Its workers start only after these imports."""
     code = "import sys; from laminar import map_partitions; print(*sys.modules)"

@@ -18,6 +18,7 @@ raise SystemExit(run_simulator(simulator, seed_parser("").parse_args()))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "code", "text"),
     [

@@ -42,6 +42,7 @@ async def backpressured_pair():
                     pass
 
 
+@pytest.mark.slow
 @limited
 async def test_both_ends_report_backpressure():
     async with backpressured_pair() as servers:

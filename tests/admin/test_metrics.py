@@ -109,6 +109,7 @@ VALUES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "labels", "value"), VALUES)
 def test_each_metric_has_its_snapshot_value(name, labels, value):
     assert samples(FULL)[f"laminar_{name}", *labels] == value

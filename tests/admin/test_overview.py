@@ -47,6 +47,7 @@ def test_counter_reset_gives_no_negative_rate():
     assert (found.series[0].rate, found.series[0].rates) == (0, (0,))
 
 
+@pytest.mark.slow
 def test_history_is_downsampled():
     recorder = Recorder()
     for second in range(10_000):

@@ -45,6 +45,7 @@ async def test_stopped_node_returns_503():
             await get_json(client, "/healthz")
 
 
+@pytest.mark.slow
 @limited
 async def test_node_that_lost_its_id_reports_the_error():
     async with Node(config_of("seed")) as seed:

@@ -320,6 +320,7 @@ class TestViews:
             assert size_of(piece) < 200_000
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.data())
 def test_any_stream_of_batches_round_trips(data):

@@ -86,6 +86,7 @@ def held_by(batch):
     return sum(sizes.values())
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=list(HealthCheck))
 @given(windows(schemas(), rows=3000))
 def test_unpin_releases_the_parent_of_any_slice(batch):

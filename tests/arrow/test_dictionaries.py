@@ -38,6 +38,7 @@ def as_stream(batch):
     return b"".join(stream_buffers([batch])[0])
 
 
+@pytest.mark.slow
 @given(schemas(), st.sampled_from(NESTINGS), SEEDS)
 def test_indices_and_their_cached_dictionaries_give_the_same_batch(schema, nest, rng):
     schema = schema.append(pa.field("category", nest(CATEGORY)))
@@ -76,6 +77,7 @@ def test_a_cached_header_serves_only_its_own_schema():
         BlockDecoder(other_schema, cache).decode(found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bytes_max", "kept"), [(0, 1), (70_000, 3), (1 << 30, CACHED_HEADERS_MAX)]
 )

@@ -26,6 +26,7 @@ def test_pyarrow_still_has_the_fault():
     assert pa.concat_arrays([halves(1.5), halves(2)]).to_pylist() == [15872, 16384]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nesting", NESTINGS, ids=lambda nesting: str(nesting(HALVES))[:16])
 @pytest.mark.parametrize("seed", range(6))
 def test_every_value_stays(nesting, seed, monkeypatch):

@@ -106,6 +106,7 @@ def test_pauses_double_up_to_a_minute(monkeypatch):
     assert policy.record_failure(TaskId(1, 0), 0) == (10, None)
 
 
+@pytest.mark.slow
 def test_a_query_retries_the_errors_of_its_functions_and_no_others(context, calls, caplog):
     def flaky(values):
         if calls.add() <= 3:
@@ -161,6 +162,7 @@ def test_a_call_that_hangs_is_ended_with_its_stack(context, kind):
         run[kind]()
 
 
+@pytest.mark.slow
 def test_a_timeout_ends_the_child_processes_of_the_call(context, marks, tmp_path):
     def locking(t):
         with (tmp_path / "lock").open("w") as lock:
@@ -173,6 +175,7 @@ def test_a_timeout_ends_the_child_processes_of_the_call(context, marks, tmp_path
     assert ids(context.map_partitions(locking, **options)) == IDS
 
 
+@pytest.mark.slow
 def test_a_call_that_holds_the_interpreter_lock_is_ended_and_retried(context, marks, monkeypatch):
     def stuck_once(t):
         if marks.take("stuck"):
@@ -184,6 +187,7 @@ def test_a_call_that_holds_the_interpreter_lock_is_ended_and_retried(context, ma
     assert ids(context.map_partitions(stuck_once, **options)) == IDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("megabytes", "text"), [(0, "is slow"), (400, "far above the memory limit")]
 )
@@ -216,6 +220,7 @@ def test_calls_that_are_all_slow_do_not_stand_out():
     ] == [0, 1, 0]
 
 
+@pytest.mark.slow
 def test_a_loss_is_logged_although_the_job_then_fails(context, marks, caplog):
     def doomed(t):
         if marks.take("killed"):
@@ -227,6 +232,7 @@ def test_a_loss_is_logged_although_the_job_then_fails(context, marks, caplog):
     assert "was killed by SIGKILL" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["sql", "map", "shuffle"])
 def test_an_exception_in_on_progress_reaches_the_caller_as_itself(context, numbers, tmp_path, kind):
     def fail(snapshot):

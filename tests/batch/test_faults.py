@@ -43,6 +43,7 @@ def marks(tmp_path):
     return Marks()
 
 
+@pytest.mark.slow
 def test_a_task_that_keeps_killing_its_worker_is_named(numbers, tmp_path):
     def crash(t):
         rows = t.read_all()
@@ -56,6 +57,7 @@ def test_a_task_that_keeps_killing_its_worker_is_named(numbers, tmp_path):
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.slow
 def test_any_number_of_losses_is_survived_while_the_job_advances(numbers, tmp_path, marks):
     def die_once(t):
         rows = t.read_all()
@@ -69,6 +71,7 @@ def test_any_number_of_losses_is_survived_while_the_job_advances(numbers, tmp_pa
     assert summary.notes[-1].startswith("12 workers were lost")
 
 
+@pytest.mark.slow
 def test_after_sigterm_the_outputs_move_and_no_task_runs_again(numbers, tmp_path, marks):
     def terminate_first(t):
         if marks.take("terminated"):
@@ -87,6 +90,7 @@ def test_after_sigterm_the_outputs_move_and_no_task_runs_again(numbers, tmp_path
     assert summary.retries == 0
 
 
+@pytest.mark.slow
 def test_a_job_goes_on_after_sigterm_to_its_only_worker(numbers, tmp_path, marks):
     def terminate_first(t):
         if marks.take("terminated"):
@@ -104,6 +108,7 @@ def test_a_job_goes_on_after_sigterm_to_its_only_worker(numbers, tmp_path, marks
     assert "received SIGTERM, and no other worker could take its outputs" in summary.notes[0]
 
 
+@pytest.mark.slow
 def test_a_frozen_worker_is_replaced(numbers, tmp_path, marks, monkeypatch):
     monkeypatch.setattr(pool, "TIMEOUTS", Timeouts(0.25, warning_s=1.0, kill_s=3.0))
 
@@ -120,6 +125,7 @@ def test_a_frozen_worker_is_replaced(numbers, tmp_path, marks, monkeypatch):
     assert any("has been unresponsive for 3 s" in loss for loss in shown[-1].losses)
 
 
+@pytest.mark.slow
 def test_a_full_output_disk_fails_the_job_at_once(numbers, tmp_path):
     full = """
 import errno, os
@@ -136,6 +142,7 @@ pq.ParquetWriter.write_table = pq.ParquetWriter.write_batch = refuse
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.slow
 def test_a_slow_call_runs_once_unless_it_is_idempotent(numbers, tmp_path, marks):
     def slow_first(t):
         if marks.take("slow"):
@@ -180,6 +187,7 @@ def test_the_attempt_that_loses_publishes_nothing(numbers, tmp_path, marks):
     assert ids_in(out) == IDS
 
 
+@pytest.mark.slow
 def test_an_error_of_the_progress_callback_ends_the_job(numbers, tmp_path):
     def refuse(snapshot):
         if snapshot.attempts:

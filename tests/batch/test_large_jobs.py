@@ -86,6 +86,7 @@ def test_a_function_sees_one_partition_at_a_time_in_a_run(merges, numbers, tmp_p
     assert victims
 
 
+@pytest.mark.slow
 def test_a_function_stays_in_one_thread_across_partitions_and_calls(numbers, monkeypatch):
     def thread_of(t):
         return pa.table({"thread": [threading.get_ident()]})
@@ -100,6 +101,7 @@ def test_a_function_stays_in_one_thread_across_partitions_and_calls(numbers, mon
     assert (len(threads), len(threads.unique())) == (32, 1)
 
 
+@pytest.mark.slow
 @needs_proc
 def test_a_job_spills_to_all_usable_folders_and_leaves_nothing(numbers, tmp_path, monkeypatch):
     def open_files(t):

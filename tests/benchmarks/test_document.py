@@ -33,6 +33,7 @@ def failover(folder, *seconds):
     return run_contest(replace(contest, groups=[group]), 2)
 
 
+@pytest.mark.slow
 def test_a_section_has_the_latest_result_without_its_target(tmp_path):
     shutil.copytree(RESULTS, tmp_path, dirs_exist_ok=True)
     (tmp_path / "consensus.json").unlink()
@@ -55,6 +56,7 @@ def test_the_pages_and_the_readme_are_those_of_the_saved_results():
     assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 11
 
 
+@pytest.mark.slow
 def test_no_result_or_bottleneck_outlives_its_contest():
     assert {file.stem for file in RESULTS.iterdir()} == document.SECTIONS.keys()
     assert tomllib.loads(document.BOTTLENECKS.read_text()).keys() == document.SECTIONS.keys()
@@ -79,6 +81,7 @@ def test_only_a_range_below_one_is_a_loss(ratios, cell):
     assert ratio(Verdict(summarise(ratios), None)) == cell
 
 
+@pytest.mark.slow
 def test_a_headline_names_whichever_peer_is_the_fastest():
     sections = {it: document.outcomes(it, saved.load(RESULTS, it)) for it in document.SECTIONS}
     for winner, seconds in {"DuckDB": (2.0, 6.0, 3.0), "polars": (2.0, 3.0, 6.0)}.items():

@@ -16,6 +16,7 @@ def test_rows_reach_light_peers_and_come_back(kind, tmp_path):
             assert min(sample.value, sample.notes[peers.RECEIVING]) > 0
 
 
+@pytest.mark.slow
 def test_round_with_undelivered_rows_fails(tmp_path):
     with star.started(tmp_path, peers=2, batches=1) as nodes:
         nodes.call(nodes.hub, "write")

@@ -7,6 +7,7 @@ an operator joins.
 from collections import Counter, defaultdict
 
 import anyio
+import pytest
 
 from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
@@ -78,6 +79,7 @@ async def run(cluster, works):
     assert history.checkpoint.id > 3
 
 
+@pytest.mark.slow
 @scenario
 async def test_barriers_are_delivered_behind_rows_without_credit(cluster):
     pauses = {"left": 0.05, "right": 0.05}
@@ -85,6 +87,7 @@ async def test_barriers_are_delivered_behind_rows_without_credit(cluster):
     assert cluster.outcome.sum() == expected(40)
 
 
+@pytest.mark.slow
 @scenario
 async def test_barriers_align_in_a_diamond_with_one_slow_side(cluster):
     pauses = {"left": 0.0, "right": 0.1}
@@ -92,6 +95,7 @@ async def test_barriers_align_in_a_diamond_with_one_slow_side(cluster):
     assert cluster.outcome.sum() == expected(40)
 
 
+@pytest.mark.slow
 @scenario
 async def test_a_node_that_sends_to_itself_with_a_full_window_finishes(cluster):
     def to_itself(epoch):
@@ -103,6 +107,7 @@ async def test_a_node_that_sends_to_itself_with_a_full_window_finishes(cluster):
     assert cluster.outcome.sum() == expected(40)
 
 
+@pytest.mark.slow
 @scenario
 async def test_an_operator_that_abandons_its_exchange_restarts_the_epoch(cluster):
     """The other nodes cannot make progress, so all restart."""

@@ -49,6 +49,7 @@ def fail_one_fsync(cluster, which):
     cluster.store.create = fail
 
 
+@pytest.mark.slow
 @scenario
 async def test_a_job_resumes_and_finishes_after_all_nodes_crash(cluster):
     await interrupted(cluster)
@@ -139,6 +140,7 @@ async def test_a_failed_fsync_of_a_record_ends_the_coordinator(cluster):
     assert isinstance(cluster.raised["a"], NotDurableError)
 
 
+@pytest.mark.slow
 @scenario
 async def test_a_damaged_chunk_falls_back_to_the_previous_checkpoint(cluster):
     await interrupted(cluster)
@@ -168,6 +170,7 @@ async def test_a_damaged_chunk_is_refused_where_output_was_committed(cluster):
         assert "written twice" in str(error)
 
 
+@pytest.mark.slow
 @scenario
 async def test_a_damaged_newest_record_falls_back_to_the_previous_one(cluster):
     await interrupted(cluster)
@@ -196,6 +199,7 @@ async def test_a_node_with_a_different_store_is_refused(cluster):
     assert "use the same store on all nodes" in str(cluster.raised["a"])
 
 
+@pytest.mark.slow
 @scenario
 async def test_a_supervisor_replaces_a_node_by_another_one(cluster):
     """``b`` is killed, and ``c``, which was waiting, takes its place."""
@@ -229,6 +233,7 @@ async def test_a_replaced_coordinator_is_fenced(cluster):
     assert isinstance(cluster.raised["supervisor"], JobTakenError)
 
 
+@pytest.mark.slow
 @scenario
 async def test_another_node_takes_over_when_only_the_coordinators_store_fails(cluster):
     """The coordinator's node and its connections stay up."""
@@ -282,6 +287,7 @@ async def test_a_waiting_node_sees_the_job_finish_despite_transient_store_errors
     assert cluster.raised["a"] is None
 
 
+@pytest.mark.slow
 @scenario
 async def test_the_job_recovers_although_a_function_ignores_cancellation(cluster):
     stuck = anyio.Event()
@@ -304,6 +310,7 @@ async def test_the_job_recovers_although_a_function_ignores_cancellation(cluster
     assert set(cluster.outcome.totals) == {"a", "b"}
 
 
+@pytest.mark.slow
 def test_a_function_that_ignores_cancellation_is_logged(caplog):
     test_the_job_recovers_although_a_function_ignores_cancellation()
     assert "the function on a has not returned 10 s after cancellation" in caplog.text
@@ -347,6 +354,7 @@ async def test_some_nodes_may_only_receive(cluster):
     assert cluster.outcome.sum() == expected(40)
 
 
+@pytest.mark.slow
 @scenario
 async def test_orders_from_an_earlier_epoch_are_ignored(cluster):
     async with anyio.create_task_group() as tasks:
@@ -360,6 +368,7 @@ async def test_orders_from_an_earlier_epoch_are_ignored(cluster):
     assert cluster.outcome.sum() == expected(100)
 
 
+@pytest.mark.slow
 @scenario
 async def test_a_job_is_run_once(cluster):
     cluster.outcome.may_end.set()

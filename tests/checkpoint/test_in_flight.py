@@ -64,6 +64,7 @@ def test_rows_that_are_still_in_flight_are_not_stored_again(tmp_path):
     assert store.names() == ["job/1", "job/3"]
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(*[st.integers(0, 4)] * 4), min_size=1, max_size=6), st.data())
 def test_each_input_stays_in_order(steps, data):
     """Two inputs whose batches are added and consumed between checkpoints."""

@@ -106,6 +106,7 @@ def a(start):
 # -- admin commands -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_members(pair):
     a, b = pair
     done = run("members", "--admin", a.admin)
@@ -126,6 +127,7 @@ def test_members_as_json(pair):
     assert (found["a"]["self"], found["b"]["self"]) == (True, False)
 
 
+@pytest.mark.slow
 def test_kv_get_and_scan(pair):
     a, b = pair
     done = run("kv", "get", "b", "shuffle:addr", "--admin", a.admin)
@@ -140,6 +142,7 @@ def test_kv_get_and_scan(pair):
     assert done.stderr == "laminar: node b has no key 'nothing'\n"
 
 
+@pytest.mark.slow
 def test_metadata_status_and_voters_commands(start, tmp_path):
     voter = tmp_path / "voter.toml"
     voter.write_text(f'voters = ["v"]\nreplica_folder = "replica"\n{SETTINGS}')
@@ -187,6 +190,7 @@ def test_metadata_is_watched_while_a_voter_is_added_and_removed(start, tmp_path)
         assert watch.returncode == 130
 
 
+@pytest.mark.slow
 def test_members_watch_prints_changes_until_interrupted(pair, start):
     a, _ = pair
     line = command("members", "--watch", "--json", "--admin", a.admin)
@@ -207,6 +211,7 @@ def test_members_watch_prints_changes_until_interrupted(pair, start):
     assert members.returncode == 130
 
 
+@pytest.mark.slow
 @linux
 @pytest.mark.parametrize("line", ["members | true", "members --watch | true", "kv scan >&-"])
 def test_a_closed_stdout_is_not_an_error(pair, line):
@@ -259,6 +264,7 @@ def test_doctor_finds_no_problems_in_a_healthy_cluster(pair, settings):
     assert shown.endswith("ok     members: 2 answered: a, b, as expected\n\nno problems found\n")
 
 
+@pytest.mark.slow
 def test_doctor_reports_a_cluster_name_mismatch(pair, settings):
     seed = pair[0].addr
     done, wrong = run_doctor("--config", settings, "--seed", seed, "--cluster", "other")
@@ -267,6 +273,7 @@ def test_doctor_reports_a_cluster_name_mismatch(pair, settings):
     assert "--cluster" in pair[0].wait_event("connections_refused", reason="cluster")["text"]
 
 
+@pytest.mark.slow
 def test_the_doctor_finds_the_configured_node_without_a_live_seed(pair, tmp_path):
     def with_config(listen, *seeds):
         file = tmp_path / "node.toml"
@@ -316,6 +323,7 @@ def test_doctor_reports_a_key_mismatch(keyed, settings, tmp_path):
 # -- nodes --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_join_leave_restart_and_death_are_logged(a, start):
     with start("c", "--seed", a.addr, "--admin", "none") as c:
         joined = a.wait_event("joined", node="c")
@@ -360,6 +368,7 @@ def rounds(admin):
         return json.load(response)["discovery"]["gossip"]["rounds"]
 
 
+@pytest.mark.slow
 def test_a_second_signal_ends_a_node_at_once(start):
     """The node would wait for a paused peer to acknowledge its leave."""
     with start("paused") as paused, start("g", "--seed", paused.addr, "--admin", "none") as g:
@@ -378,6 +387,7 @@ def test_an_admin_port_in_use_names_the_flag(pair, settings):
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_a_listen_port_in_use_is_reported(pair, settings):
     taken = pair[0].addr
     done = run("node", "--config", settings, "--id", "e", "--listen", taken)
@@ -386,6 +396,7 @@ def test_a_listen_port_in_use_is_reported(pair, settings):
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 @linux
 def test_a_node_keeps_running_when_its_stdout_is_closed(pair, settings):
     line = shlex.join(command("node", "--config", settings, "--id", "f", "--seed", pair[0].addr))
@@ -400,6 +411,7 @@ def test_a_node_keeps_running_when_its_stdout_is_closed(pair, settings):
     pair[0].wait_event("left", node="f")
 
 
+@pytest.mark.slow
 def test_a_duplicated_signal_still_leaves_gracefully(start):
     with start("peer") as peer, start("h", "--seed", peer.addr, "--admin", "none") as h:
         h.wait_event("joined", node="peer")

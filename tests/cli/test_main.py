@@ -43,6 +43,7 @@ def test_defaults():
     assert not any((arguments.overwrite, arguments.json, arguments.quiet))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [
@@ -237,6 +238,7 @@ sys.exit(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "module",
     [

@@ -42,6 +42,7 @@ def meanings(parser, prefix):
     return [match[1] for match in parser._get_option_tuples(prefix)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crowded", [False, True])
 @pytest.mark.parametrize("commit", RELEASES)
 def test_every_accepted_prefix_keeps_its_meaning(commit, crowded):

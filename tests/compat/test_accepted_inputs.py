@@ -53,6 +53,7 @@ def test_names_that_differ_in_case_and_type(job):
     assert found == [{"ID": "x", "id": None}, {"ID": None, "id": 3}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("job", ["shuffle", "map", "sql"])
 def test_a_union_of_columns_that_differ_in_case_and_type(job):
     pq.write_table(pa.table({"k": [1], "ID": ["x"]}), "in/a.parquet")
@@ -62,6 +63,7 @@ def test_a_union_of_columns_that_differ_in_case_and_type(job):
     assert found == {"k": [1, 2], "ID": ["x", None], "id": [None, 3]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("job", JOBS)
 def test_a_new_delta_table_with_untyped_columns(job, caplog, capfd):
     rows = [{"k": 1, "a": None, "b": [None], "c": {"d": None}}]
@@ -81,6 +83,7 @@ def test_a_function_that_takes_a_few_batches_at_a_time_from_one_iterator():
     assert pq.read_table("out").to_pydict() == {"k": [1, 2]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["by", "partition_by"])
 @pytest.mark.parametrize(("name", "warning"), [("N", "caseSensitive"), ("${x}", "substitute")])
 def test_spark_keys_whose_names_get_a_warning(option, name, warning):
@@ -91,6 +94,7 @@ def test_spark_keys_whose_names_get_a_warning(option, name, warning):
     assert sum(warning in note for note in summary.notes) == 1
 
 
+@pytest.mark.slow
 def test_macros_whose_result_depends_only_on_the_row():
     where = "format_type(k, 0) = 'int4' and pg_sleep(0) is null"
     laminar.run_shuffle(pa.table({"k": [21, 23]}), out="out", where=where, **ONE)

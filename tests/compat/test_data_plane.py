@@ -102,6 +102,7 @@ async def test_a_release_exchanges_rows_in_both_directions(commit):
         assert node.receiver.drops == {}
 
 
+@pytest.mark.slow
 @limited
 async def test_5d7eed5_is_reported_as_too_old_in_both_directions(caplog):
     too_old = "runs Laminar release 5d7eed5, which is too old"
@@ -213,6 +214,7 @@ with laminar.connect(config) as node, node.shuffle("s", by="id", nodes=node.read
 """
 
 
+@pytest.mark.slow
 def test_a_node_without_retained_output_is_a_peer_for_everything_else():
     old, rows = release("88005f8"), pa.table({"id": range(500_000)})
     with member("new", network_memory_bytes=1 << 20) as node:

@@ -168,6 +168,7 @@ def keyed(name, folder, **settings):
     return NodeConfig(name, keys_file=str(folder / name), gossip=QUICK, **settings)
 
 
+@pytest.mark.slow
 def test_keys_rotate_needs_the_token_and_replaces_every_key_file(tmp_path, capsys):
     async def reported():
         async with AdminClient(admin) as client:

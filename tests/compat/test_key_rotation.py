@@ -129,6 +129,7 @@ async def competing_rotations(cluster, a, b, c):
     assert cluster.keys == {(finished[-1] if finished else OLD,)}
 
 
+@pytest.mark.slow
 @seeds(2, 50)
 def test_members_always_share_a_key_despite_loss_partitions_and_two_coordinators(seed):
     run_scenario(competing_rotations, seed)
@@ -145,6 +146,7 @@ def test_the_invariant_check_finds_a_rotation_that_ignores_other_members(monkeyp
         run_scenario(competing_rotations)
 
 
+@pytest.mark.slow
 def test_a_node_that_joins_with_the_old_key_during_a_rotation_gets_the_new_one():
     async def scenario(cluster, a, b, c):
         async with anyio.create_task_group() as tasks:
@@ -174,6 +176,7 @@ def test_a_dead_member_blocks_the_rotation_unless_skipped():
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_a_key_that_one_member_cannot_save_is_not_used(tmp_path, monkeypatch):
     async def inline(function, *arguments):  # virtual time does not wait for threads
         return function(*arguments)

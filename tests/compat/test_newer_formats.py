@@ -30,6 +30,7 @@ def newer_rows_in_flight(record):
     return encode_record(msgspec.structs.replace(record, state=state))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rewrite", "name"),
     [

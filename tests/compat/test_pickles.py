@@ -2,6 +2,8 @@
 
 import pickle
 
+import pytest
+
 from laminar.batch.summary import StageProgress
 from tests.compat.releases import RELEASES, release
 
@@ -29,6 +31,7 @@ for name, module in list(sys.modules.items()):
 """
 
 
+@pytest.mark.slow
 def test_the_settings_results_statistics_and_errors_of_the_last_release_are_found():
     lines = release(RELEASES[-1]).run("-c", PICKLE_VALUE_CLASSES).splitlines()
     pickles = [line.split() for line in lines]

@@ -84,6 +84,7 @@ def batch_of(ids):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spilled", [False, True])
 @pytest.mark.parametrize(("writer", "reader"), [("old", "new"), ("new", "old")])
 def test_nodes_read_and_copy_the_output_of_another_release(

@@ -78,6 +78,7 @@ def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path, u
     assert output(tmp_path) == expected(numbered)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", PEER_RELEASES[1:])
 def test_pending_segments_of_partitioned_files_are_published(tmp_path, commit):
     job = programs.rolling_job(archives.unpack(commit, "rolling", tmp_path))
@@ -88,6 +89,7 @@ def test_pending_segments_of_partitioned_files_are_published(tmp_path, commit):
     assert rows.to_pylist() == EVENTS.select(["n", "name"]).to_pylist()
 
 
+@pytest.mark.slow
 async def test_an_unaligned_checkpoint_resumes(tmp_path, unpack):
     state, received = await programs.unaligned_job(unpack("unaligned", tmp_path), interrupt=False)
     assert state.select(EVENTS.column_names).sort_by("n").to_pylist() == EVENTS.to_pylist()
@@ -95,6 +97,7 @@ async def test_an_unaligned_checkpoint_resumes(tmp_path, unpack):
     assert received == list(range(received[0], ROWS))
 
 
+@pytest.mark.slow
 def test_a_shuffle_resumes(tmp_path, unpack):
     summary = programs.shuffle(unpack("shuffle", tmp_path), resume=True)
     assert any(note.startswith("resumed") for note in summary.notes), summary.notes
@@ -102,6 +105,7 @@ def test_a_shuffle_resumes(tmp_path, unpack):
     assert found == dict.fromkeys(range(10), programs.SHUFFLED_ROWS // 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", MERGING_RELEASES)
 @pytest.mark.parametrize("is_same_function", [True, False])
 def test_map_partitions_resumes(tmp_path, commit, is_same_function, monkeypatch):
@@ -158,6 +162,7 @@ async def test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot(
         assert (await node.metadata.get("key/0")).value == b"new"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", PEER_RELEASES[1:])
 async def test_a_metadata_backup_is_restored(tmp_path, commit):
     config = read_config(archives.unpack(commit, "backup", tmp_path) / "node.toml")
@@ -196,6 +201,7 @@ async def test_the_config_map_layout_is_continued(tmp_path, unpack):
 OLDEST = partial(archives.unpack, PEER_RELEASES[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("guard", "target", "value"),
     [

@@ -76,6 +76,7 @@ def test_each_value_counts_and_the_process_does_not():
     assert len(set(first)) == 2 * len(VALUES)
 
 
+@pytest.mark.slow
 def test_only_the_variables_that_the_code_names_count(monkeypatch):
     function = len  # a module can have read the variable when it was imported
     monkeypatch.setenv("DAY", "monday")
@@ -93,6 +94,7 @@ def test_a_variable_counts_behind_a_large_table(monkeypatch):
     assert table[-1][0] in identity_of(lambda rows: table).environment
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["pricing", ""])
 def test_an_edited_module_counts_before_it_is_imported(package, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
@@ -111,6 +113,7 @@ def test_an_edited_module_counts_before_it_is_imported(package, tmp_path, monkey
     assert change == "the module pricing.tables.rates has changed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "statement"),
     [
@@ -147,6 +150,7 @@ class Member:
         group.add(self)
 
 
+@pytest.mark.slow
 def test_a_set_that_its_members_refer_to_has_a_digest():
     group = set()
     members = [Member(group) for _ in range(2000)]

@@ -133,6 +133,7 @@ def test_a_class_is_constructed_once_on_each_worker_for_one_small_file(batch_row
     assert SHARED["calls"] == {"small": 3}
 
 
+@pytest.mark.slow
 def test_all_workers_share_the_rows_that_a_filter_finds_in_one_file(on_threads, tmp_path):
     for number in range(20):
         pq.write_table(ROWS.slice(5 * number, 5), tmp_path / f"{number:02}.parquet")
@@ -174,6 +175,7 @@ def test_a_call_that_hangs_times_out():
         laminar.map_batches(lambda _: threading.Event().wait(), ROWS, workers=1, task_timeout_s=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group_rows", [2, 100])
 def test_a_resumed_job_skips_finished_input(group_rows, on_threads, monkeypatch, tmp_path):
     pq.write_table(
@@ -209,6 +211,7 @@ def test_a_file_that_changes_under_a_slice_fails_the_job(on_threads, tmp_path):
         laminar.map_batches(overwrite, tmp_path / "in.parquet", workers=1)
 
 
+@pytest.mark.slow
 def test_a_context_maps_its_views_into_tables(on_threads, tmp_path):
     with laminar.Context({"rows": ROWS}, workers=1) as context:
         context.sql("create view low as select id from rows where id < 9")

@@ -49,6 +49,7 @@ def test_a_join_survives_a_worker_that_dies_in_the_function(inputs, tmp_path):
     assert "while computing partition" in seen[-1].losses[0]
 
 
+@pytest.mark.slow
 def test_the_command_equals_duckdb(inputs, tmp_path):
     (tmp_path / "names.csv").write_text(
         "query,wanted\n" + "".join(f"{q},1\n{q},0\n" for q in QUERIES) + "too,many,fields\n"
@@ -98,6 +99,7 @@ def test_an_exception_fails_the_run_with_its_traceback(inputs, tmp_path):
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.slow
 def test_the_function_cannot_read_the_workers_messages():
     def read(rows):
         child = subprocess.run(["cat"], capture_output=True, text=True, check=True, timeout=30)
@@ -126,12 +128,14 @@ except KeyboardInterrupt:
 """
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_the_run_although_a_library_restarts_system_calls(inputs, tmp_path):
     command = [sys.executable, "-c", INTERRUPTED, inputs["items"]]
     assert subprocess.check_output(command, cwd=tmp_path, timeout=60) == b"interrupted\n"
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.slow
 def test_results_of_different_schemas_publish_nothing(inputs, tmp_path):
     def varying(items):
         return pa.table({f"pid{os.getpid()}": [1]})
@@ -143,6 +147,7 @@ def test_results_of_different_schemas_publish_nothing(inputs, tmp_path):
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.slow
 def test_an_input_that_only_looks_partitioned_is_shuffled(tmp_path):
     rows = pa.record_batch({"k": range(100)})
     (tmp_path / "in").mkdir()

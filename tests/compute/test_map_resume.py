@@ -188,6 +188,7 @@ def test_work_that_does_not_fit_is_discarded(job, resume, reason):
     assert not list(job.folder.rglob(".*"))
 
 
+@pytest.mark.slow
 def test_a_run_that_cannot_be_planned_loses_nothing(job):
     job.stop()
     with pytest.raises(InputError, match="misspelled"):
@@ -201,6 +202,7 @@ def negated(t):
     return rows.set_column(0, "id", pa.array([-1 - id_ for id_ in rows["id"].to_pylist()]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "now", "is_reused"),
     [
@@ -219,6 +221,7 @@ def test_only_the_same_name_keeps_the_results_of_another_function(job, before, n
     assert sorted(max(number, -1 - number) for number in job.ids) == IDS
 
 
+@pytest.mark.slow
 def test_a_named_run_starts_over_if_the_function_returns_other_columns(job):
     job.stop(resume="mon")
     job.function = lambda t: t.read_all().select(["id"])
@@ -227,6 +230,7 @@ def test_a_named_run_starts_over_if_the_function_returns_other_columns(job):
     assert {len(pq.read_schema(path)) for path in job.out.iterdir()} == {1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folders", [(), "odd"])
 def test_work_in_the_types_of_a_removed_output_is_discarded(job, folders):
     options = {"append": True, "partition_by": folders}
@@ -255,6 +259,7 @@ def test_work_for_other_field_ids_of_a_table_is_discarded(job, catalog):
     assert rows["odd"].to_pylist() == [number % 2 for number in IDS]
 
 
+@pytest.mark.slow
 @everywhere
 def test_other_arguments_of_the_program_start_over(job, monkeypatch):
     job.stop()
@@ -264,6 +269,7 @@ def test_other_arguments_of_the_program_start_over(job, monkeypatch):
     assert (job.ids, job.calls) == (IDS, 3 + 8)
 
 
+@pytest.mark.slow
 def test_an_input_that_was_read_in_place_is_verified_by_the_resumed_run(job):
     laminar.run_shuffle(job.source, by="id", out=job.folder / "parts", partitions=16, workers=1)
     job.source = job.folder / "parts"
@@ -274,6 +280,7 @@ def test_an_input_that_was_read_in_place_is_verified_by_the_resumed_run(job):
     assert job.ids == sorted(pq.read_table(job.source)["id"].to_pylist())
 
 
+@pytest.mark.slow
 def test_a_newer_manifest_is_refused(job):
     job.stop()
     text = job.manifest.read_bytes()
@@ -355,6 +362,7 @@ def test_a_killed_or_interrupted_driver_is_resumed(job, number):
     assert (len(set(job.ids)), job.calls) == (64, 65)
 
 
+@pytest.mark.slow
 def test_the_command_describes_its_failure_and_resumes(job, capfd):
     command = [
         "map",
@@ -416,6 +424,7 @@ def test_the_digest_follows_the_users_modules_and_classes(body, monkeypatch):
     assert digest(1, unused=1) == digest(1, unused=2) != digest(100, unused=1)
 
 
+@pytest.mark.slow
 def test_an_append_that_starts_over_keeps_the_earlier_rows(job):
     job.run()
     job.stop(11, append=True)

@@ -27,6 +27,7 @@ def change(rows):
             yield RETURNED[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [pa.string(), pa.string_view()])
 def test_only_unchanged_text_is_written_from_its_dictionary(
     kind, on_threads, monkeypatch, tmp_path

@@ -61,6 +61,7 @@ def read(path):
     return pa.concat_tables(pa.ipc.open_file(file.read_bytes()).read_all() for file in files)
 
 
+@pytest.mark.slow
 def test_the_command_warns_when_quiet_and_ignores_the_machines_zone_and_calendar(tmp_path):
     write(tmp_path, k=[1], at=[EVENING.replace(tzinfo=None)])
     sql = 'select epoch("at"::timestamptz) s, year("at"::timestamptz) y from rows limit 1'
@@ -78,6 +79,7 @@ def test_the_command_warns_when_quiet_and_ignores_the_machines_zone_and_calendar
     assert all(word in line for word in ("warning", "LIMIT", "laminar sql", "--per-partition"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "partitions", "why"),
     [
@@ -106,6 +108,7 @@ async def test_only_the_used_columns_and_the_key_are_read(compute, tmp_path):
     assert found(tmp_path / "out") == expected(inputs, sql)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "text"), [("a.csv", "v\n1\n2\n"), ("a.jsonl", '{"v": 1}\n' * 2)])
 async def test_a_query_of_only_folder_columns_sees_every_row(compute, tmp_path, name, text):
     (tmp_path / "in/k=7").mkdir(parents=True)
@@ -138,6 +141,7 @@ async def test_types_follow_columns_through_joins_aliases_and_aggregates(compute
     assert pq.read_table(tmp_path / "out") == expected_rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sql",
     [
@@ -151,6 +155,7 @@ async def test_a_column_does_not_get_the_type_of_another(compute, tmp_path, sql)
     assert pq.read_table(tmp_path / "out").columns[-1][-1].as_py() == "no UUID"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "column", [pa.array([1001], pa.duration("ns")), pa.array([10**45], pa.decimal256(50, 0))]
 )
@@ -170,6 +175,7 @@ async def test_an_output_with_duckdbs_types_can_be_appended_to(compute, tmp_path
     assert pq.read_table(tmp_path / "out") == pa.concat_tables([before, before])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zones", "day", "warns"),
     [(["UTC"], 31, False), (["Europe/Paris"], 1, False), (["Europe/Paris", "+01:00"], 31, True)],
@@ -181,6 +187,7 @@ async def test_a_query_runs_in_the_zone_of_its_columns(compute, tmp_path, zones,
     assert bool(results.warnings) == warns
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sql", "error", "why"),
     [
@@ -197,12 +204,14 @@ async def test_an_unwritable_result_is_refused_before_any_row_is_read(
         await compute(Query(sql), rows)
 
 
+@pytest.mark.slow
 async def test_a_query_that_cannot_spill_fails_at_the_memory_limit(compute, rows):
     sql = "select len(list(range order by hash(range))) from rows, range(1_000_000)"
     with pytest.raises(FunctionError, match=r"more memory than the limit .*--memory-limit"):
         await compute(Query(sql), rows, partitions=1)
 
 
+@pytest.mark.slow
 def test_a_query_runs_without_a_temporary_directory(rows, tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
     summary = map_partitions(Query("from rows"), rows, by="k", out=tmp_path / "out", workers=1)

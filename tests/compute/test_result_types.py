@@ -89,6 +89,7 @@ def test_columns_without_values_take_the_types_of_the_other_results(seed, monkey
     assert sorted(CALLED) == list(range(24))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 4])
 def test_only_a_type_without_values_gives_way(partitions):
     def annotate(other, batch):
@@ -101,6 +102,7 @@ def test_only_a_type_without_values_gives_way(partitions):
         laminar.map_batches(partial(annotate, 1.5), IDS, **options)
 
 
+@pytest.mark.slow
 def test_the_untyped_results_of_an_earlier_run_are_converted(tmp_path):
     pq.write_table(IDS, tmp_path / "in.parquet")
     rows = [{"error": None}] * 23
@@ -127,6 +129,7 @@ def pictures(label=LABEL):
     return pa.table(columns, metadata=entry(image=IMAGE, label=label))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "features"),
     [
@@ -208,6 +211,7 @@ def test_the_categories_of_all_batches_may_exceed_the_indices_of_one(job, tmp_pa
     assert pq.read_table(tmp_path / "out")["label"].to_pylist() == list(map(str, range(600)))
 
 
+@pytest.mark.slow
 @both_jobs
 def test_the_order_of_categories_is_not_taken_from_a_batch_of_nulls(job, tmp_path):
     def grade(last_order, batch):
@@ -223,6 +227,7 @@ def test_the_order_of_categories_is_not_taken_from_a_batch_of_nulls(job, tmp_pat
         run_as(job, partial(grade, ["high", "low"]), sort_by="grade", out=tmp_path / "other")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("orders", [("zy", "yx"), ("yx", "zyx"), ("yx", "zy")])
 def test_batches_may_have_parts_of_one_order(orders, tmp_path):
     def grade(batch):
@@ -246,6 +251,7 @@ def test_sorted_categories_need_not_be_parsed_from_text(kind, tmp_path):
     assert found == values.take(6 * [0] + 6 * [1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 3])
 @pytest.mark.parametrize(
     "values",

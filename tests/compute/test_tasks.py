@@ -32,6 +32,7 @@ from laminar.io.output_options import OutputOptions
 from tests.compute.queries import ALL, KEYS, expected, found, write_inputs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 16])
 async def test_a_function_sees_the_categories_and_codes_of_its_input(compute, tmp_path, partitions):
     codes = [number * 7 % 1500 for number in range(3000)]
@@ -75,6 +76,7 @@ async def test_a_file_that_adds_a_category_changes_no_code(compute, tmp_path, mo
     assert result["k"] == result["code"] == list(range(500))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("step", "is_shared"), [(0, True), (500, False)])
 @pytest.mark.parametrize("by", ["k", "name"])
 async def test_a_call_gets_large_dictionaries_only_if_the_files_share_them(
@@ -100,6 +102,7 @@ async def test_a_call_gets_large_dictionaries_only_if_the_files_share_them(
     assert any("codes differ" in note for note in result.plan.notes) != is_shared
 
 
+@pytest.mark.slow
 async def test_spilled_inputs_give_the_same_result(compute, tmp_path, monkeypatch):
     monkeypatch.setattr(FunctionProgram, "settings", lambda *_: JobSettings(200_000))
     inputs = write_inputs(tmp_path, 10_000)
@@ -108,6 +111,7 @@ async def test_spilled_inputs_give_the_same_result(compute, tmp_path, monkeypatc
     assert found(tmp_path / "out") == expected(inputs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "function",
     [
@@ -169,6 +173,7 @@ async def test_output_options_apply_to_the_result(compute, rows, tmp_path):
     assert pq.ParquetFile(file).read().to_pydict() == {"n": list(range(19, 0, -2))}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "why"),
     [
@@ -271,6 +276,7 @@ def test_keys_that_hash_alike_keep_their_types_beside_a_null_key(kinds):
     assert [schema.types[0] for schema in result.values()] == [*kinds, kinds[0]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["header.csv", "floats.parquet"])
 async def test_the_key_type_of_an_empty_input_is_ignored(compute, rows, tmp_path, name):
     (tmp_path / "header.csv").write_text("k\n")
@@ -380,6 +386,7 @@ def reader():
     ), rows.to_pylist()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", READS)
 def test_a_second_read_gives_the_rows_again_or_an_error(first):
     for second, read in READS.items():
@@ -403,6 +410,7 @@ async def test_an_input_that_was_read_can_be_returned(compute, rows, tmp_path):
     assert found(tmp_path / "out") == pa.table({"k": range(20)})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("partitioned", "existing", "count"),
     [("small", 2, 5), ("small", 8, 8), ("small", 100, 5), ("large", 2, 2)],

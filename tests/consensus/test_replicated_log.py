@@ -88,6 +88,7 @@ class Cluster:
         return log.statistics(lambda _: True).role
 
 
+@pytest.mark.slow
 async def test_all_replicas_apply_the_leaders_proposals(tmp_path):
     cluster = Cluster(tmp_path)
     async with cluster.running("a"), cluster.running("b"), cluster.running("c"):
@@ -99,6 +100,7 @@ async def test_all_replicas_apply_the_leaders_proposals(tmp_path):
             await follower.propose(b"three")
 
 
+@pytest.mark.slow
 async def test_a_lagging_replica_installs_a_snapshot(tmp_path, caplog):
     caplog.set_level("INFO", replicated_log.__name__)
     cluster = Cluster(tmp_path, replace(QUICK, entries_kept_max=1))
@@ -118,6 +120,7 @@ async def test_a_lagging_replica_installs_a_snapshot(tmp_path, caplog):
         assert f"{log.statistics(bool).replica} {step}" in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_replica_that_lost_its_disk_rejoins(tmp_path):
     cluster = Cluster(tmp_path)
     async with cluster.running("a"), cluster.running("b"):
@@ -162,6 +165,7 @@ async def test_lead_blocks_of_one_name_are_mutually_exclusive(tmp_path):
         assert started == ["invoices"]
 
 
+@pytest.mark.slow
 async def test_a_lead_block_ends_when_the_leader_is_partitioned(tmp_path):
     cluster = Cluster(tmp_path)
     async with cluster.running("a"), cluster.running("b"), cluster.running("c"):
@@ -194,6 +198,7 @@ async def test_a_write_to_a_full_disk_is_retried(tmp_path, monkeypatch):
     assert refused
 
 
+@pytest.mark.slow
 async def test_a_vote_that_cannot_be_saved_is_not_cast(tmp_path, monkeypatch):
     cluster, refused = Cluster(tmp_path), []
     write = FolderDisk.write

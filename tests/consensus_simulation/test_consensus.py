@@ -10,6 +10,7 @@ from tests.consensus_simulation.plan import run_seed
 from tests.consensus_simulation.test_planted_bugs import BUGS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sorted({seed for seed, _ in BUGS.values()}))
 def test_invariants_hold_on_the_seeds_that_find_planted_bugs(seed):
     """The second run of a seed is the same as the first."""

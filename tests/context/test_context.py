@@ -128,6 +128,7 @@ def test_a_query_depends_only_on_the_inputs_that_it_names(orders, tmp_path, monk
             context.map_partitions(lambda **_: None, by="id")
 
 
+@pytest.mark.slow
 def test_local_workers_have_the_current_environment(context, monkeypatch):
     def read(orders):
         return pa.table({"token": [os.environ["TOKEN"]]})
@@ -187,6 +188,7 @@ def test_a_redefined_function_replaces_the_old_one(context):
         context.sql("select f(id) from orders")
 
 
+@pytest.mark.slow
 def test_a_reloaded_module_replaces_the_old_one(context, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setitem(sys.modules, "scoring", None)
@@ -199,6 +201,7 @@ def test_a_reloaded_module_replaces_the_old_one(context, tmp_path, monkeypatch):
         assert set(found.read_all()["n"].to_pylist()) == {score}
 
 
+@pytest.mark.slow
 def test_it_stays_usable_after_errors(context, tmp_path):
     with pytest.raises(FunctionError, match="ZeroDivisionError"):
         context.map_partitions(lambda orders: 1 / 0, by="id", out=tmp_path / "out")
@@ -208,6 +211,7 @@ def test_it_stays_usable_after_errors(context, tmp_path):
     assert context.sql("select * from orders", out=tmp_path / "out").rows == 1000
 
 
+@pytest.mark.slow
 def test_it_stays_usable_after_ctrl_c(context, tmp_path):
     def hang(orders, driver=os.getpid()):  # noqa: B008 - that of the test
         os.kill(driver, signal.SIGINT)
@@ -229,6 +233,7 @@ def test_workers_that_die_between_calls_are_replaced(context):
     assert not killed & set(pids(context))
 
 
+@pytest.mark.slow
 def test_calls_from_several_threads_get_their_own_results(context):
     def count(limit):
         return value(context, "select count(*) from orders where id < $1", params=[limit])
@@ -259,6 +264,7 @@ def test_each_option_belongs_to_the_context_or_to_a_call(context):
         laminar.Context(overwrite=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_dropped", [False, True], ids=["closed", "dropped"])
 def test_its_end_stops_the_workers_and_keeps_results(orders, is_dropped):
     context = laminar.Context(orders, workers=1)

@@ -74,6 +74,7 @@ def test_tables_are_created_listed_described_and_dropped(context):
     assert rows(context, "drop table recent, orders cascade; show tables") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["table", "materialized view"])
 def test_random_rows_stay_the_same_after_all_workers_are_lost(kind, context):
     seen = []
@@ -133,6 +134,7 @@ def test_random_calls_equal_a_model_and_leave_only_the_files_of_tables(seed, con
         assert len(folders(staging)) == len(model)
 
 
+@pytest.mark.slow
 def test_an_interrupted_statement_keeps_the_earlier_table(context):
     context.sql("create table kept as select 1 as n")
     interrupts = [lambda: os.kill(os.getpid(), signal.SIGINT)]
@@ -219,6 +221,7 @@ def test_a_cte_hides_a_view_of_the_same_name(context):
     context.sql("drop view b")
 
 
+@pytest.mark.slow
 def test_register_replaces_an_input_and_never_deletes_its_files(context, tmp_path):
     (folder := tmp_path / "day=01").mkdir()
     pq.write_table(ORDERS, folder / "0.parquet")
@@ -229,6 +232,7 @@ def test_register_replaces_an_input_and_never_deletes_its_files(context, tmp_pat
     assert (folder / "0.parquet").exists()
 
 
+@pytest.mark.slow
 def test_a_deleted_file_is_an_error(context, staging):
     context.map_partitions(lambda orders: orders, by="id", partitions=3, into="copy")
     min(staging.rglob("part-*")).unlink()

@@ -41,6 +41,7 @@ def run_probe(probe, limit_bytes, folder=".", **variables):
     )
 
 
+@pytest.mark.slow
 def test_a_release_returns_the_column_chunks_that_a_scan_has_freed(tmp_path):
     table = pa.table({"k": np.arange(8 << 20)})  # 64 MiB
     options = {"compression": "none", "use_dictionary": False, "row_group_size": 1 << 18}
@@ -61,6 +62,7 @@ def test_a_large_limit_sets_the_purge_delay():
     assert set(re.findall(r"option 'purge_delay': (\d+)", log)) == {PURGE_DELAY_MS}
 
 
+@pytest.mark.slow
 def test_a_small_limit_uses_no_huge_pages():
     if int(run_probe("eligible_for_huge_pages", LARGE_LIMIT).stdout) == 0:
         pytest.skip("transparent huge pages are not in use")

@@ -37,12 +37,14 @@ def run_in_worker(program, modules):
     return subprocess.check_output([sys.executable, "-c", program, *modules], text=True).split()
 
 
+@pytest.mark.slow
 def test_a_sql_worker_would_import_pandas_unless_it_is_hidden():
     """If this fails, the worker no longer needs to hide pandas."""
     modules = [module for module in WORKER_MODULES if module != WITHOUT_PANDAS]
     assert run_in_worker(CONVERT_VALUES, modules) == ["True"]
 
 
+@pytest.mark.slow
 def test_pyarrow_ignores_hidden_pandas_until_it_is_revealed():
     printed = run_in_worker(CONVERT_VALUES + CONVERT_A_SERIES, WORKER_MODULES)
     imported_pandas, nulls_while_hidden, nulls_once_revealed = printed

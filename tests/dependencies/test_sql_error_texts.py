@@ -117,6 +117,7 @@ except Exception as error:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.fresh_processes
 def test_a_failed_spill_has_the_error_of_the_operating_system(tmp_path):
     """A limit on the size of files stands in for a full disk, which would need privileges."""
@@ -161,6 +162,7 @@ def test_a_function_that_cannot_be_pickled_is_refused(inputs):
         laminar.sql("select f(v) from t", inputs, udfs=[function], explain=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "marked_text",
     [
@@ -218,6 +220,7 @@ REMEDIES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "remedy"), REMEDIES.items())
 def test_an_unsupported_construct_has_a_remedy(text, remedy, inputs):
     assert_refused(inputs, text, f".*{remedy}")

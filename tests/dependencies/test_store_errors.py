@@ -60,6 +60,7 @@ with_each_library = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @with_each_library
 @pytest.mark.parametrize(
     ("status", "code", "failure"),

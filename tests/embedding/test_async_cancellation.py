@@ -150,6 +150,7 @@ LOOPS = [
 TIMES = [pytest.param(1, marks=pytest.mark.nightly), 2, 1000]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", LOOPS)
 @pytest.mark.parametrize("times", TIMES)
 @pytest.mark.parametrize("name", CALLS)
@@ -194,6 +195,7 @@ async def use_endpoints():
         assert keys_of([message.batch]) == keys_of([ROWS])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", LOOPS)
 @pytest.mark.parametrize("times", TIMES)
 @pytest.mark.parametrize("use", [use_node, use_endpoints])

@@ -130,6 +130,7 @@ def assert_idle_and_usable(node):
     assert node.read_shuffle(node.write_shuffle("later", rows)).read_all() == rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WAITS)
 def test_a_wait_ends_at_its_timeout(name, remote_output):
     with node_with_silent_peer() as node:
@@ -138,6 +139,7 @@ def test_a_wait_ends_at_its_timeout(name, remote_output):
         assert_idle_and_usable(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "make_error"),
     [

@@ -47,6 +47,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ending", "process"),
     [
@@ -74,6 +75,7 @@ def test_an_open_node_delivers_its_rows_and_leaves(ending, process, tmp_path):
         assert next(it.state for it in changes if it.state.gone) is MemberState.LEFT
 
 
+@pytest.mark.slow
 def test_rows_that_cannot_be_delivered_delay_the_exit_briefly_and_are_reported(tmp_path):
     program = """
 import socket, time
@@ -93,6 +95,7 @@ print(time.monotonic())
     assert "rows that it sent may be lost" in ended.stderr
 
 
+@pytest.mark.slow
 def test_an_exit_hook_of_the_program_can_use_the_node_even_if_it_was_registered_first(tmp_path):
     program = """
 import atexit
@@ -103,6 +106,7 @@ node = laminar.connect(laminar.NodeConfig("a")).__enter__()
     assert output_of(program, tmp_path) == ["['a'] None"]
 
 
+@pytest.mark.slow
 def test_an_open_context_in_a_child_of_multiprocessing_deletes_its_files(tmp_path):
     program = """
 import multiprocessing, os, psutil

@@ -234,19 +234,23 @@ pyarrow.parquet.write_table(ROWS, "t.parquet")
 """
 
 
+@pytest.mark.slow
 def test_a_child_is_refused_by_a_blocking_node_and_disturbs_nothing(tmp_path):
     assert output_of(FORKING + BLOCKING, tmp_path) == ["child", "parent"]
 
 
+@pytest.mark.slow
 def test_a_child_is_refused_by_an_async_node(tmp_path):
     assert output_of(FORKING + ASYNC, tmp_path) == ["a True", "0 True"]
 
 
+@pytest.mark.slow
 def test_a_child_is_refused_by_endpoints_without_a_node(tmp_path):
     refused = ["this receiver", "this inbox", "this exchange"]
     assert output_of(FORKING + ENDPOINTS, tmp_path) == [*refused, "0 1000"]
 
 
+@pytest.mark.slow
 def test_a_child_is_refused_by_a_context_and_deletes_none_of_its_files(tmp_path):
     assert output_of(FORKING + CONTEXT, tmp_path) == ["True", "1000", "[] []"]
 
@@ -272,11 +276,13 @@ def test_a_child_holds_no_lock_of_its_parent(hold, tmp_path):
     assert os.waitpid(pid, 0)[1] == 0
 
 
+@pytest.mark.slow
 def test_a_child_does_not_hide_the_death_of_its_parent(tmp_path):
     ended = run_program(FORKING + OUTLIVING_CHILD, tmp_path)
     assert (ended.stdout.splitlines(), ended.stderr) == (["True", "1 True", "True"], "")
 
 
+@pytest.mark.slow
 def test_a_new_node_hashes_text_although_polars_has_lost_its_threads(tmp_path):
     assert output_of(FORKING + TEXT_KEYS, tmp_path) == ["True"]
 
@@ -331,6 +337,7 @@ os.wait()
 """
 
 
+@pytest.mark.slow
 def test_children_read_a_result_until_their_parent_has_deleted_it(tmp_path):
     assert output_of(FORKING + RESULTS, tmp_path) == ["True"] * 4
 
@@ -362,6 +369,7 @@ print(buffer.reader(0).read_all() == ROWS)
 """
 
 
+@pytest.mark.slow
 def test_a_child_reads_a_buffer_unless_another_thread_was_changing_it(tmp_path):
     assert output_of(FORKING + BUFFERS, tmp_path) == ["True", "True"]
 

@@ -59,6 +59,7 @@ def hanging_function(marker, then):
     return hang
 
 
+@pytest.mark.slow
 def test_cancel_ends_a_running_function_and_keeps_the_context(context, tmp_path):
     context.cancel()  # no call runs, so it has no effect
     hang = hanging_function(tmp_path / "marker", context.cancel)
@@ -88,6 +89,7 @@ def test_cancel_does_not_wait_for_the_planner_and_undoes_the_earlier_statements(
     assert_unchanged(context)
 
 
+@pytest.mark.slow
 def test_cancel_ends_a_call_that_waits_for_the_planner_of_a_cancelled_one(context, monkeypatch):
     may_continue, plan_query = threading.Event(), planning.plan_query
     call_exclusively = laminar.Context._call_exclusively
@@ -113,6 +115,7 @@ def test_cancel_ends_a_call_that_waits_for_the_planner_of_a_cancelled_one(contex
     assert_unchanged(context)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statements", [1, 3])
 @pytest.mark.parametrize("is_interrupted", [False, True])
 def test_a_script_that_is_stopped_after_a_job_changes_no_table(
@@ -148,6 +151,7 @@ def test_a_call_that_is_cancelled_while_it_publishes_returns_its_result(
     assert pq.read_table(tmp_path / "out").sort_by("k") == ROWS
 
 
+@pytest.mark.slow
 def test_cancel_leaves_the_call_that_waits_for_its_turn(context, tmp_path):
     def cancel_with_another_call_waiting():
         waiting.start()
@@ -163,6 +167,7 @@ def test_cancel_leaves_the_call_that_waits_for_its_turn(context, tmp_path):
     assert_unchanged(context)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make_error", INTERRUPTS)
 def test_the_planner_does_not_take_an_interrupt_for_its_own_failure(
     context, make_error, monkeypatch, caplog
@@ -261,6 +266,7 @@ def run_shuffle(source, out):
     laminar.run_shuffle(source, by="k", out=out, workers=1, on_progress=interrupt_once)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [map_partitions, run_stream, run_shuffle])
 @pytest.mark.parametrize(
     "make_error",

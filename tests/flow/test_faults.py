@@ -99,6 +99,7 @@ def test_a_slow_worker_holds_back_the_sources_and_is_not_replaced(tmp_path):
     assert done.restarts == 0
 
 
+@pytest.mark.slow
 def test_a_job_fails_if_its_workers_keep_crashing_before_a_checkpoint(tmp_path, monkeypatch):
     monkeypatch.setattr(job_submission, "JobConfig", partial(JobConfig, epochs_in_vain_max=2))
 

@@ -118,6 +118,7 @@ async def test_a_request_reaches_only_complete_outputs(tmp_path, monkeypatch):
         assert bytes(tmp_path) not in content
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("garbage", GARBAGE.values(), ids=GARBAGE)
 @limited
 async def test_garbage_is_counted_and_fails_only_reads_from_its_sender(tmp_path, garbage):
@@ -133,6 +134,7 @@ async def test_garbage_is_counted_and_fails_only_reads_from_its_sender(tmp_path,
         assert sum(peer.node_receiver.drops.values()) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [FETCH_CHANNEL, BLOCKS_CHANNEL])
 @pytest.mark.parametrize(("kind", "flags"), [(Kind.END, 0), (Kind.DATA, Flag.COMPRESSED)])
 @limited

@@ -14,11 +14,13 @@ def run_scenario(seed):
     return scenario.injected, scenario.world.weather.datagrams
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_views_converge_after_random_faults(seed):
     """``python -m tests.gossip_simulation SEED`` repeats one."""
     run_scenario(seed)
 
 
+@pytest.mark.slow
 def test_scenario_is_deterministic():
     assert run_scenario(1) == run_scenario(1) != run_scenario(2)

@@ -46,6 +46,7 @@ class Cluster:
         return {node for node, state in self.seen if state is MemberState.DEAD}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "longest_s", "connected"),
     [
@@ -72,6 +73,7 @@ def test_crash_is_detected_by_all_within_seconds(size, longest_s, connected):
     assert max(took) < longest_s
 
 
+@pytest.mark.slow
 def test_simultaneous_crashes_are_all_detected():
     cluster = Cluster(30)
     victims = {node.node for node in cluster.nodes[5:17]}
@@ -108,6 +110,7 @@ def test_short_pauses_cause_no_false_deaths(loss, connected):
     check_pauses(loss=loss, connected=connected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, pytest.param(25, marks=pytest.mark.nightly)])
 def test_packet_loss_causes_no_false_deaths(size):
     cluster = Cluster(size, loss=0.3)
@@ -162,6 +165,7 @@ def _sent(node, builder: MessageBuilder, addr, writer):
     return node.addr, outgoing.addr, outgoing.datagram
 
 
+@pytest.mark.slow
 def test_false_suspicion_is_refuted():
     check_false_suspicion()
 

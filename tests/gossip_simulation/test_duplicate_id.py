@@ -46,6 +46,7 @@ def test_last_of_three_nodes_wins_a_duplicate_id():
     assert other.core.members()["double"].addr == duplicates[-1].addr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_later_nodes_win_when_they_take_over_the_dns_names_of_a_whole_cluster(seed):
     """The earlier nodes keep reaching each other at their source addresses."""

@@ -27,6 +27,7 @@ def leave(seed, size, loss):
     return waited_s, {node.core.members()[leaver.node].state for node in others}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3, 6])
 @pytest.mark.parametrize(("loss", "wait_s_max"), [(0.0, 0.02), (0.3, 2.1)])
 def test_all_nodes_learn_of_a_leave(size, loss, wait_s_max):

@@ -41,6 +41,7 @@ def test_nodes_with_long_and_short_ids_converge():
     assert all(states(node) == dict.fromkeys(names, ALIVE) for node in nodes)
 
 
+@pytest.mark.slow
 def test_new_node_learns_all_members_at_once():
     world = GossipWorld(7)
     seed = world.start("seed")

@@ -72,6 +72,7 @@ def test_a_job_without_a_key_is_killed_and_resumed(check, kind):
     assert "kill at saved" in check(History(Target(), steps))
 
 
+@pytest.mark.slow
 def test_tuesday_does_not_resume_the_failed_rerun_of_monday(check):
     monday = replace(MAP, mode="replace written", day_from="argv")
     tuesday = replace(monday, day="tue")
@@ -79,17 +80,20 @@ def test_tuesday_does_not_resume_the_failed_rerun_of_monday(check):
     assert "fail at call" in check(History(Target(is_partitioned=True), steps))
 
 
+@pytest.mark.slow
 def test_the_files_of_a_failed_map_are_invisible_to_globs(check):
     steps = [Start(MAP), Start(MAP, Fault("fail", "call", 2))]
     assert "fail at call" in check(History(Target(has_sibling=True), steps))
 
 
+@pytest.mark.slow
 def test_a_restored_store_loses_no_rows_of_a_delta_table(check):
     steps = [*LOAD_NEW_FILE, Change("back_up_store"), *LOAD_NEW_FILE, *LOAD_NEW_FILE]
     steps += [Change("restore_store"), *LOAD_NEW_FILE, Start(StreamJob(allow_duplicates=True))]
     check(History(Target("delta"), steps))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["grow_file", "move_file"])
 def test_a_changed_file_does_not_repeat_its_rows_in_silence(check, change):
     check(History(Target(), [*LOAD_NEW_FILE, Change(change, 0), Start(StreamJob())]))
@@ -101,6 +105,7 @@ def test_a_hidden_object_does_not_repeat_its_rows(check, target):
     check(History(target, [*LOAD_NEW_FILE, *steps]))
 
 
+@pytest.mark.slow
 def test_a_changed_type_does_not_round_the_values_of_a_parquet_sink(check):
     steps = [*LOAD_NEW_FILE, Change("add_file"), Start(StreamJob(has_fractions=True))]
     check(History(Target(), [*steps, Start(StreamJob())]))

@@ -4,6 +4,7 @@ import sys
 import pytest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "worker", [["laminar.flow"], ["laminar.repartition", "0", "1", str(1 << 30), "run"]]
 )

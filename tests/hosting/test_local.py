@@ -22,6 +22,7 @@ if not os.fork():
 """
 
 
+@pytest.mark.slow
 async def test_output_that_waits_for_a_slow_link_is_forwarded_after_the_exit():
     received = bytearray()
     program = "import sys; sys.stdout.write('x' * 50_000); sys.exit(3)"

@@ -44,6 +44,7 @@ anyio.run(main)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("workers", "state", "forked"),
     [(3, "", [True, True]), (1, "", [True, False]), (2, "thread", [False, False])],
@@ -61,6 +62,7 @@ def test_forked_workers_behave_like_spawned_ones(workers, state, forked, tmp_pat
     ]
 
 
+@pytest.mark.slow
 def test_the_imports_of_the_command_and_the_worker_allow_forking():
     """An early import of Arrow, or a thread started on import, would silently disable it."""
     program = """

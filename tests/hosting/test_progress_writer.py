@@ -64,6 +64,7 @@ def test_a_write_error_ends_the_output_and_is_not_raised(error):
     assert attempts == ["first\n"]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 300), st.lists(st.text(max_size=400)))
 def test_no_line_is_wider_than_the_terminal(width, lines):
     assert all(len(text) < max(width, WIDTH_MIN + 1) for text in fitted(lines, width))

@@ -87,6 +87,7 @@ def _input_file(tmp_path, monkeypatch):
     pq.write_table(pa.table({"k": range(100)}), "t.parquet")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("job", ["function", "query", "stream"])
 def test_a_function_of_a_file_that_was_loaded_by_its_path(job, tmp_path, monkeypatch):
     (file := tmp_path / "daily.py").write_text(JOBS)

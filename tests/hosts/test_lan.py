@@ -48,6 +48,7 @@ def lan(request):
         yield lan
 
 
+@pytest.mark.slow
 def test_hosts_are_reachable_until_unplugged(lan):
     assert receives(lan, "b", "a")
     lan.unplug("b")
@@ -59,6 +60,7 @@ def test_hosts_are_reachable_until_unplugged(lan):
     assert receives(lan, "b", "a")
 
 
+@pytest.mark.slow
 def test_a_link_can_be_blocked_in_one_direction(lan):
     lan.block("a", "b")
     assert not receives(lan, "b", "a", limit_s=0.2)

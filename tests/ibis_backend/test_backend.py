@@ -14,10 +14,7 @@ from deltalake import DeltaTable
 
 from laminar.errors import ConfigError, OutputError
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.filterwarnings("ignore:The .future.infer_string"),  # set by Ibis
-]
+pytestmark = pytest.mark.filterwarnings("ignore:The .future.infer_string")  # set by Ibis
 
 ROWS = {"n": [5, 15, 17, None], "s": ["a", None, "c", "d"]}
 
@@ -56,6 +53,7 @@ def test_a_dirty_file_that_is_skipped_leaves_the_numbers_of_the_others(connectio
     assert connection.sql("select * from sales where year > 2025").amount.sum().execute() == 19
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "text"), [("csv", "n\n1\n"), ("json", '{"n": 1}\n')])
 def test_a_relative_path_outlasts_the_working_directory(
     kind, text, connection, tmp_path, monkeypatch
@@ -67,6 +65,7 @@ def test_a_relative_path_outlasts_the_working_directory(
     assert values(table.n) == [1]
 
 
+@pytest.mark.slow
 def test_the_workers_write_parquet_and_delta_with_the_types_of_ibis(connection, t, tmp_path):
     rows = t.select(half=t.n // 2, one=1)
     rows.to_parquet(tmp_path / "files")
@@ -80,6 +79,7 @@ def test_the_workers_write_parquet_and_delta_with_the_types_of_ibis(connection, 
         rows.to_delta(tmp_path / "delta")
 
 
+@pytest.mark.slow
 def test_a_cache_keeps_its_rows_until_it_is_unused(connection, t, staging):
     before = connection.list_tables(), sorted(staging.iterdir())
     cached = t.cross_join(ibis.memtable({"m": [1]})).select(r=ibis.random()).cache()
@@ -90,6 +90,7 @@ def test_a_cache_keeps_its_rows_until_it_is_unused(connection, t, staging):
     assert (connection.list_tables(), sorted(staging.iterdir())) == before
 
 
+@pytest.mark.slow
 def test_python_functions_run_on_the_workers_also_in_views(connection, t):
     def adding(step):
         @ibis.udf.scalar.pyarrow
@@ -112,6 +113,7 @@ def test_python_functions_run_on_the_workers_also_in_views(connection, t):
     assert os.getpid() not in values(view.pid)
 
 
+@pytest.mark.slow
 def test_insert_adds_rows_to_a_table_but_not_to_an_input(connection):
     table = connection.create_table("kept", schema={"n": "int8", "s": "string"})
     for _ in range(2):
@@ -141,12 +143,14 @@ CORRECTED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("make", "expected"), CORRECTED.values(), ids=CORRECTED)
 def test_expressions_that_the_original_compiler_gets_wrong(make, expected, connection, t):
     result = connection.to_pyarrow(make(t).name("x").as_table()).sort_by("x")
     assert result["x"].to_pylist() == expected
 
 
+@pytest.mark.slow
 def test_each_database_has_its_own_tables(connection, t):
     connection.create_database("staging")
     copy = connection.create_table("t", t.filter(t.n == 5), database="staging")
@@ -164,6 +168,7 @@ def test_each_database_has_its_own_tables(connection, t):
         connection.table("t", database="staging")
 
 
+@pytest.mark.slow
 def test_a_pyarrow_dataset_becomes_a_table(connection):
     table = connection.create_table("from_dataset", pyarrow.dataset.dataset(pa.table(ROWS)))
     assert values(table.n) == ROWS["n"]

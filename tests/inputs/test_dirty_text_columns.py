@@ -80,6 +80,7 @@ QUERIES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("columns", "condition", "rows", "texts"), QUERIES)
 def test_a_query_gets_text_where_it_uses_text(folder, columns, condition, rows, texts):
     text = f"select {columns} from t where year = 2026 and {condition}"
@@ -93,6 +94,7 @@ def test_a_column_that_is_compared_with_a_text_parameter_is_text(folder):
     assert rows_of(run(text, {"t": folder}, workers=1, params={"code": "1.10"}).table) == [(3,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "values"),
     [
@@ -118,6 +120,7 @@ def write_years(folder, header, lines_by_year):
     return {"t": folder}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("years", list(permutations([2024, 2025, 2026])))
 def test_text_in_a_sample_file_is_not_a_use_as_text(tmp_path, years):
     lines = ["9,10,1\n10,9,100", "x,1,x", "1,pending,1"]
@@ -126,6 +129,7 @@ def test_text_in_a_sample_file_is_not_a_use_as_text(tmp_path, years):
     assert (rows_of(outcome.table), text_columns(outcome.notes)) == ([(1,)], [])
 
 
+@pytest.mark.slow
 def test_a_column_stays_text_beside_several_that_must_be_numbers(tmp_path):
     inputs = write_years(tmp_path, "code,n,m", {2025: "x,x,x", 2026: "1.10,9,1\n1.1,10,2"})
     condition = "year = 2026 and n <> '5' and m <> '5' and code = '1.10'"
@@ -286,6 +290,7 @@ def test_the_keys_of_a_query_change_together(context, folder, columns, condition
     assert rows_of(result.read_all()) == [(value,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("condition", "ids", "texts"),
     [
@@ -323,6 +328,7 @@ def test_a_filter_gets_text_where_it_uses_text(folder, condition, ids, texts):
     assert text_columns(notes) == texts
 
 
+@pytest.mark.slow
 def test_a_filter_compares_a_column_with_a_text_folder_as_text(tmp_path):
     for folder, lines in {"year=2025/v=beta": "1,x", "year=2026/v=1.10": "2,1.10\n3,1.1"}.items():
         (tmp_path / folder).mkdir(parents=True)
@@ -363,6 +369,7 @@ def test_an_input_whose_files_are_all_skipped_has_the_types_of_its_clean_files(c
     assert rows_of(result.read_all()) == [(10,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", ["k,amount\n1,\n", "k,amount\n", ""])
 def test_a_column_without_values_has_the_type_of_the_skipped_files_without_text(tmp_path, content):
     inputs = write_years(tmp_path, "k,amount", {2024: "1,9", 2025: "1,unknown", 2026: ""})

@@ -112,6 +112,7 @@ def test_manifests_of_other_days_are_not_needed(read, request, tmp_path):
             read(reader, table.name, "id = 21")
 
 
+@pytest.mark.slow
 def test_an_output_is_not_overwritten_if_a_closed_manifest_lists_its_files(request, tmp_path):
     table = tables.create("iceberg", request, SCHEMA, by=["n"])
     for number in (1, 2):

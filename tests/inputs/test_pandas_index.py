@@ -61,6 +61,7 @@ def node():
         yield running
 
 
+@pytest.mark.slow
 @every_frame
 def test_the_calls_of_a_blocking_node(node, frame):
     key = frame.index.names[0]
@@ -113,6 +114,7 @@ def test_an_index_may_have_the_name_of_a_column():
     pd.testing.assert_frame_equal(single_batch(frame).to_pandas(), frame)
 
 
+@pytest.mark.slow
 @every_frame
 @limited
 async def test_a_sender_and_an_exchange(frame):
@@ -138,6 +140,7 @@ def test_a_dask_partition():
     check(_stage_partition(lambda table: table, {}, frame)[0], frame)
 
 
+@pytest.mark.slow
 @every_frame
 def test_the_inputs_and_results_of_flow_functions(frame, tmp_path):
     stream = flow.read(flow.batches(lambda: iter(())))

@@ -114,6 +114,7 @@ def write_dirty_months(root, kind, random):
     return selected, list(values.values())
 
 
+@pytest.mark.slow
 @seeds(4, 40)
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
 def test_a_dirty_skipped_file_makes_no_column_text(tmp_path, kind, seed):
@@ -137,6 +138,7 @@ def amounts(tmp_path):
     return tmp_path / "t"
 
 
+@pytest.mark.slow
 def test_a_job_can_rely_on_the_types_of_the_files_that_it_reads(amounts, read):
     for reader in BATCH:
         assert read(reader, amounts, "month > 1 and amount > 9")["amount"].to_pylist() == [10]
@@ -145,6 +147,7 @@ def test_a_job_can_rely_on_the_types_of_the_files_that_it_reads(amounts, read):
     assert query(text, amounts).to_pylist() == [{"n": 10, "s": "X7"}]
 
 
+@pytest.mark.slow
 def test_a_job_can_still_treat_a_dirty_column_as_text(amounts, read):
     for reader in BATCH:
         assert read(reader, amounts, "month > 1 and amount like '1%'")["id"].to_pylist() == [2]
@@ -165,6 +168,7 @@ def test_a_new_column_of_the_selected_files_may_have_only_nulls(tmp_path):
     assert read_as_job(tmp_path, where="month = 2")[1] == [{"id": 2, "fee": "", "month": 2}]
 
 
+@pytest.mark.slow
 @seeds(3, 30)
 @pytest.mark.parametrize("kind", VALUES)
 def test_a_column_of_all_selected_files_can_be_named(tmp_path, kind, seed):
@@ -189,6 +193,7 @@ def sales(tmp_path):
     return tmp_path / "t"
 
 
+@pytest.mark.slow
 def test_a_note_says_when_skipped_files_are_only_sampled(sales, monkeypatch):
     schema, _, notes = read_as_job(sales, where="month = 2")
     assert schema.field("amount").type == pa.float64()

@@ -76,6 +76,7 @@ def test_appended_rows_are_emitted_once_through_compactions_and_restarts(table, 
     assert sorted(emitted + stream.ids()) == list(range(next(ids)))
 
 
+@pytest.mark.slow
 def test_a_delete_stops_a_stream_unless_changes_are_skipped(table, tmp_path, caplog):
     table.append(rows(0, 1, 2))
     stream = Stream(flow.folder(table.name), tmp_path / "state", workers=2)
@@ -91,6 +92,7 @@ def test_a_delete_stops_a_stream_unless_changes_are_skipped(table, tmp_path, cap
     assert "which updates or deletes rows" in caplog.text
 
 
+@pytest.mark.slow
 def test_expired_commits_stop_a_stream_only_if_it_has_not_read_them(table, tmp_path):
     table.append(rows(0, 2))
     stream = Stream(flow.folder(table.name), tmp_path / "state")
@@ -234,6 +236,7 @@ def test_equality_deletes_remove_only_earlier_rows(read, request, tmp_path):
         assert read(reader, table.name)["id"].to_pylist() == [1, 4], reader
 
 
+@pytest.mark.slow
 def test_the_positions_of_a_folder_stay_small(tmp_path, monkeypatch):
     monkeypatch.setattr(watching, "lane_of", lambda name: "0")
     monkeypatch.setattr(watching, "SEGMENTS_PER_SWEEP", 2)

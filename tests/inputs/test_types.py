@@ -86,6 +86,7 @@ def test_a_number_is_converted_only_if_it_fits_exactly(seed):
             )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", ALL)
 def test_declared_json_types(read, tmp_path, reader):
     (tmp_path / "a.jsonl").write_text(
@@ -163,6 +164,7 @@ def test_bad_rows_are_the_odd_ones_wherever_they_stand(read, tmp_path, seed):
         assert sorted(json.loads(it["text"])["id"] for it in listed) == sorted(bad), reader
 
 
+@pytest.mark.slow
 @seeds(12, 500)
 def test_a_csv_file_in_ranges_has_the_rows_of_the_whole(tmp_path, monkeypatch, seed):
     random = Random(seed)
@@ -193,6 +195,7 @@ def put(folder, name, text):
     (folder / name).write_text(text)
 
 
+@pytest.mark.slow
 @seeds(4, 100)
 def test_a_watched_folder_keeps_its_types_through_restarts(tmp_path, seed):
     random, folder = Random(seed), tmp_path / "in"

@@ -41,6 +41,7 @@ def clock(tmp_path, monkeypatch):
     return clock
 
 
+@pytest.mark.slow
 @seeds(4, 200)
 def test_rows_repeat_only_for_a_file_that_a_warning_names(seed, caplog, monkeypatch):
     monkeypatch.setattr(watching, "LISTED_WHEN_IDLE_MAX", seed % 2)
@@ -80,6 +81,7 @@ def test_rows_repeat_only_for_a_file_that_a_warning_names(seed, caplog, monkeypa
         assert (str(new) in caplog.text) == (step not in ("add", "hide")), step
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["file", "table"])
 def test_what_vanishes_is_remembered_for_seven_days(kind, clock):
     if kind == "table":
@@ -192,6 +194,7 @@ def test_an_identical_delivery_that_is_skipped_is_named(restarts, caplog):
     assert "a.csv has a new modification time but the same content" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(
     ("copy", "has_new_tag", "is_deleted_later"),
@@ -267,6 +270,7 @@ def test_a_copy_is_named_after_waiting_for_its_age(restarts, clock, caplog, monk
     assert "b.csv is read as a new file. If it was moved from a.csv," in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_bucket", [False, True])
 def test_deleting_one_of_many_similar_files_is_no_move(is_bucket, caplog, monkeypatch):
     if is_bucket:
@@ -295,6 +299,7 @@ def test_a_later_file_is_no_copy_of_one_that_had_its_size(caplog):
     assert (stream.ids(), caplog.text) == ([2], "")
 
 
+@pytest.mark.slow
 def test_many_touched_files_are_counted(caplog):
     stream = Stream(flow.folder("in"), "state")
     for modified_s, expected in ((1, 30), (2, 0)):
@@ -327,6 +332,7 @@ def test_a_table_that_was_dropped_and_rebuilt_is_named(caplog):
         assert stream.ids() == []
 
 
+@pytest.mark.slow
 @seeds(3, 100)
 def test_each_delivery_under_one_name_is_read_once(seed):
     """Deliveries have few different contents, all of one size, and may have a fixed time."""
@@ -497,6 +503,7 @@ def put(name, row):
         Path("in", name).write_text(csv if name.endswith("csv") else json.dumps(row))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet"])
 @pytest.mark.parametrize("columns", [["note", "id"], ["note"]])
 def test_a_selected_column_that_a_file_lacks_is_null(suffix, columns):

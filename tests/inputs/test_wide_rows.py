@@ -46,6 +46,7 @@ def check_batches(path, rows, measure):
     assert len(batches) <= 10 + 3 * rows.nbytes // BATCH_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("repeated", [False, True])
 @pytest.mark.parametrize("kind", KINDS)
@@ -98,6 +99,7 @@ def test_values_that_share_prefixes_are_decoded_in_batches_of_bounded_size(tmp_p
     check_batches(path, rows, pa.RecordBatch.get_total_buffer_size)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(
     ("kind", "name"),

@@ -32,6 +32,7 @@ def test_the_version_in_the_headers_is_that_of_pyarrow():
     assert arrow_build.major_version() == pa.cpp_version_info.major
 
 
+@pytest.mark.slow
 @pytest.mark.fresh_processes
 def test_a_worker_can_return_freed_pages():
     environment = os.environ | library_settings()

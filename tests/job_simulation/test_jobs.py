@@ -20,9 +20,11 @@ def test_a_seed_runs_the_same_way_every_time():
     assert run_seed(1).digest == run_seed(1).digest
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_after_the_job_finished_detects_it():
     run_seed(1049)
 
 
+@pytest.mark.slow
 def test_a_coordinator_that_is_replaced_while_reporting_a_failure_returns():
     run_seed(299)

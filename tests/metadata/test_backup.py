@@ -60,6 +60,7 @@ async def test_restoring_one_backup_twice_never_reuses_a_token(tmp_path):
             highest = await node.metadata.commit({"k": b"lost"})
 
 
+@pytest.mark.slow
 @limited
 async def test_leased_keys_expire_after_a_restore(tmp_path):
     async with running(tmp_path, "a") as (node,), node.lead("reports") as before:
@@ -70,6 +71,7 @@ async def test_leased_keys_expire_after_a_restore(tmp_path):
         assert after > before
 
 
+@pytest.mark.slow
 @limited
 async def test_a_node_without_a_replica_follows_the_restored_cluster(tmp_path):
     def voter(folder):

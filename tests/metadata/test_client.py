@@ -47,6 +47,7 @@ async def test_contract(tmp_path):
         await check_metadata(stores)
 
 
+@pytest.mark.slow
 def test_a_lease_survives_a_leader_partition_longer_than_its_duration(tmp_path, monkeypatch):
     """Neither the new leader, which saw no earlier renewal, nor the old one expires it."""
     names, duration_s = "abc", 6

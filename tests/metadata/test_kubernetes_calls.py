@@ -61,6 +61,7 @@ async def test_a_transaction_whose_response_is_lost_is_applied_once(server):
             await metadata.commit({"k": b"3"}, {"k": first})
 
 
+@pytest.mark.slow
 async def test_a_timeout_names_the_api_servers_error(server):
     async with store(server, request_timeout_s=1) as metadata:
         server.busy = True
@@ -84,6 +85,7 @@ async def test_a_watch_resynchronises_after_the_config_map_is_deleted(server):
         assert await metadata.scan() == {"l": Item(b"1", revision)}
 
 
+@pytest.mark.slow
 async def test_another_client_expires_an_abandoned_lease(server):
     async with store(server) as other:
         with anyio.CancelScope() as scope:

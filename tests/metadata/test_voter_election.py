@@ -47,6 +47,7 @@ def test_witness_voters_do_not_block_a_job():
     on_cluster(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("elapsed_s", [0.1, 0.5, 0.9])
 def test_leadership_survives_the_loss_of_the_raft_leader(elapsed_s):
     async def check(nodes, network):
@@ -62,6 +63,7 @@ def test_leadership_survives_the_loss_of_the_raft_leader(elapsed_s):
     on_cluster(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage", [False, True])
 def test_a_standby_reports_an_outage_and_leads_afterwards(outage, caplog):
     tokens = []
@@ -97,6 +99,7 @@ def test_the_loss_of_another_lease_is_not_reported_as_lost_leadership():
     on_cluster(check)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wait_s", [1, 2.5, 5])
 def test_a_lease_that_waited_for_a_leader_is_kept(wait_s):
     async def check(nodes, network):

@@ -50,6 +50,7 @@ async def test_voters_are_added_and_removed(tmp_path, caplog):
                     await other.voters.add("d")
 
 
+@pytest.mark.slow
 @limited
 async def test_a_stopping_leader_transfers_leadership(tmp_path):
     """Otherwise the followers would wait for the election timeout, a minute here."""
@@ -78,6 +79,7 @@ async def test_a_stopping_leader_transfers_leadership(tmp_path):
             await eventually(lambda: b.statistics().consensus.leader in ("b", "c"))
 
 
+@pytest.mark.slow
 @limited
 async def test_a_stopped_voter_is_named_as_down(tmp_path):
     def voter(name, *seeds):

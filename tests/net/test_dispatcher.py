@@ -88,6 +88,7 @@ async def test_datagrams_go_both_ways_between_shards_and_others():
         remote.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "reason"),
     [
@@ -116,6 +117,7 @@ async def test_connections_without_a_selector_are_limited():
         silent.close()
 
 
+@pytest.mark.slow
 @limited
 async def test_stalled_shard_does_not_block_the_others():
     """The kernel's buffers are really filled: nothing else shows that no call blocks."""

@@ -96,6 +96,7 @@ async def test_more_buffers_than_one_call_takes_arrive_whole_and_in_order():
         assert await receive_exactly(far, len(expected)) == expected
 
 
+@pytest.mark.slow
 @limited
 async def test_a_send_larger_than_the_kernel_holds_waits_and_arrives():
     pieces = [os.urandom(MIB) for _ in range(24)]
@@ -321,6 +322,7 @@ async def test_dialling_without_a_descriptor_is_a_broken_stream():
             await TcpNetwork().listen("127.0.0.1:0")
 
 
+@pytest.mark.slow
 @limited
 async def test_a_cancelled_connect_leaves_no_descriptor_behind():
     # The listener's queue is full, so that connecting takes for ever.

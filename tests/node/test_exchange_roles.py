@@ -107,6 +107,7 @@ async def test_a_producer_that_left_before_the_exchange_is_reported(node, gossip
             await consume(consumer)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start_s", "open_s", "settings"),
     [

@@ -186,6 +186,7 @@ async def test_nodes_talk_over_the_bus_as_soon_as_they_know_each_other():
             assert await anext(received) == (one.id, b"well?")
 
 
+@pytest.mark.slow
 @limited
 async def test_later_node_wins_a_duplicate_id():
     async with cluster("a") as (a,):

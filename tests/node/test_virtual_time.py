@@ -185,6 +185,7 @@ def test_a_host_with_busy_connections_is_dead_as_soon_as_one_without(seed):
     assert 3.5 < dict(reversed(changes))[MemberState.DEAD] < 7.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["dies", "restarts", "leaves"])
 def test_exchange_fails_if_an_input_is_gone_before_connecting(how):
     """Its barriers would wait for ever. A later exchange gives the input time to return."""
@@ -236,6 +237,7 @@ def test_undialable_peer_is_suspect_despite_gossip(seed):
     assert over - broken > KEYED.reconnect_timeout_s
 
 
+@pytest.mark.slow
 def test_a_dead_member_is_counted_until_it_returns_though_the_gossip_forgets_it():
     async def cut_until_forgotten(simulation):
         hosts = Hosts(simulation)
@@ -284,6 +286,7 @@ def test_rows_follow_a_restarted_node_to_its_new_address_at_once(dead):
 # -- a clock that went back ----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_crashed_node_can_send_again_though_its_clock_went_back(seed, monkeypatch, caplog):
     """It has no state file, and its receivers still know its previous incarnation."""
@@ -326,6 +329,7 @@ def test_isolated_embedded_node_logs_a_warning(caplog):
 # -- starting and stopping ----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_joining_and_leaving_wait_for_no_timer(seed):
     async def scenario(simulation):

@@ -20,6 +20,7 @@ def is_key(kind):
     return True
 
 
+@pytest.mark.slow
 @given(TYPES.filter(is_key), SEEDS)
 def test_equality_agrees_with_the_hash(kind, rng):
     """Values are few, so that many are equal; different ones have different hashes."""

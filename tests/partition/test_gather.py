@@ -102,6 +102,7 @@ def check(gathered, array, positions):
     assert rows_of(gathered) == [rows[position] for position in positions]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ARRAYS)
 @settings(max_examples=settings.default.max_examples // 3)
 @given(data=st.data())

@@ -174,6 +174,7 @@ def test_types_of_the_contract_pass(name):
     assert hashes_of(make([None]).slice(1)) == []
 
 
+@pytest.mark.slow
 def test_polars_is_imported_only_for_text_and_bytes():
     code = (
         "import sys, pyarrow as pa\n"

@@ -54,6 +54,7 @@ def test_all_orders_of_few_rows_are_equally_likely():
     assert_uniform(list(orders.values()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [60_000, 65_568, 262_176])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_position_says_nothing_about_the_row_or_its_neighbours(seed, rows):

@@ -33,6 +33,7 @@ def _place(value, nulls):
     return -place if nulls == "at_start" else place
 
 
+@pytest.mark.slow
 @given(
     rows=st.lists(st.tuples(VALUES, VALUES), min_size=1, max_size=30),
     bounds=st.lists(st.tuples(VALUES, VALUES), min_size=3, max_size=3),

@@ -32,6 +32,7 @@ AGGREGATES = """count_if(b > 0), countif(a > 1) filter (where d = 1), «every¦b
     arg_min(a, a) filter (where a > 2 or c = 9)"""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -71,6 +72,7 @@ def test_a_column_is_named_after_its_text(typed_tables):
     assert result.table.column_names == ["year(d)", "count(*)", "top"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["year", "hex", "max_by"])
 @pytest.mark.parametrize("kind", [pa.int64(), pa.uint64()], ids=str)
 def test_a_function_of_the_user_keeps_its_name_and_takes_a_rank(name, kind):

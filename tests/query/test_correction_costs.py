@@ -89,6 +89,7 @@ def test_sliding_statistics_are_those_of_their_own_frames(unit, outlier, tmp_pat
     assert len(outcome.notes) == expected_restarts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extreme", [1e300, -2e21, 1e-27, 5e-324])
 def test_an_extreme_value_restarts_the_query(extreme, tmp_path):
     pq.write_table(pa.table({"id": range(4), "x": [extreme, 0, 1, 2]}), tmp_path / "t.parquet")
@@ -98,6 +99,7 @@ def test_an_extreme_value_restarts_the_query(extreme, tmp_path):
     assert "too large or too small" in outcome.notes[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", ["cast(code as int)", "code", "parsed(code)"])
 def test_a_guarded_condition_on_a_folder(value, tmp_path):
     for code in ("1", "2", "3", "x"):

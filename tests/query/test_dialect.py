@@ -18,6 +18,7 @@ def test_all_examples_are_extracted_from_the_guide():
     assert len(EXAMPLES) == 14
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("example", "documented"), EXAMPLES)
 def test_an_example_has_its_result_and_differs_from_duckdb(example, documented):
     [[actual]] = rows_of(run(f"select cast(({example}) as varchar)", {}, workers=1).table)

@@ -29,6 +29,7 @@ def digest_of(batch, cuts=()):
     return digest.value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "values"), FLAT + OTHERS, ids=lambda case: str(case)[:20])
 def test_other_rows_have_another_digest(kind, values):
     rng, rows_by_digest = random.Random(1), {}

@@ -128,6 +128,7 @@ def test_a_small_build_side_avoids_the_shuffle_of_the_probe_side(text, fact_tabl
     assert shuffled_rows(text, fact_tables) == 180_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["inner", "left", "right", "full"])
 def test_the_side_that_turns_out_smaller_becomes_the_build_side(kind, fact_tables):
     facts = "(select * from facts where abs(v) + k = 7)"  # overestimated

@@ -165,6 +165,7 @@ def test_input_options_apply_before_the_query(tmp_path):
     assert_same(outcome.table, expected, ordered=False)
 
 
+@pytest.mark.slow
 @moto_server.missing
 def test_datafusion_scans_plain_parquet_in_s3(tmp_path, monkeypatch):
     with moto_server.MotoServer() as server:

@@ -78,6 +78,7 @@ def test_merged_partitions_are_split_and_sorted(text, mechanism, threads, inputs
     )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("many_merged_tasks")
 def test_a_task_gets_only_the_sizes_of_its_partitions(inputs, monkeypatch):
     monkeypatch.setattr(Memory, "task_bytes", 0)
@@ -122,6 +123,7 @@ def test_a_rerun_that_differs_never_mixes_with_a_merge_of_the_first(seed, inputs
     assert len(set(table["h"].to_pylist())) == len(table)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("many_merged_tasks")
 def test_a_merge_that_runs_again_leaves_finished_tasks_finished(inputs, monkeypatch):
     """A repeated merge gives its rows in the same order, so later tasks have the same digests."""

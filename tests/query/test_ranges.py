@@ -25,6 +25,7 @@ SOURCES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4, 400))
 def test_a_sort_in_ranges_equals_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
@@ -40,6 +41,7 @@ def test_a_sort_in_ranges_equals_duckdb(seed, tmp_path, monkeypatch):
     assert "ranges" in outcome.mechanisms or "limit" in source or len(table) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4, 200))
 def test_a_sorted_table_is_shuffled_only_once(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
@@ -79,6 +81,7 @@ def test_any_type_of_key_is_sorted_as_in_one_task(key, tmp_path, monkeypatch):
     assert run(text, inputs).table.equals(whole)
 
 
+@pytest.mark.slow
 def test_only_a_large_result_is_sorted_in_ranges_of_even_size(tmp_path, monkeypatch):
     table = pa.table({"k": np.random.default_rng(1).permutation(60_000)})
     inputs, text = {"t": write(table, tmp_path / "t")}, "select k from t order by k desc"
@@ -90,6 +93,7 @@ def test_only_a_large_result_is_sorted_in_ranges_of_even_size(tmp_path, monkeypa
     assert outcome.table["k"].to_pylist() == list(reversed(range(60_000)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text", ["select random() r from t order by r", "select k from t where k < 0 order by k"]
 )
@@ -133,6 +137,7 @@ def test_samples_of_tasks_of_any_size_give_even_ranges():
     assert np.bincount(places) == pytest.approx([20_000] * 5, rel=0.2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [2, 3, 8, 64, 1024])
 @pytest.mark.parametrize("batch_rows", [1000, 8192])
 def test_ranges_are_even_whatever_the_period_of_the_keys(period, batch_rows):

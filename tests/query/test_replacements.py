@@ -14,6 +14,7 @@ PIECES = {"$1": "ab", "$2": "7", "${1}": "ab", r"\2": "7", "$$": "$", "$$1": "$1
 PIECES |= {text: text for text in ("_", "x", "-", "é")} | {r"$\2": "$7"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", [r"(\w+)=(?<n>\d)", r"^(\w+)=(?P<n>\d)$"])
 def test_a_replacement_is_the_concatenation_of_its_pieces(pattern, tmp_path):
     rng = random.Random(0)

@@ -68,6 +68,7 @@ def test_rows_with_other_random_keys_are_neither_lost_nor_repeated(
     assert mechanism in {"", *outcome.mechanisms}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "restarts"), [("k", False), ("floor(random() * 90)::bigint", True)]
 )
@@ -88,6 +89,7 @@ def test_a_query_restarts_only_if_a_rerun_changes_the_keys_that_pruned_a_scan(
     assert (len(killed), bool(outcome.sizes[1].skipped)) == (1, not restarts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("source", "versions"), [("(select k, k r from t)", 1), (RANDOM_KEYS, 2)])
 def test_workers_learn_whether_a_rerun_has_changed_an_input(source, versions, inputs, monkeypatch):
     """Workers keep their broadcast tables unless the digest of the input changes."""

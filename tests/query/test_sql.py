@@ -136,11 +136,13 @@ def test_a_large_offset_spills(hot):
     assert laminar.sql(text, hot, **SMALL).read_all()["id"].to_pylist() == [700_000]
 
 
+@pytest.mark.slow
 def test_a_window_beyond_memory_names_the_operator(hot):
     with pytest.raises(QueryError, match="out of memory in a window function"):
         laminar.sql("select text, last_value(id) over (partition by k) from hot", hot, **SMALL)
 
 
+@pytest.mark.slow
 def test_a_null_key_beyond_memory_streams_through_a_join(hot, inputs):
     text = "select count(*), count(t.id), max(length(text)) from hot left join t on hot.k = t.id"
     result = laminar.sql(text, hot | inputs, **SMALL).read_all()
@@ -192,6 +194,7 @@ def functions():
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source", ["t", "(select id, sum(k) filter (where k > 0) over () s from t)"]
 )
@@ -203,6 +206,7 @@ def test_python_functions_reach_the_workers(source, inputs, capfd):
     assert re.search(r"\[worker \d] doubling", capfd.readouterr().err)
 
 
+@pytest.mark.slow
 def test_an_error_in_a_function_fails_the_query(inputs):
     broken = datafusion.udf(lambda _: 1 / 0, [pa.int64()], pa.int64(), "immutable", "broken")
     with pytest.raises(

@@ -42,6 +42,7 @@ def test_parameters_are_values(corrected, keys):
     assert [column[0].as_py() for column in result] == values
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -101,6 +102,7 @@ def test_the_time_zone_decides_days_and_literals(zone, day, hour, suffix, tmp_pa
     assert rows_of(result) == [expected]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -162,6 +164,7 @@ def counting(tmp_path):
     return [function], lambda: path.stat().st_size
 
 
+@pytest.mark.slow
 def test_a_scalar_subquery_runs_once_as_its_own_stage(keys, counting, spilling):
     functions, seen = counting
     text = "select count(distinct x) from (select (select max(draw(k)) from t) + 0 * k x from t)"
@@ -176,6 +179,7 @@ def test_a_volatile_function_runs_once_for_each_call(keys, counting):
     assert (rows(text, keys, udfs=functions), seen()) == ([(0, 100)], 300)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("one_task", [False, True])
 def test_a_volatile_cte_runs_once(one_task, keys, counting, spilling):
     functions, seen = counting
@@ -189,6 +193,7 @@ def test_a_volatile_cte_runs_once(one_task, keys, counting, spilling):
     assert (rows_of(outcome.table), seen(), outcome.notes) == ([(100, 30)], 100, ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["parquet", "csv"])
 def test_input_file_name_is_the_path_of_the_user(suffix, tmp_path):
     paths = [tmp_path / f"part {number}.{suffix}" for number in range(3)]
@@ -226,6 +231,7 @@ def test_fifty_joins_are_distributed(join, keys):
     assert outcome.notes == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

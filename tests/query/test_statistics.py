@@ -213,6 +213,7 @@ def test_filters_through_every_function(depth, engine, stored):
     assert list(differences(calls(engine, rng, depth), stored, rng, depth)) == []
 
 
+@pytest.mark.slow
 def test_the_comparison_fails_without_the_correction(stored, monkeypatch):
     monkeypatch.setattr(
         "laminar.query.corrections.rules.scalars.casts._keeps_order", lambda *_: True

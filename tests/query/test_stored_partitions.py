@@ -22,6 +22,7 @@ def run_and_compare(text, inputs, partitions=12, **options):
     return outcome
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -36,6 +37,7 @@ def test_no_row_is_shuffled(text, tmp_path):
     assert outcome.notes == ()
 
 
+@pytest.mark.slow
 def test_appended_files_and_a_filter_of_the_input_keep_the_partitions(tmp_path):
     write_partitioned(ROWS, tmp_path, ["k"], 4)
     write_partitioned(ROWS[150:250], tmp_path, ["k"], 4, "0b")
@@ -45,6 +47,7 @@ def test_appended_files_and_a_filter_of_the_input_keep_the_partitions(tmp_path):
     assert len(outcome.stages) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4, 400))
 def test_a_join_of_inputs_with_any_partitions_equals_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
@@ -67,6 +70,7 @@ def test_a_join_of_inputs_with_any_partitions_equals_duckdb(seed, tmp_path, monk
         assert "in place" in outcome.mechanisms or len(outcome.stages) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "change_files",
     [
@@ -83,6 +87,7 @@ def test_an_input_with_other_files_is_shuffled(change_files, tmp_path):
     assert "in place" not in run_and_compare(GROUPS, {"t": tmp_path}).mechanisms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", [GROUPS, "select count(*) from t a join t b using (k)"])
 def test_a_misplaced_row_that_the_sample_misses_makes_the_query_shuffle(text, tmp_path):
     write_partitioned(ROWS, tmp_path, ["k"], 2)
@@ -95,6 +100,7 @@ def test_a_misplaced_row_that_the_sample_misses_makes_the_query_shuffle(text, tm
     assert [note for note in outcome.notes if "keys of other partitions" in note]
 
 
+@pytest.mark.slow
 def test_a_stored_partition_that_is_too_large_to_build_is_shuffled(tmp_path, monkeypatch):
     hot = pa.table({"k": [7] * 3000 + list(range(1000)), "v": range(4000)})
     monkeypatch.setattr(Memory, "build_bytes", hot.nbytes)

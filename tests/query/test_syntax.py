@@ -37,6 +37,7 @@ def generated_queries():
     return sorted(texts, key=len)
 
 
+@pytest.mark.slow
 def test_removing_an_honoured_field_changes_the_bound_query(typed_tables, tmp_path):
     engine, tables = engine_with(tmp_path, typed_tables)
 
@@ -72,6 +73,7 @@ def test_a_field_of_a_later_parser_is_refused_in_every_node():
                 fields.check_statement(kind, tree)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -125,6 +127,7 @@ IGNORED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "note"), IGNORED.items())
 def test_a_clause_that_cannot_change_the_result_is_accepted(text, note, typed_tables):
     outcome = run(text, typed_tables, workers=1)
@@ -197,6 +200,7 @@ REFUSALS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "message"), REFUSALS.items())
 def test_a_refusal_is_short_and_names_a_remedy(text, message, typed_tables):
     with pytest.raises(QueryError, match=message) as raised:
@@ -217,6 +221,7 @@ SPELLINGS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", SPELLINGS)
 def test_another_spelling_is_checked(text, typed_tables):
     ours, theirs = dialect.texts(text)

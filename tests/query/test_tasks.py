@@ -32,6 +32,7 @@ def inputs(tmp_path_factory):
     return {"t": write(table, tmp_path_factory.mktemp("tasks") / "t", files=12)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 3])
 def test_tasks_are_sized_by_bytes_and_not_by_workers(workers, inputs, monkeypatch):
     monkeypatch.setattr(task_sizes, "task_bytes_min", lambda _: 1 << 20)
@@ -45,6 +46,7 @@ def test_tasks_are_sized_by_bytes_and_not_by_workers(workers, inputs, monkeypatc
     assert "merge" in outcome.mechanisms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -95,6 +97,7 @@ def test_no_task_builds_a_hot_key_of_either_side(kind, skewed, monkeypatch):
     assert outcome.mechanisms & {"swap", "split"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["(select k, count(*) v from b group by k)", "stored"])
 def test_a_hot_build_side_is_swapped_with_one_that_is_not_shuffled(
     other, skewed, tmp_path, monkeypatch
@@ -107,6 +110,7 @@ def test_a_hot_build_side_is_swapped_with_one_that_is_not_shuffled(
     assert "swap" in run_and_compare(text, inputs, partitions=16).mechanisms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 400))
 def test_a_join_whose_partitions_are_swapped_and_split_equals_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
@@ -119,6 +123,7 @@ def test_a_join_whose_partitions_are_swapped_and_split_equals_duckdb(seed, tmp_p
     assert used & {"swap", "split"} or "full" in text or "distinct" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -139,6 +144,7 @@ def test_few_groups_are_finished_by_the_task_that_returns_them(text, inputs, mon
 # -- repeated exchanges --------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -153,6 +159,7 @@ def test_a_repeated_exchange_runs_once(text, inputs):
     assert sum(size.description.startswith("t ") for size in outcome.sizes) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", ["rand()", "uuid()"])
 def test_equal_subqueries_have_their_own_random_values(value, inputs):
     rows = f"select distinct {value} r from t where k < 50"
@@ -166,6 +173,7 @@ def test_equal_exchanges_with_other_subqueries_are_not_shared(inputs):
     run_and_compare(f"select {first} a, {second} b", inputs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "rows"),
     [

@@ -86,6 +86,7 @@ def marks_of(seed):
     return pytest.mark.slow if seed < 10 else pytest.mark.nightly
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=marks_of(seed)) for seed in range(130)])
 def test_a_generated_query_passes_no_row_twice(seed, inputs):
     rng = random.Random(seed)
@@ -100,6 +101,7 @@ def test_a_volatile_function_gets_no_row_twice(use, inputs):
     check(f"with s as ({SOURCES[0]}) {use}", inputs, "float64", "volatile")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -193,6 +195,7 @@ def test_saving_calls_changes_no_result(text, inputs):
     assert_same(run(text, inputs, workers=1, udfs=udfs).table, expected, ordered=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("condition", "runs"), [("f(x) > 1", 1), ("f(x) > 1 or id = 4", 2)])
 def test_a_failed_query_restarts_only_if_the_order_of_calls_can_matter(condition, runs, inputs):
     udf = datafusion.udf(lambda x: pc.divide(score(x), 0), [pa.int64()], pa.int64(), "stable", "f")
@@ -201,6 +204,7 @@ def test_a_failed_query_restarts_only_if_the_order_of_calls_can_matter(condition
     assert seen == runs * [103]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("early", "late"), [(None, "x"), ([], ["x"]), ([1], [0.5]), ({"a": None}, {"a": "x"})]
 )

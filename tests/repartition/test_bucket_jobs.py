@@ -102,6 +102,7 @@ async def test_a_bucket_to_bucket_run_survives_throttling(service, lake, orders,
     check(lake, orders, multiset)
 
 
+@pytest.mark.slow
 def test_objects_are_read_whatever_their_names(service, lake):
     names = [*sorted(["a%41", "aA", "a b", "a+b", "a#1", "a?b", "ü"]), "h=10%3A00/a"]
     for name in names:
@@ -111,6 +112,7 @@ def test_objects_are_read_whatever_their_names(service, lake):
     assert [within.open_input_file(path).read().decode() for within, path in found] == names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [False, pytest.param(True, marks=pytest.mark.nightly)])
 def test_partition_folders_round_trip(lake, multiset, tmp_path, table):
     rows = pa.table({"id": range(4), "c": ["a/b", "a%2Fb", "ü x", "10:00"]})
@@ -131,6 +133,7 @@ def test_inputs_and_checkpoints_use_the_endpoint_of_the_profile(
     assert len(find_sources([f"{lake}/in"])) == len(open_store(f"{lake}/in").names()) == 2
 
 
+@pytest.mark.slow
 async def test_a_delta_table_is_written_to_a_bucket(lake, orders, multiset, monkeypatch):
     await run_job(spec(lake, writing=OutputOptions(table=f"delta:{lake}")))
     monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
@@ -225,6 +228,7 @@ async def test_partition_by_writes_one_folder_per_value(service, lake, orders, m
     assert multiset(table.select(orders.column_names)) == multiset(orders)
 
 
+@pytest.mark.slow
 def test_run_shuffle_writes_to_a_bucket(service, lake, orders, multiset):
     laminar.run_shuffle(orders, by="id", out=f"{lake}/out", partitions=5, workers=1)
     check(lake, orders, multiset)
@@ -262,6 +266,7 @@ async def test_invalid_locations_are_refused(service, lake, monkeypatch):
         await run_job(spec(lake, out="out"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "code", "message"),
     [

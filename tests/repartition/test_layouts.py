@@ -34,6 +34,7 @@ def rows_of(relation):
     return collections.Counter(relation.project("id, status, note, price, day").fetchall())
 
 
+@pytest.mark.slow
 async def test_partition_folders_round_trip(orders, write, tmp_path):
     """Also when Laminar reads them, and when they replace an earlier output."""
     source = write(orders, tmp_path / "in.parquet", row_group_size=100)
@@ -56,6 +57,7 @@ async def test_partition_folders_round_trip(orders, write, tmp_path):
         await run_job(spec(source, tmp_path / "a", writing, overwrite=True))
 
 
+@pytest.mark.slow
 async def test_a_hot_key_is_reported_and_split_across_workers_on_request(tmp_path):
     rows = 60_000
     ids = np.where(np.arange(rows) % 2, 7, np.arange(rows))
@@ -90,6 +92,7 @@ async def test_a_hot_key_is_reported_and_split_across_workers_on_request(tmp_pat
 APPENDED = OutputOptions(append=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folders", [(), ("status",)])
 async def test_files_are_appended_to_an_earlier_output(orders, write, tmp_path, folders):
     first, second = tmp_path / "1.parquet", tmp_path / "2.parquet"
@@ -121,6 +124,7 @@ def earlier(orders, tmp_path_factory):
     return job
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "message"),
     [

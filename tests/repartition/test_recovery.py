@@ -116,6 +116,7 @@ async def test_a_killed_worker_is_replaced(orders, source, multiset, tmp_path, m
         assert sum(killer.snapshots[-1].partition_rows.values()) == len(orders)
 
 
+@pytest.mark.slow
 async def test_reread_splits_are_filtered_as_before(orders, source, multiset, tmp_path):
     wanted = duckdb.from_arrow(orders).filter("status <> 'open'").project("note, id")
     killer = Killer((after(400), 1))
@@ -124,10 +125,12 @@ async def test_reread_splits_are_filtered_as_before(orders, source, multiset, tm
     await check(killer, rows, source, tmp_path / "out", multiset, reading=reading)
 
 
+@pytest.mark.slow
 async def test_the_only_worker_is_replaced(orders, source, multiset, tmp_path):
     await check(Killer((after(100), 0)), orders, source, tmp_path / "out", multiset, workers=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", [0, pytest.param(1, marks=pytest.mark.nightly)])
 async def test_a_lost_share_of_a_hot_partition_is_written_again(write, multiset, tmp_path, victim):
     """The shares of other workers are kept."""
@@ -140,6 +143,7 @@ async def test_a_lost_share_of_a_hot_partition_is_written_again(write, multiset,
     assert any("every worker writes a part of it" in note for note in summary.notes)
 
 
+@pytest.mark.slow
 async def test_several_workers_are_lost_also_while_a_replacement_joins(
     orders, source, multiset, tmp_path
 ):
@@ -147,6 +151,7 @@ async def test_several_workers_are_lost_also_while_a_replacement_joins(
     await check(killer, orders, source, tmp_path / "out", multiset, workers=3)
 
 
+@pytest.mark.slow
 async def test_an_unresponsive_worker_is_reported_and_replaced(
     orders, source, multiset, tmp_path, monkeypatch
 ):
@@ -197,6 +202,7 @@ async def test_a_file_that_crashes_every_reader_is_named(orders, write, tmp_path
     assert f"every worker fails while reading {tmp_path}/in/poison.parquet (" in str(refused.value)
 
 
+@pytest.mark.slow
 async def test_a_run_survives_the_loss_of_a_finished_worker(orders, source, multiset, tmp_path):
     killer = Killer((when_finished(0), 0))
     await check(killer, orders, source, tmp_path / "out", multiset, workers=3)
@@ -216,6 +222,7 @@ Reader.batches = hang
 """
 
 
+@pytest.mark.slow
 async def test_the_splits_of_a_straggler_are_reassigned(
     orders, source, multiset, tmp_path, monkeypatch
 ):
@@ -231,6 +238,7 @@ async def test_the_splits_of_a_straggler_are_reassigned(
     )
 
 
+@pytest.mark.slow
 async def test_a_hung_read_of_the_only_worker_moves_to_another_thread(
     orders, source, multiset, tmp_path, monkeypatch
 ):

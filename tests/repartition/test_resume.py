@@ -47,6 +47,7 @@ async def stop_a_run(rows, write, tmp_path, **changes):
     return tmp_path
 
 
+@pytest.mark.slow
 async def test_a_run_resumes_from_its_checkpoint(stopped, rows, multiset):
     seen = []
     with anyio.fail_after(TEST_LIMIT_S):
@@ -91,6 +92,7 @@ async def test_sorted_files_in_folders_are_resumed(rows, write, multiset, tmp_pa
         assert days == sorted(days)
 
 
+@pytest.mark.slow
 async def test_a_run_without_resume_starts_over(stopped, rows, multiset, caplog):
     with anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(stopped))

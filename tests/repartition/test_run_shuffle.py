@@ -106,6 +106,7 @@ def test_invalid_cluster_options_are_refused(orders, tmp_path):
         laminar.run_shuffle(orders, by="id", out=tmp_path / "out", on="dask")
 
 
+@pytest.mark.slow
 def test_layout_options_combine_with_select_and_where(orders, write, tmp_path):
     write(orders, tmp_path / "in" / "a.parquet")
     options = {"partition_by": "status", "sort_by": "day desc", "split_hot_keys": True}
@@ -153,6 +154,7 @@ def test_a_pandas_index_is_kept_unless_it_is_a_range(orders, tmp_path):
     assert buffered(frame)[0].to_pandas().index.equals(frame.index)
 
 
+@pytest.mark.slow
 def test_ordered_categories_are_sorted_in_their_order(tmp_path):
     sizes = pd.Categorical(["L", "S", None, "M"] * 500, ["S", "M", "L"], ordered=True)
     frame = pd.DataFrame({"id": range(2_000), "size": sizes})

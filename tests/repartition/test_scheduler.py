@@ -253,6 +253,7 @@ def test_every_row_is_written_once_under_random_worker_losses(
     model.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("losses", [0, 6])
 def test_every_row_is_written_once_under_random_recalls(losses, monkeypatch):
     monkeypatch.setattr(module, "LOSSES_MAX", 100)

@@ -31,6 +31,7 @@ def test_a_periodic_key_has_its_true_share_of_the_sample(stride):
         assert largest_share == pytest.approx(1 / period, abs=0.01), period
 
 
+@pytest.mark.slow
 def test_heavy_hitters_are_found_among_many_keys():
     sample = HeavyHitters(["k"])
     for start in range(20):

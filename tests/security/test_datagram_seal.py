@@ -270,6 +270,7 @@ def mutations(rng, datagrams):
             yield bytes(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [(KEY,), ()])
 def test_many_bad_datagrams_change_nothing(keys):
     rng = random.Random(4)

@@ -97,6 +97,7 @@ async def test_an_early_peer_waits_and_reconnects_to_the_same_shard(tmp_path):
         assert text.split() == [f"peer:{number * SHARDS + shard}" for number in range(count)]
 
 
+@pytest.mark.slow
 @limited
 async def test_a_startup_timeout_stops_all_shards():
     settings = ShardsConfig(start_timeout_s=0.5, stop_timeout_s=2)

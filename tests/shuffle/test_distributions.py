@@ -99,6 +99,7 @@ def test_rows_reach_their_partition_in_each_senders_order(limit):
         check_placement(a[name] | b[name], destinations)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_async_nodes_have_the_same_distributions():
     found = {name: {} for name in DISTRIBUTIONS}
@@ -225,6 +226,7 @@ def test_keys_of_any_types_meet_in_a_single_partition():
         assert [reader.read_all() for _, both in left.zip(right) for reader in both] == tables
 
 
+@pytest.mark.slow
 def test_exchanges_zip_and_jobs_accept_the_same_key_types():
     def accepts(check, *arguments):
         try:

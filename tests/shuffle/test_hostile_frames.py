@@ -165,6 +165,7 @@ async def test_internal_error_ends_only_that_connection(monkeypatch, caplog, whe
         monkeypatch.undo()
 
 
+@pytest.mark.slow
 @limited
 async def test_unread_pongs_do_not_accumulate():
     """A million pings whose pongs are never read: the client blocks or is disconnected."""

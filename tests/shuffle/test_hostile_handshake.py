@@ -51,6 +51,7 @@ BAD_HANDSHAKES = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BAD_HANDSHAKES)
 @limited
 async def test_invalid_handshake_is_rejected(name):

@@ -70,6 +70,7 @@ def test_stalled_data_fails_within_the_reconnect_timeout(timeout_s, idle_s, also
     assert timeout_s - early_s <= simulate(1, scenario).result <= timeout_s + ROUND_TRIPS_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("ends", ["ab", "ba"])
 @pytest.mark.parametrize("one_way", [False, True])

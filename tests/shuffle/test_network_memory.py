@@ -87,6 +87,7 @@ async def test_queued_slices_do_not_keep_their_parents(source, rows, text, world
         assert retained() < BUDGET / 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own", range(3))
 @simulated
 async def test_slices_that_share_some_columns_do_not_keep_their_other_parents(own, world):
@@ -100,6 +101,7 @@ async def test_slices_that_share_some_columns_do_not_keep_their_other_parents(ow
         assert retained() < BUDGET / 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 60])
 @simulated
 async def test_a_sender_stays_within_its_budget_and_serves_the_one_healthy_peer(count, world):
@@ -131,6 +133,7 @@ async def test_a_stalled_receiver_stays_within_its_budget_and_loses_nothing(coun
         assert (await world.receivers["hub"].recv())[1].batch == batch
 
 
+@pytest.mark.slow
 @simulated
 async def test_an_explicit_window_applies_to_every_channel(world):
     (peer,), batch = await world.start(1, ShuffleConfig(window_bytes=8 * MIB)), fresh(1000 * KIB)

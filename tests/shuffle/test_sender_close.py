@@ -105,6 +105,7 @@ def test_closing_waits_for_busy_peers_but_not_for_lost_ones(connected, caplog):
     assert "busy is busy, and may be missing 5" in caplog.text
 
 
+@pytest.mark.slow
 @limited
 async def test_closing_fails_after_the_busy_timeout():
     config = replace(QUICK, dial_timeout_s=0.05, busy_timeout_s=1.5, close_timeout_s=0.7)

@@ -24,6 +24,7 @@ from tests.shuffle.endpoints import SHORT_RECONNECT, SMALL, receive_rows
 from tests.wiring import KIB, MIB, QUICK, Proxy, eventually, limited, numbered, random_cuts, rows_of
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "compression", "bytes_max"), [(1, None, 60 * KIB), (2, None, 2 * KIB), (3, "lz4", KIB)]
 )

@@ -139,6 +139,7 @@ def matrix(schemas, examples):
     return decorate
 
 
+@pytest.mark.slow
 @matrix(COLUMN, settings.default.max_examples)
 def test_any_type_round_trips_without_excess_bytes(lane, batch):
     check_round_trip(lane, batch)
@@ -177,6 +178,7 @@ def test_chunked_columns_round_trip(lane, kind, rng):
         check_same(lane.transfer(batch)[0], batch)
 
 
+@pytest.mark.slow
 @given(values=st.lists(st.lists(st.text("abc", max_size=2), max_size=6), max_size=8))
 @settings(max_examples=25)
 def test_growing_and_changing_dictionaries_round_trip(lane, values):

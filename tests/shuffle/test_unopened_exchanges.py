@@ -60,6 +60,7 @@ async def test_rows_are_kept_while_nothing_needs_their_memory(world):
         assert await count_rows(world, f"x{number}", [peer]) == ROWS
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_blocked_sides_of_a_late_join_do_not_displace_each_other(world):
     peers = await world.start(3, CONFIG)
@@ -72,6 +73,7 @@ async def test_the_blocked_sides_of_a_late_join_do_not_displace_each_other(world
         assert await count_rows(world, name, peers) == 3 * 8 * ROWS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("abandoned_rows", [0, 3 * ROWS])
 @simulated
 async def test_a_small_exchange_survives_a_later_one_that_fills_the_pool(abandoned_rows, world):

@@ -39,17 +39,20 @@ def test_disagreements(seed):
     disagreements.run_seed(seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_abandoned(seed):
     abandoned.run_seed(seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(len(outages.FEATURES)), 73])
 def test_outages(seed):
     """In seed 73, a node leaves during the outage, and forgets its destinations meanwhile."""
     outages.run_seed(seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_budgets(seed):
     budgets.run_seed(seed)

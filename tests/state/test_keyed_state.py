@@ -193,6 +193,7 @@ def stored(state, store):
     return other
 
 
+@pytest.mark.slow
 @given(schemas().filter(lambda schema: all(map(is_supported, schema.types))), SEEDS)
 def test_values_of_any_type(schema, rng):
     """Values round-trip, also after an overwrite and after a restore."""
@@ -222,6 +223,7 @@ def test_values_of_any_type(schema, rng):
             assert repr(gather(everything[name], order).to_pylist()) == repr(wanted)
 
 
+@pytest.mark.slow
 @given(TYPES.filter(lambda kind: is_key(kind) and is_supported(kind)), SEEDS)
 def test_keys_of_any_type(kind, rng):
     """Key equality follows the hash contract."""
@@ -251,6 +253,7 @@ def unmixed(values):
     return unshifted(unshifted(x, 27) * inverse[1] % most, 30)
 
 
+@pytest.mark.slow
 def test_equal_hashes_are_not_equal_keys():
     """Two columns of integers, of which the second is chosen so that all hashes are the same."""
     golden = 0x9E3779B97F4A7C15
@@ -300,6 +303,7 @@ def test_rows_are_found_by_any_predicate():
     assert state.scan(pc.field(1) == "a").num_rows == 125
 
 
+@pytest.mark.slow
 def test_memory_of_replaced_and_deleted_values_is_freed():
     """While checkpoints are taken."""
     state = KeyedState(["k"])

@@ -33,6 +33,7 @@ def test_without_an_installation_the_command_is_for_a_clone(monkeypatch):
     assert install_command("sql") == "pip install '.[sql]' in a clone of Laminar"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("package", "missing", "extra"),
     [

@@ -140,6 +140,7 @@ def test_a_store_that_exists_under_a_uri_with_one_slash_is_opened(tmp_path, monk
     assert str(open_store("s3:/lake")) == str(tmp_path / "s3:/lake")
 
 
+@pytest.mark.slow
 def test_the_password_of_an_etcd_endpoint_is_sent_but_not_logged(caplog):
     seen = []
 
@@ -247,6 +248,7 @@ def test_a_job_writes_no_secret(kind, search, catalog):
     search()
 
 
+@pytest.mark.slow
 @moto_server.missing
 @pytest.mark.parametrize("secret", [SECRET, f"{MARK}/+{MARK}"])
 def test_a_failure_shows_no_secret(secret, search):
@@ -270,6 +272,7 @@ def test_a_failure_shows_no_secret(secret, search):
     search()
 
 
+@pytest.mark.slow
 @moto_server.missing
 def test_an_iceberg_table_is_read_with_the_credentials_of_its_uri(service, search, catalog):
     catalog.properties |= {"s3.endpoint": service.url, "s3.region": "us-east-1"}
@@ -294,6 +297,7 @@ def as_an_earlier_release(text):
     return text.replace(b"s3://lake/", f"{LAKE}/".encode())
 
 
+@pytest.mark.slow
 @moto_server.missing
 @pytest.mark.parametrize("is_earlier", [False, True])
 def test_a_stream_resumes_with_a_rotated_secret(is_earlier, search, tmp_path):

@@ -14,6 +14,7 @@ VARIABLES = "DB_PASS STRIPE_KEY PGPASSWORD SMTP_PW GITHUB_PAT REDIS_AUTH SSH_PAS
 NAMES = f"{VARIABLES} password Password db_pass apiKey X-Api-Key client_secret Authorization token"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES.split())
 def test_the_value_of_a_secret_name_is_masked_in_every_notation(name):
     rng = random.Random(name)
@@ -100,6 +101,7 @@ def test_a_variable_does_not_shield_the_value_after_it():
     assert for_sharing("password: x", secret_values({"DB_PASS": "password"})) == "***: ***"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", ["a", "key", "token ", "token=", "key=", "password:'", " "])
 def test_a_long_text_is_masked_without_backtracking(unit):
     assert for_sharing(unit * 30_000 + "\nend", ()).endswith("\nend")

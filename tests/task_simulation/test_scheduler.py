@@ -34,6 +34,7 @@ def starts(world):
     return [details[0] for _, kind, *details in world.trace if kind == "Run"]
 
 
+@pytest.mark.slow
 def test_generated_faults_break_no_invariant():
     fired = Counter()
     for seed in range(100):

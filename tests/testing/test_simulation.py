@@ -95,6 +95,7 @@ except ConfigError as error:
 """
 
 
+@pytest.mark.slow
 def test_without_trio_the_error_names_the_extra():
     done = subprocess.run(
         [sys.executable, "-c", WITHOUT_TRIO], capture_output=True, text=True, check=True

@@ -39,6 +39,7 @@ async def simulated_with_faults():
     yield SimulatedNetwork(random.Random(2), faults).host("a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", STREAM_CHECKS, ids=lambda check: check.__name__)
 @pytest.mark.parametrize("network", [tcp, simulated, simulated_with_faults])
 async def test_the_contract(network, check):

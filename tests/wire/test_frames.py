@@ -113,6 +113,7 @@ CHUNKS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(frame_lists(), CHUNKS)
 def test_frames_round_trip_under_any_chunking(frames, chunks):

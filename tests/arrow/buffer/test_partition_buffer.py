@@ -28,6 +28,7 @@ def rows(start, count=100):
 SCHEMA = rows(0).schema
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [0, 60_000, 1 << 30])
 def test_buffers_share_the_limit_and_return_each_partition_in_order(limit, tmp_path):
     rng = random.Random(limit)
@@ -88,6 +89,7 @@ def test_misuse_is_refused(tmp_path):
         reader.read_all()
 
 
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(windows(rows=40))
 def test_any_type_is_read_back_unchanged(batch):

@@ -37,6 +37,7 @@ def read(buffer, partitions=4):
     return pa.concat_tables(buffer.reader(n).read_all() for n in range(partitions))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_full_disks_fail_only_the_buffer_that_needs_the_room(tmp_path, monkeypatch, seed):
     rng, folders = random.Random(seed), folders_in(tmp_path, 1 + seed % 3)
@@ -81,6 +82,7 @@ def test_folders_take_turns(tmp_path):
         BufferPool(0, [])
 
 
+@pytest.mark.slow
 def test_many_buffers_share_files_and_free_their_space_singly(tmp_path):
     with BufferPool(0, tmp_path) as pool:
         held = {(buffer := pool.buffer(SCHEMA)): add(buffer, 64_000 + 32 * n) for n in range(300)}

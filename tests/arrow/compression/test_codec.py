@@ -36,6 +36,7 @@ def bytes_per_row(column, level=Level.NARROW):
     return round_trip(stream_buffers([batch])[0], batch.schema, level).size / len(column)
 
 
+@pytest.mark.slow
 @settings(max_examples=40, suppress_health_check=list(HealthCheck))
 @given(schemas(), SEEDS)
 def test_slices_of_every_type_are_restored(schema, rng):
@@ -47,6 +48,7 @@ def test_slices_of_every_type_are_restored(schema, rng):
             round_trip(buffers, schema, level)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(schemas(), SEEDS)
 def test_layout_of_any_type_locates_the_following_column(schema, rng):

@@ -39,6 +39,7 @@ def phases(levels):
     return [level for level, _ in groupby(levels)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("conditions", "expected"),
     [
@@ -99,6 +100,7 @@ def test_compression_stops_when_the_link_is_no_longer_the_bottleneck(later):
     assert model.run(60, **{**later, "link": max(later["link"], 20 * MB)})[-1] is Level.PLAIN
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_steady_conditions_cause_no_oscillation(seed):
     rng = random.Random(seed)
@@ -108,6 +110,7 @@ def test_steady_conditions_cause_no_oscillation(seed):
     assert len(phases(model.run(30, **conditions))) <= 2
 
 
+@pytest.mark.slow
 def test_limit_hidden_by_bursts_is_rarely_retested():
     model, conditions = Model(), {"link": 12 * MB, "producer": 30 * MB, "bursts": True}
     model.run(200, **conditions)

@@ -26,6 +26,7 @@ def source(tmp_path):
     return str(tmp_path / "in.parquet")
 
 
+@pytest.mark.slow
 def test_iceberg_buckets_in_derived_folders_and_append(source, tmp_path):
     options = {"by": "id", "out": tmp_path / "out", "partitions": 3, "workers": 1}
     options |= {"partition_by": "date(ts) as day", "select": ["id"], "where": "id >= 3"}
@@ -97,6 +98,7 @@ def test_file_names_encode_the_partition_and_the_hash(name):
     assert (partition_of(file), hash_of(file)) == (7, name)
 
 
+@pytest.mark.slow
 def test_an_append_keeps_the_order_that_create_table_declared(tmp_path):
     out, options = tmp_path / "out", {"by": "id", "hash": "spark", "partitions": 1, "workers": 1}
     options |= {"out": out, "partition_by": "day"}

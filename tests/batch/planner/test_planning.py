@@ -115,6 +115,7 @@ def test_input_and_output_must_not_overlap(orders, write, tmp_path):
         make_plan(spec(str(tmp_path / "in"), out=link / "out"))
 
 
+@pytest.mark.slow
 def test_a_page_or_batch_above_the_memory_limit_is_refused_before_the_run(tmp_path):
     """A page and a compressed batch can only be read whole."""
     text = pa.table({"id": range(96), "text": [f"{i:05}" * 200_000 for i in range(96)]})

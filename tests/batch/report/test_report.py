@@ -136,6 +136,7 @@ def test_the_sentence_names_each_other_limit():
         assert text in diagnosis.describe_bottleneck(stages, seconds, planning_s, "")
 
 
+@pytest.mark.slow
 def test_explain_analyze_has_the_figures_of_the_report(context, report):
     script = f"create view v as {GROUPS}; /* why? */ EXPLAIN\nANALYZE select * from v"
     [text] = context.sql(script, report=report).read_all()["plan"].to_pylist()
@@ -152,6 +153,7 @@ def test_explain_analyze_has_the_figures_of_the_report(context, report):
         context.sql("explain analyze select 1", out=report.parent / "out")
 
 
+@pytest.mark.slow
 def test_the_command_analyzes_and_reports_a_query_that_cannot_be_planned(numbers, report, capfd):
     options = [f"--input=t={numbers['t']}", "--workers=1", f"--report={report}"]
     assert main(["sql", f"explain analyze {GROUPS}", *options]) == 0
@@ -168,6 +170,7 @@ def test_a_report_inside_the_output_is_refused(context, report):
     assert not list(report.parent.iterdir())
 
 
+@pytest.mark.slow
 def test_an_interrupted_job_has_a_report(context, report):
     def interrupt(snapshot):
         if any(attempt.stage == 2 for attempt in snapshot.attempts):
@@ -202,6 +205,7 @@ def test_the_dashboard_of_a_call_ends_with_it(numbers, capsys):
         live_overview(urls[0])
 
 
+@pytest.mark.slow
 def test_a_report_holds_no_secret(numbers, report, monkeypatch):
     def connect(t, password="hunter2"):
         raise ValueError(

@@ -64,6 +64,7 @@ def test_summary_on_stdout_and_plain_progress_on_stderr(source, tmp_path):
     assert len(os.listdir(tmp_path / "out")) == 3
 
 
+@pytest.mark.slow
 def test_json_and_quiet(source, tmp_path):
     out = tmp_path / "out"
     done = run(source, "--by", "id,text", "--out", out, "--workers", 2, "--json", "--quiet")
@@ -90,6 +91,7 @@ def test_json_and_quiet(source, tmp_path):
     assert run(source, "--by", "id", "--out", tmp_path / "2", "--quiet").stdout == ""
 
 
+@pytest.mark.slow
 def test_a_dry_run_prints_the_plan_and_writes_nothing(source, tmp_path):
     options = ["--partition-by", "text", "--out", tmp_path / "out", "--workers", 2, "--dry-run"]
     done = run(source, *options)
@@ -149,6 +151,7 @@ def bad_inputs(tmp_path, source):
     (tmp_path / "bad" / "full" / "old").write_text("old")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("given", "by", "out", "message"),
     [
@@ -180,6 +183,7 @@ def test_bad_input_is_one_line_code_1_and_no_output(
     assert sorted(map(str, tmp_path.rglob("*"))) == before
 
 
+@pytest.mark.slow
 def test_a_write_error_fails_the_run_and_leaves_no_output(large, tmp_path):
     def small_files_only():
         resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, 100_000))
@@ -191,6 +195,7 @@ def test_a_write_error_fails_the_run_and_leaves_no_output(large, tmp_path):
     assert os.listdir(tmp_path) == []
 
 
+@pytest.mark.slow
 @linux
 @pytest.mark.parametrize(
     "number",
@@ -226,6 +231,7 @@ def test_a_signal_stops_the_run_and_cleans_up(large, tmp_path, number):
     assert not any(os.path.exists(f"/proc/{pid}") for pid in children)
 
 
+@pytest.mark.slow
 @linux
 def test_a_signal_that_was_ignored_from_the_start_stays_ignored(source, tmp_path):
     """As with nohup, and in the background of a script."""
@@ -272,6 +278,7 @@ def test_closed_or_full_output_streams_do_not_stop_the_run(source, tmp_path, res
     assert len(os.listdir(tmp_path / "out")) == 16
 
 
+@pytest.mark.slow
 @linux
 @pytest.mark.parametrize("rest", ["2>&-", "2> /dev/full"])
 def test_an_error_keeps_its_exit_code_when_stderr_is_unwritable(tmp_path, rest):
@@ -279,6 +286,7 @@ def test_an_error_keeps_its_exit_code_when_stderr_is_unwritable(tmp_path, rest):
     assert (done.returncode, done.stdout, done.stderr) == (1, "", "")
 
 
+@pytest.mark.slow
 @linux
 def test_help_to_an_unwritable_stdout_prints_no_error(tmp_path):
     for rest in ("| true", "> /dev/full"):
@@ -307,6 +315,7 @@ def test_workers_do_not_outlive_a_killed_job(large, tmp_path):
     assert all(name.startswith(".out.laminar-staging-") for name in leftovers)
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_prints_a_resume_hint_and_resumes(large, tmp_path):
     given = (large, "--by", "a", "--out", tmp_path / "out", "--workers", 2, "--save-every", 0.01)
     with subprocess.Popen(command(*given), stderr=subprocess.PIPE, text=True) as process:
@@ -337,6 +346,7 @@ def _children(pid):
         return [int(text) for text in file.read().split()]
 
 
+@pytest.mark.slow
 @linux
 def test_a_dead_worker_is_named_and_replaced(large, tmp_path):
     arguments = command(large, "--by", "a", "--out", tmp_path / "out", "--workers", 2)

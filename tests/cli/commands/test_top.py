@@ -54,6 +54,7 @@ def running(*arguments):
         yield process, re.fullmatch(r"dashboard: (http://127\.0\.0\.1:\d+/)\n", announcement)[1]
 
 
+@pytest.mark.slow
 @limited
 async def test_without_a_terminal_top_prints_one_snapshot():
     async with served(Run()) as (_, server):
@@ -92,6 +93,7 @@ def last_event(url):
     return json.loads(last.removeprefix(b"data: "))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "option", [("--split-hot-keys",), pytest.param((), marks=pytest.mark.nightly)]
 )
@@ -107,6 +109,7 @@ def test_the_final_event_has_the_complete_results(source, tmp_path, option):
     assert [worker["state"] for worker in last["workers"]] == ["done", "done"]
 
 
+@pytest.mark.slow
 def test_the_dashboard_shows_why_a_run_failed(source, tmp_path):
     (tmp_path / "bad.parquet").write_text("hello")
     with running(tmp_path / "bad.parquet", "--by", "key", "--out", tmp_path / "out") as (run, url):
@@ -116,6 +119,7 @@ def test_the_dashboard_shows_why_a_run_failed(source, tmp_path):
     assert "bad.parquet" in state
 
 
+@pytest.mark.slow
 def test_a_dashboard_address_in_use_is_a_usage_error(source, tmp_path):
     arguments = ("shuffle", source, "--by", "key", "--out", tmp_path / "out")
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -126,6 +130,7 @@ def test_a_dashboard_address_in_use_is_a_usage_error(source, tmp_path):
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_a_run_without_a_dashboard_loads_no_server_and_no_engine(source, tmp_path):
     code = (
         "import sys\nfrom laminar.cli.main import main\n"

@@ -3,6 +3,7 @@
 import json
 
 import httpx2
+import pytest
 
 from laminar.cluster.etcd import EtcdKv
 from laminar.config import EtcdConfig
@@ -13,6 +14,7 @@ CONFIG = EtcdConfig(request_timeout_s=0.5, backoff_initial_s=0.001, backoff_max_
 LEASE = {"ID": "1", "TTL": "10"}
 
 
+@pytest.mark.slow
 @limited
 async def test_an_outage_is_logged_and_counted(monkeypatch, caplog):
     monkeypatch.setattr("laminar.cluster.etcd.lease.RENEWALS_PER_LEASE", 1000)

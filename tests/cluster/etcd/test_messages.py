@@ -111,6 +111,7 @@ TREES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(st.dictionaries(NAMES, TREES, max_size=6))
 def test_any_object_is_read_or_refused(message):

@@ -84,6 +84,7 @@ async def test_leave_is_announced():
         assert b.statistics().rounds < 100
 
 
+@pytest.mark.slow
 @limited
 async def test_watch_starts_with_the_current_members():
     async with agents("a", "b") as (a, _):
@@ -145,6 +146,7 @@ class BlackholeNetwork:
         self._socket.close()
 
 
+@pytest.mark.slow
 @limited
 async def test_node_suspended_for_days_accepts_newer_nodes(monkeypatch):
     """The monotonic clock stops in a suspended machine; the wall clock does not."""
@@ -225,6 +227,7 @@ class FakeDns(UdpNetwork):
         return GossipAgent(name, "127.0.0.1:0", seeds=seeds, config=config, network=self)
 
 
+@pytest.mark.slow
 @limited
 @pytest.mark.parametrize("known", [False, True], ids=["no_such_name", "no_listener"])
 async def test_seeds_are_resolved_again_until_one_responds(known):
@@ -256,6 +259,7 @@ async def test_clusters_merge_when_a_seed_name_moves():
             await eventually(lambda: alive(a, b, c, d))
 
 
+@pytest.mark.slow
 @limited
 async def test_nodes_that_advertise_names_outlive_their_seed():
     """Names are resolved in the background, and a failed lookup blocks nothing."""
@@ -285,6 +289,7 @@ async def test_nodes_that_advertise_names_outlive_their_seed():
         await eventually(lambda: alive(*others))
 
 
+@pytest.mark.slow
 @limited
 @pytest.mark.parametrize("addr", ["nonsense", "a\0b:1", "ä" * 80 + ":1", "worker–3:1"])
 async def test_invalid_advertised_address_is_counted_and_harmless(addr):

@@ -41,6 +41,7 @@ def sees_alive(agent, name):
     return name in agent.members() and agent.members()[name].state is MemberState.ALIVE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", [time.sleep, compute])
 @pytest.mark.parametrize("backend", BACKENDS.values(), ids=BACKENDS.keys())
 def test_node_with_a_blocked_event_loop_keeps_gossiping(backend, block):
@@ -60,6 +61,7 @@ def test_node_with_a_blocked_event_loop_keeps_gossiping(backend, block):
         assert portal_b.call(changes.__anext__).value == "meanwhile"
 
 
+@pytest.mark.slow
 def test_node_blocked_beyond_the_busy_timeout_is_declared_dead():
     config = GossipConfig(interval_s=0.1, busy_timeout_s=0.2)
     with (

@@ -228,6 +228,7 @@ def test_a_bad_datagram_changes_nothing_but_its_counter(make, reason):
     assert decode(sender.sealer.open(answer, "", NOW).payload).digests[0].node == "n"
 
 
+@pytest.mark.slow
 def test_many_bad_datagrams_change_nothing_and_are_all_counted():
     rng, node, sender = random.Random(2), Node(), Sender()
     node.receive(sender.good())

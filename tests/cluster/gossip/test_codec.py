@@ -84,6 +84,7 @@ def write(message, limit_bytes=10**6, pad=0):
     return writer.finish(), rest
 
 
+@pytest.mark.slow
 @given(messages, st.integers(0, 500))
 def test_message_round_trip(message, pad):
     payload, rest = write(message, pad=pad)
@@ -92,6 +93,7 @@ def test_message_round_trip(message, pad):
     assert decode(payload) == message
 
 
+@pytest.mark.slow
 @given(messages, st.integers(BASE_BYTES + DIGEST_BYTES_MAX, 1500))
 def test_a_message_keeps_to_its_size(message, limit_bytes):
     payload, _ = write(message, limit_bytes, pad=limit_bytes)
@@ -136,6 +138,7 @@ def test_message_without_a_sender_is_refused():
             decode(encode({"v": VERSION, "k": 1, **fields}))
 
 
+@pytest.mark.slow
 @given(deltas(), st.integers(BASE_BYTES + DIGEST_BYTES_MAX, 1500))
 def test_split_delta_claims_only_the_items_it_holds(delta, limit_bytes):
     own = Digest("a", *[0] * 4)
@@ -177,6 +180,7 @@ def test_random_bytes_are_refused(payload):
         decode(payload)
 
 
+@pytest.mark.slow
 @given(messages, st.data())
 def test_damage_is_refused_or_still_a_message(message, data):
     payload = bytearray(write(message)[0])

@@ -35,6 +35,7 @@ def beats_of(digest):
     return {slot.node: slot.heartbeat for slot in digest.after("")}
 
 
+@pytest.mark.slow
 @given(views, st.data())
 def test_equal_view_decodes_every_heartbeat(view, data):
     known = {
@@ -52,6 +53,7 @@ def near(beat):
     return st.integers(max(0, beat - 7), min(NUMBER_MAX, beat + 8))
 
 
+@pytest.mark.slow
 @given(views, views)
 def test_heartbeats_of_another_view_are_rejected(one, other):
     identities = [

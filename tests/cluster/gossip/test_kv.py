@@ -24,6 +24,7 @@ async def gossip_cluster(nodes):
         yield {node: agent.kv for node, agent in agents.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", KV_CHECKS, ids=lambda check: check.__name__)
 async def test_contract(check):
     await run_check(check, gossip_cluster)

@@ -86,6 +86,7 @@ def test_a_folder_is_read_as_it_grows(folder):
     assert numbers([next(reading)]) == list(range(3000, 3100))
 
 
+@pytest.mark.slow
 def test_a_folder_resumes_from_any_position(folder):
     source, _ = flow.folder(folder).planned()
     until_idle = lambda at: itertools.takewhile(lambda item: item is not None, source.read(at))  # noqa: E731

@@ -112,6 +112,7 @@ def test_exactly_once_through_crashes_and_rescaling(kind, seed, tmp_path, reques
     assert {path.name for path in tmp_path.rglob(".flow-*")} <= {".flow-published"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["delta", "iceberg"])
 def test_a_commit_that_races_with_its_retry_is_applied_once(kind, tmp_path, request, monkeypatch):
     job = Job(kind, tmp_path, request)
@@ -210,6 +211,7 @@ def test_young_iceberg_snapshots_stay_and_one_warning_names_the_property(
     assert AGE not in job.table.properties
 
 
+@pytest.mark.slow
 def test_the_snapshots_that_an_iceberg_branch_keeps_stay_readable(tmp_path, request, monkeypatch):
     monkeypatch.setattr(iceberg_retention, "SNAPSHOTS_KEPT", 1)
     monkeypatch.setattr(iceberg_retention, "EXPIRED_AT_ONCE", 4)
@@ -230,6 +232,7 @@ def test_the_snapshots_that_an_iceberg_branch_keeps_stay_readable(tmp_path, requ
     assert [len(scan.to_arrow()) for scan in scans] == [2, 3, 4, 8]
 
 
+@pytest.mark.slow
 def test_iceberg_metadata_stays_bounded(tmp_path, request, monkeypatch):
     monkeypatch.setattr(iceberg_retention, "SNAPSHOTS_KEPT", 3)
     monkeypatch.setattr(iceberg_retention, "EXPIRED_AT_ONCE", 2)

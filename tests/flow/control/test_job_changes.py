@@ -75,6 +75,7 @@ def lineages(plan):
     return {name: lineage for name, lineage in above.items() if "/" in name}
 
 
+@pytest.mark.slow
 @seeds(15, 300)
 def test_steps_keep_their_names_through_generated_changes(seed, run):
     rng, numbers = random.Random(seed), iter(range(100))

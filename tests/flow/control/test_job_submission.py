@@ -149,6 +149,7 @@ def test_a_failure_outside_an_event_loop_has_no_unrelated_context():
     assert caught.value.__context__ is None
 
 
+@pytest.mark.slow
 def test_an_interrupt_is_raised_without_the_traceback_of_the_job(numbers):
     def interrupt(_):
         if not interrupted:
@@ -200,6 +201,7 @@ class Rows:
         return [self.name, self.rows] if self.rows else None
 
 
+@pytest.mark.slow
 def test_a_database_sink_commits_the_rows_of_each_job_once(numbers):
     cloudpickle.register_pickle_by_value(sys.modules[__name__])
     source = flow.files(numbers / "in")

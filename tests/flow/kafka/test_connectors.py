@@ -25,6 +25,7 @@ def prepare(sink, epoch, **columns):
     return transaction.prepare()
 
 
+@pytest.mark.slow
 def test_round_trip_on_the_mock_cluster_of_librdkafka(servers, tmp_path):
     sink = kafka.sink(servers, "t", waiting=tmp_path).planned(resuming=False)
     sink.commit([prepare(sink, 1, key=["k"] * 2, value=["1", None])])
@@ -36,6 +37,7 @@ def test_round_trip_on_the_mock_cluster_of_librdkafka(servers, tmp_path):
     assert rows.drop(["timestamp"]).to_pydict() == {"key": [b"k"] * 2, "value": [b"1", None]}
 
 
+@pytest.mark.slow
 def test_wide_messages_are_read_in_bounded_batches_with_exact_positions(servers, monkeypatch):
     for module in (grouping, topic_reader):
         monkeypatch.setattr(module, "BATCH_BYTES_MAX", 100_000)

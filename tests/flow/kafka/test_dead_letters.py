@@ -34,6 +34,7 @@ def dead_letters(decoder, values, keys=None):
     return dead_letter_rows(decoder.batch(messages))
 
 
+@pytest.mark.slow
 @seeds(12, 400)
 def test_a_dead_letter_fits_the_topic_and_has_its_message_or_the_location(tmp_path, seed):
     rng, options = random.Random(seed), SINKS[seed % len(SINKS)]
@@ -73,6 +74,7 @@ def test_the_first_dead_letter_is_logged_with_its_reason_and_later_ones_rarely(c
     assert len(caplog.messages[0]) < 1000
 
 
+@pytest.mark.slow
 def test_a_job_counts_and_reports_its_dead_letters(servers, tmp_path):
     produce(servers, "in", [b"{}", b"x", b"{}", b'{"at": 1}', b"[]"])
     dead, events = flow.parquet(tmp_path / "dead"), []

@@ -122,6 +122,7 @@ def test_chained_joins_give_distinct_column_names():
     assert tuples(test) == [("a", 1, 2, 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("within", [0, 3, 40, 10**4])
 def test_a_lookup_searches_few_runs_for_any_interval(within, monkeypatch):
     monkeypatch.setattr(row_buffer, "SEPARATE_RUN_ROWS_MIN", 1)

@@ -61,6 +61,7 @@ def test_a_timer_without_the_event_time_column_logs_a_warning(caplog):
     assert "lack the event-time column 'at'" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_first_and_last_compare_times_of_any_units(seed):
     rng = random.Random(seed)
@@ -92,6 +93,7 @@ def test_a_tie_between_the_results_of_a_window_goes_to_the_greater_key(workers):
     assert tuples(test) == [("f", 0, 1), ("e", 0, 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_rows_that_wait_keep_their_types(seed):
     def note(state, batch):

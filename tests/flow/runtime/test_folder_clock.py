@@ -133,6 +133,7 @@ def test_no_row_of_a_backlog_is_late(kind, seed, request, tmp_path, monkeypatch)
     assert workers.watermark == (0 if kind == "computed time" else 47 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_watermark_follows_a_large_backlog_closely(kind, request, tmp_path, monkeypatch):
     monkeypatch.setattr(backlog, "HELD_BYTES_MAX", 0)

@@ -102,6 +102,7 @@ def test_a_shared_source_feeds_windows_past_an_idle_worker(tmp_path):
     assert rows(f"select n from '{tmp_path}/clock/*.parquet'") == [(3,)]
 
 
+@pytest.mark.slow
 def test_metrics_have_the_lag_and_the_checkpoints_of_a_running_job(tmp_path):
     views = events(tmp_path / "views.parquet", np.random.default_rng(3), 1)
     job = views.key_by("user").aggregate(n="count").write(flow.parquet(tmp_path / "out"))

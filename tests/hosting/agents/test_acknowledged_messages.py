@@ -9,6 +9,7 @@ from laminar.errors import ProtocolError
 from laminar.hosting.agents.acknowledged_messages import AcknowledgedMessages
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=20)), st.lists(st.binary(max_size=20)), st.randoms())
 def test_messages_arrive_once_and_in_order_despite_loss(ours, theirs, rng):
     ends = AcknowledgedMessages(30), AcknowledgedMessages(30)

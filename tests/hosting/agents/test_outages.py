@@ -142,6 +142,7 @@ def simulated(test):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout_s", [TIMEOUT_S, 90.0])
 @pytest.mark.parametrize("fault", ["total", "to the driver", "to the agent", "after a reset"])
 @simulated

@@ -61,6 +61,7 @@ async def follow(process):
     return output, process.exit_reason(code)
 
 
+@pytest.mark.slow
 @limited
 async def test_a_remote_process_relays_input_output_and_exit_status(module):
     name = module(ECHO)
@@ -87,6 +88,7 @@ def test_a_refused_job_releases_the_cluster(run, monkeypatch):
     assert closed == [True]
 
 
+@pytest.mark.slow
 @limited
 @pytest.mark.fresh_processes
 async def test_the_key_is_in_no_command_line_environment_or_text(module):
@@ -100,6 +102,7 @@ async def test_the_key_is_in_no_command_line_environment_or_text(module):
     assert host.network.key == cluster.tickets[0].key
 
 
+@pytest.mark.slow
 @limited
 async def test_an_agent_runs_the_next_process_when_one_was_killed(module):
     name = module("import sys; print('here', flush=True); sys.stdin.read()")
@@ -119,6 +122,7 @@ async def _kill_once_started(process):
     process.kill("was in the way")
 
 
+@pytest.mark.slow
 @limited
 async def test_a_process_ends_with_its_agent_and_the_next_one_gets_another(module):
     name = module("import sys; print('here', flush=True); sys.stdin.read()")
@@ -145,6 +149,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.slow
 @limited
 async def test_an_agent_forwards_sigterm_and_leaves_after_its_worker(module):
     name, cluster, lines = module(UNTIL_SIGTERM), ProcessCluster(1, POD), []
@@ -162,6 +167,7 @@ async def test_an_agent_forwards_sigterm_and_leaves_after_its_worker(module):
     assert pod.returncode == 128 + signal.SIGTERM
 
 
+@pytest.mark.slow
 @limited
 async def test_an_unresponsive_agent_is_replaced(module, monkeypatch):
     monkeypatch.setattr(remote, "KILL_MAX_S", 0.1)
@@ -182,6 +188,7 @@ async def test_an_unresponsive_agent_is_replaced(module, monkeypatch):
             machine.kill()
 
 
+@pytest.mark.slow
 @limited
 async def test_a_broken_connection_loses_no_output(module):
     name = module("import time, sys\nfor n in range(200): print(n, flush=True); time.sleep(0.005)")
@@ -202,6 +209,7 @@ async def test_a_broken_connection_loses_no_output(module):
         assert broken
 
 
+@pytest.mark.slow
 @limited
 async def test_an_agent_does_not_follow_a_new_driver_at_the_same_address(module):
     name = module("import sys; sys.stdin.read()")
@@ -233,6 +241,7 @@ anyio.run(main)
 """
 
 
+@pytest.mark.slow
 def test_no_worker_outlives_a_job_that_is_killed(module):
     module("import sys; print('here', flush=True); sys.stdin.read()")
     env = {**environment(), "PYTHONPATH": f"{ROOT}:{environment()['PYTHONPATH']}"}
@@ -266,6 +275,7 @@ async def _failure_of(cluster, **options):
     return str(reason)
 
 
+@pytest.mark.slow
 @limited
 async def test_workers_of_another_version_are_refused():
     program = f"import laminar\nlaminar.__version__ = '0.0.7'\n{PROGRAM}"
@@ -330,12 +340,14 @@ async def test_agents_that_are_lost_with_their_machines_are_launched_again(monke
         await eventually(lambda: len(cluster.tickets) > remote.STARTUP_FAILURES_MAX)
 
 
+@pytest.mark.slow
 @limited
 async def test_agents_of_another_protocol_version_are_refused():
     program = f"from laminar.hosting.links import network\nnetwork.WORKER_PROTOCOL = 99\n{PROGRAM}"
     assert "(worker protocol 99), but the driver" in await _failure_of(ProcessCluster(1, program))
 
 
+@pytest.mark.slow
 @limited
 async def test_an_agent_reports_that_a_silent_process_runs(module):
     name = module("import time\nwhile True: time.sleep(0.005)")

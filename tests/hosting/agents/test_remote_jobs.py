@@ -120,6 +120,7 @@ async def test_only_crashes_count_against_a_shuffle_while_it_plans(job, number, 
         assert (await running).rows == 100_000
 
 
+@pytest.mark.slow
 @limited
 async def test_a_shuffle_whose_machines_never_come_ends_at_the_deadline(job):
     cluster, shown = ProcessCluster(2), []

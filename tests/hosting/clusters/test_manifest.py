@@ -46,6 +46,7 @@ def pod_arguments(printed):
     return build_parser().parse_args(words[1:]), job
 
 
+@pytest.mark.slow
 def test_arguments_reach_the_pod_as_typed(capsys):
     rng = random.Random(1)
     for _ in range(15):

@@ -69,6 +69,7 @@ def test_the_command_line_refuses_invalid_ports(source, tmp_path, capsys):
     assert "like 9000-9100, got 'a-b'" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_wire_compression_shrinks_what_workers_send(source, tmp_path):
     plain, compressed = (
         run_shuffle(source, by="id", out=tmp_path / codec, workers=2, wire_compression=codec)
@@ -78,6 +79,7 @@ def test_wire_compression_shrinks_what_workers_send(source, tmp_path):
     assert 0 < compressed.bytes_sent < 0.8 * plain.bytes_sent
 
 
+@pytest.mark.slow
 def test_a_local_job_does_not_load_cryptography(source, tmp_path):
     assert not LocalHost(1).network.options.encryption
     (tmp_path / "cryptography.py").write_text("raise SystemExit('cryptography was imported')")

@@ -191,6 +191,7 @@ def one_request_at_a_time(monkeypatch, caplog):
     caplog.set_level(logging.ERROR, "laminar")
 
 
+@pytest.mark.slow
 @seeds(1, 100)
 def test_a_reader_sees_the_whole_output_of_one_run_or_fails(seed, monkeypatch):
     for history in range(100 * seed, 100 * (seed + 1)):

@@ -86,6 +86,7 @@ def no_syncs(monkeypatch):
 PLACES = {"outer": ("lake", "day=1/"), "inner": ("lake/day=1", "")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["overwrite", "append"])
 @pytest.mark.parametrize("killed", PLACES)
 @pytest.mark.parametrize("following", PLACES)

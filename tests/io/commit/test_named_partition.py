@@ -125,6 +125,7 @@ def test_anything_but_one_partition_is_refused(tmp_path, value):
         laminar.run_shuffle(DAYS, out=tmp_path, partition_by="a", replace_partitions=value)
 
 
+@pytest.mark.slow
 def test_a_partition_with_deletion_vectors_and_a_null_below_it_is_replaced(tmp_path):
     lake = Lake("delta", DAYS.set_column(2, "b", pa.array(["x", "x", None])), tmp_path, None)
 
@@ -139,6 +140,7 @@ def test_a_partition_with_deletion_vectors_and_a_null_below_it_is_replaced(tmp_p
     assert lake.ids == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["delta", "iceberg"])
 def test_a_compaction_that_reads_a_part_of_a_tables_partition_warns(kind, tmp_path, catalog):
     lake = Lake(kind, DAYS, tmp_path, catalog)
@@ -146,6 +148,7 @@ def test_a_compaction_that_reads_a_part_of_a_tables_partition_warns(kind, tmp_pa
     assert "also removes 1 row" in "".join(lake.replace(folder, {"a": 2}).notes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partition", [True, {"a": "02"}])
 def test_a_partition_does_not_get_a_second_spelling(tmp_path, partition):
     lake = Lake("folder", DAYS, tmp_path, None)
@@ -165,6 +168,7 @@ def test_a_job_may_read_a_part_of_a_partition_that_it_keeps(tmp_path):
     assert lake.ids == [1, 2, 3, 12]
 
 
+@pytest.mark.slow
 def test_a_type_that_parquet_changes_fits_the_files_of_an_earlier_run(tmp_path):
     rows = DAYS.append_column("at", pa.array([1, 2, 3], pa.timestamp("s")))
     lake = Lake("folder", rows, tmp_path, None)
@@ -177,6 +181,7 @@ def test_an_empty_text_does_not_name_the_null_partition_of_delta(tmp_path):
         Lake("delta", DAYS, tmp_path, None).replace(DAYS[:0], {"b": ""})
 
 
+@pytest.mark.slow
 def test_a_compaction_must_read_the_whole_named_partition(tmp_path):
     lake = Lake("folder", DAYS, tmp_path, None)
     with pytest.raises(OutputError, match=r"would delete .*a=2/b=y"):

@@ -74,6 +74,7 @@ def test_a_failed_run_leaves_nothing(service, out):
     assert service.uploads(out) == []
 
 
+@pytest.mark.slow
 def test_leftovers_of_a_killed_run_are_removed_by_the_next_run(service, out):
     written(output(out).__enter__(), NEW, OLD)
     service.client.create_multipart_upload(Bucket="lake", Key=out + "theirs")
@@ -84,6 +85,7 @@ def test_leftovers_of_a_killed_run_are_removed_by_the_next_run(service, out):
     assert service.objects(out) == [SUCCESS, NEW]
 
 
+@pytest.mark.slow
 def test_overwrite_removes_the_old_output_only_on_publish(service, out):
     with output(out) as new:
         new.publish(written(new, OLD))
@@ -103,6 +105,7 @@ def test_foreign_objects_are_never_replaced(service, out):
     assert service.objects(out) == ["day=3/theirs.parquet"]
 
 
+@pytest.mark.slow
 def test_a_failure_to_publish_one_file_rolls_back_all(service, out):
     with output(out) as new:
         new.publish(written(new, OLD))
@@ -117,6 +120,7 @@ def test_a_failure_to_publish_one_file_rolls_back_all(service, out):
     assert service.uploads(out) == []
 
 
+@pytest.mark.slow
 def test_a_run_killed_while_publishing_leaves_an_unreadable_output(service, out, monkeypatch):
     with output(out) as new:
         files = written(new, NEW)
@@ -174,6 +178,7 @@ def test_a_fenced_run_does_not_start_over(service, out):
         first.__exit__(ResumeError, ResumeError("other options"), None)
 
 
+@pytest.mark.slow
 def test_a_run_fences_the_runs_into_its_partitions(service, out):
     with output(f"{out}day=1", overwrite=True) as inner, output(out) as outer:
         outer.publish(written(outer, f"day=1/{NEW}"))
@@ -191,6 +196,7 @@ def test_a_run_into_a_partition_keeps_the_marker_of_the_whole(service, out, monk
         output(f"{out}day=1", overwrite=True).__enter__()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_published", [False, True])
 def test_resume_alone_replaces_no_published_file(service, out, monkeypatch, was_published):
     out += f"{was_published}/"
@@ -205,6 +211,7 @@ def test_resume_alone_replaces_no_published_file(service, out, monkeypatch, was_
     assert {OLD, NEW}.intersection(service.objects(out)) == {OLD if was_published else NEW}
 
 
+@pytest.mark.slow
 def test_a_takeover_fences_the_earlier_run(service, out):
     with output(out, overwrite=True) as first:
         shared = written(first, OLD)
@@ -243,6 +250,7 @@ def test_a_full_disk_is_reported(service, out, monkeypatch):
             written(new, NEW)
 
 
+@pytest.mark.slow
 def test_a_service_error_fails_the_write(service, out, monkeypatch):
     FastClock(monkeypatch)
     with output(out) as new:

@@ -42,6 +42,7 @@ def ids_of(table):
     return sorted(pa.table(DeltaTable(table).scan())["id"].to_pylist())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["delta", "iceberg"])
 @seeds(1, 14)
 def test_only_the_written_partitions_are_replaced(kind, seed, tmp_path, catalog):
@@ -91,6 +92,7 @@ def lake(tmp_path):
     return tmp_path / "lake"
 
 
+@pytest.mark.slow
 def test_replace_rows_reports_the_removed_rows(lake):
     options = {"table": f"delta:{lake}", "replace_rows": True}
     summary = laminar.run_shuffle(lake / "day=1", out=lake / "new", **OPTIONS, **options)
@@ -107,6 +109,7 @@ def test_replace_rows_reports_the_removed_rows(lake):
     assert ids_of(lake) == [1, 2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "flag", "lost"),
     [
@@ -207,6 +210,7 @@ def test_files_of_an_earlier_iceberg_spec_are_replaced_only_if_it_is_finer(catal
     assert sorted(table.refresh().scan().to_arrow()["id"].to_pylist()) == [3, 9]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "kept"),
     [

@@ -43,6 +43,7 @@ def add(rows, spec, table=None):
         commit_to_table(table, spec.target, output, [file], pack_schema(rows.schema))
 
 
+@pytest.mark.slow
 def test_a_delta_table_is_created_and_rewritten(orders, lake, multiset):
     table, options = f"delta:{lake}", {"by": "id", "partitions": 2, "workers": 1}
     new = {"partition_by": "status", "table": table}
@@ -55,6 +56,7 @@ def test_a_delta_table_is_created_and_rewritten(orders, lake, multiset):
     assert DeltaTable(str(lake)).metadata().partition_columns == ["status"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", [None, "daily"])
 def test_an_append_is_repeated_after_a_vacuum(lake, folder):
     options = {"by": "id", "partitions": 1, "workers": 1, "out": folder and lake / folder}
@@ -65,6 +67,7 @@ def test_an_append_is_repeated_after_a_vacuum(lake, folder):
     assert ("has also written" in "".join(summary.notes)) == (folder is not None)
 
 
+@pytest.mark.slow
 def test_a_table_is_not_appended_to_itself(orders, lake):
     table, options = f"delta:{lake}", {"by": "id", "partitions": 2, "workers": 1}
     laminar.run_shuffle(orders, out=lake / "1", **options, table=table)
@@ -150,6 +153,7 @@ def test_invalid_table_options_are_refused(lake):
         job(lake / "1", f"delta:{lake}", append=True)
 
 
+@pytest.mark.slow
 def test_an_iceberg_table_is_rewritten_and_conflicts_are_refused(orders, lake, multiset, catalog):
     source = catalog.create_table("shop.orders", orders.schema)
     source.append(orders)

@@ -150,6 +150,7 @@ def document(rng, depth):
     return {key: document(rng, depth - 1) for key in rng.sample("abcdé", rng.randrange(5))}
 
 
+@pytest.mark.slow
 def test_differently_shredded_variants_read_back_equal(source, out):
     rng = random.Random(1)
     files = [[document(rng, 3) for _ in range(20)] for _ in range(8)]

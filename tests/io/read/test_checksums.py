@@ -64,6 +64,7 @@ def failure(reader, *arguments):
     return "".join(messages)
 
 
+@pytest.mark.slow
 @seeds(2, 40)
 @pytest.mark.parametrize("reader", READERS)
 def test_damaged_page_is_refused(tmp_path, reader, seed):
@@ -74,6 +75,7 @@ def test_damaged_page_is_refused(tmp_path, reader, seed):
     assert "x.parquet: the file is damaged" in failure(READERS[reader], tmp_path)
 
 
+@pytest.mark.slow
 def test_query_checks_the_columns_that_it_scans_in_each_part_of_a_large_file(tmp_path):
     path = tmp_path / "x.parquet"
     rows = write(path, Random(0), 60_000)

@@ -118,6 +118,7 @@ FAMILIES = [
 """A value, and types that hold it."""
 
 
+@pytest.mark.slow
 @seeds(len(FAMILIES), 400)
 def test_the_merged_schema_is_independent_of_file_order(tmp_path, seed):
     random = Random(seed)

@@ -18,6 +18,7 @@ def write(folder, *rows):
         pq.write_table(pa.Table.from_pylist([{"id": number, **row}]), folder / f"{number}.parquet")
 
 
+@pytest.mark.slow
 def test_only_columns_without_a_common_type_stay_separate(tmp_path):
     for one, other in permutations(VALUES, 2):
         write(tmp_path, {"V": one, "N": 1, "E": None}, {"v": other, "n": 0.5, "e": other})

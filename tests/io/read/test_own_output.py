@@ -81,6 +81,7 @@ def rows(tmp_path):
     return table.to_pylist()
 
 
+@pytest.mark.slow
 def test_output_of_a_stream_is_read_by_every_reader(tmp_path, rows):
     out, stream = tmp_path / "out", flow.read(flow.files(tmp_path / "in.parquet"))
     sink = flow.parquet(out, partition_by=["state", "paid"])

@@ -59,6 +59,7 @@ def test_batches_are_no_larger_than_planned(orders, write, tmp_path):
     assert max(map(size_of, batches)) <= 2 * SMALL.batch_bytes
 
 
+@pytest.mark.slow
 @given(st.integers(1, 60_000), st.booleans())
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=20)
 def test_columns_whose_pages_exceed_the_budget_together_are_read(
@@ -172,6 +173,7 @@ def test_a_file_is_the_same_under_another_inode(orders, write, tmp_path, suffix)
     assert sum(map(len, batches)) == len(orders)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [append, truncate, replace, overwrite])
 @pytest.mark.parametrize("suffix", ["parquet", "arrow", "csv"])
 @pytest.mark.parametrize("batches_before", [0, 1])

@@ -162,6 +162,7 @@ def test_unresponsive_storage_times_out(monkeypatch):
     released.set()
 
 
+@pytest.mark.slow
 def test_unreachable_storage_is_reported_with_the_cause(monkeypatch):
     """Google's library would retry for 15 minutes."""
     monkeypatch.setattr(listing, "FIRST_RETRIES_S", 1)

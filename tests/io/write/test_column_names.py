@@ -23,6 +23,7 @@ def is_read_by_name(out, names):
     return sorted(duckdb.sql(query).columns) == sorted(theirs) == sorted(names)
 
 
+@pytest.mark.slow
 def test_a_note_names_each_column_that_other_readers_change(tmp_path):
     rng = random.Random(1)
     for number, folder in enumerate(NAMES * 2):

@@ -47,6 +47,7 @@ def written(folder, rows, options, *, last=True, row_group_bytes=1 << 20, output
     return files
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", [True, False])
 @pytest.mark.parametrize("row_group_bytes", [64 << 10, 64 << 20])
 def test_rows_are_sorted_and_row_groups_declare_the_order(rows, tmp_path, last, row_group_bytes):

@@ -20,6 +20,7 @@ from tests.inputs.wide_rows import KINDS, skewed_rows
 SHAPE = {"narrow": 1500, "wide": 60, "wide_bytes": 100_000}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_pages_of_a_wide_column_are_small(tmp_path, kind):
     rows = skewed_rows(kind, random.Random(kind), **SHAPE).select(["value", "id"])

@@ -198,6 +198,7 @@ def test_an_unwritable_path_is_named_in_the_error(output_format, tmp_path):
     assert "No such file" in str(refused.value)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.integers(1, 9_000), min_size=1, max_size=12),
     st.integers(0, 20_000),

@@ -130,6 +130,7 @@ async def test_success_requires_an_expected_membership():
         assert last.text == "5 answered: a, b, c, d, e. The expected membership is unknown"
 
 
+@pytest.mark.slow
 @limited
 async def test_dead_nodes_are_reported():
     async with five_nodes() as (nodes, switch, ends):
@@ -193,6 +194,7 @@ async def test_key_mismatch_is_reported(keys, message):
         assert (last.level, wrong) == (Level.OK, [])
 
 
+@pytest.mark.slow
 @limited
 async def test_blocked_udp_is_reported():
     async with cluster("a") as (a,):

@@ -104,6 +104,7 @@ CONTRACT = [
 contract = pytest.mark.parametrize("check", CONTRACT, ids=lambda check: check.__name__)
 
 
+@pytest.mark.slow
 @contract
 @pytest.mark.parametrize("discovery", ["gossip", "peers", "kv"])
 def test_membership(discovery, check):

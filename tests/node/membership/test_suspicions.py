@@ -50,6 +50,7 @@ async def run_producer(hosts, name, ending):
             await anyio.sleep_forever()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a", "z"], ids=["dials", "is dialled"])
 @pytest.mark.parametrize(
     ("ending", "error", "earliest_s", "latest_s"),

@@ -126,6 +126,7 @@ def test_joins_equal_duckdb_whatever_the_planner_chooses(seed, tmp_path, monkeyp
     assert_same(run(text, inputs, workers=2).table, expected_rows(text, inputs), ordered=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4, 500))
 def test_a_bounded_top_k_equals_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)

@@ -35,6 +35,7 @@ def run_and_compare(text, inputs):
     return outcome
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tables", list(permutations(["hits", "users", "products"])))
 def test_no_order_of_tables_joins_on_the_repeated_key_first(tables, inputs, monkeypatch):
     monkeypatch.setattr(JoinCosts, "is_worth_a_broadcast", lambda *_: False)  # shows each result
@@ -43,6 +44,7 @@ def test_no_order_of_tables_joins_on_the_repeated_key_first(tables, inputs, monk
     assert max(stage.rows for stage in outcome.sizes) == 2000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [
@@ -58,6 +60,7 @@ def test_the_wide_side_of_a_join_is_not_shuffled(source, inputs):
     assert sum(stage.size_bytes for stage in outcome.sizes[:-1]) < 200_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("condition", "count"), [("10 / h.k = p.p", 1000), ("h.p = p.p and 10 / h.k > p.q", 16)]
 )
@@ -68,6 +71,7 @@ def test_an_expression_that_can_fail_stays_above_the_join_that_guards_it(conditi
     assert rows_of(run(text + condition, inputs, workers=1).table) == [(count,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("condition", "is_reported"),
     [("a.u < b.u", True), ("a.k = b.k and a.u < b.u", True), ("a.u = b.u and a.k <= b.k", False)],
@@ -84,6 +88,7 @@ def test_groups_by_the_key_of_a_broadcast_join_are_combined_before_the_shuffle(i
     assert max(stage.rows for stage in outcome.sizes) <= 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["true", "x < 0"])
 def test_grouping_sets_of_grouped_rows_equal_duckdb(where, inputs, monkeypatch):
     monkeypatch.setattr(aggregations, "ROWS_PER_GROUP_MIN", 0)
@@ -100,6 +105,7 @@ def test_a_volatile_cte_keeps_only_the_rows_that_a_reader_needs(inputs):
     assert max(stage.rows for stage in run_and_compare(text, inputs).sizes) <= 3 * 250
 
 
+@pytest.mark.slow
 def test_a_join_that_is_aggregated_three_times_is_computed_once(inputs, monkeypatch):
     monkeypatch.setattr(Memory, "task_bytes", 1000)
     totals = " union all ".join(f"select max({column}) from j" for column in "ukp")
@@ -134,6 +140,7 @@ def test_a_limit_precedes_the_numbering_of_unordered_rows(inputs, monkeypatch):
     assert max(stage.rows for stage in outcome.sizes) < 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key_type", "partner"), [(int, "users"), (int, "a"), (str, "users")])
 def test_foreign_keys_with_a_placeholder_are_not_joined_first(
     key_type, partner, tmp_path, monkeypatch
@@ -158,6 +165,7 @@ def test_a_large_table_is_not_broadcast_because_its_filter_looks_selective(input
     assert max(stage.rows for stage in outcome.sizes) < 100
 
 
+@pytest.mark.slow
 def test_shared_groups_are_finished_once_whatever_their_aliases(inputs):
     frequent = "with f as (select p, count(*) n from hits group by p having min(u) < 9)"
     branches = [

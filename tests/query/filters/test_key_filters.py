@@ -50,6 +50,7 @@ def three_tables(rng, types, folder):
     return inputs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(5, 200))
 def test_a_filtered_join_equals_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
@@ -62,6 +63,7 @@ def test_a_filtered_join_equals_duckdb(seed, tmp_path, monkeypatch):
     ).mechanisms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(4, 900))
 def test_a_filter_passes_only_the_operators_that_allow_it(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
@@ -90,6 +92,7 @@ def fact_tables(tmp_path_factory):
     return {"facts": write(facts, folder / "facts"), "keys": write(keys, folder / "keys")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("room", "name"), [(1 << 20, "key filter"), (20_000, "Bloom filter")])
 def test_few_rows_without_a_match_are_shuffled(room, name, fact_tables, monkeypatch):
     monkeypatch.setattr(Memory, "broadcast_bytes", room)

@@ -26,6 +26,7 @@ def write_with_duckdb(folder, version):
     return {"t": folder}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", QUERIES)
 @pytest.mark.parametrize("version", ["v1", "v2"])
 def test_rows_are_skipped_unless_duckdb_has_used_delta_blocks(version, text, tmp_path, monkeypatch):
@@ -60,6 +61,7 @@ def misleading_file(request, tmp_path):
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [

@@ -29,6 +29,7 @@ def write_days(tmp_path, monkeypatch):
     return write
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", FIRST_DAY)
 @pytest.mark.parametrize(("kind", "types"), [("csv", {}), ("jsonl", {}), ("csv", {"v": "double"})])
 def test_a_text_file_is_skipped_only_with_declared_types(kind, types, source, write_days):
@@ -38,6 +39,7 @@ def test_a_text_file_is_skipped_only_with_declared_types(kind, types, source, wr
     assert ("pruning" in outcome.mechanisms) == bool(types)
 
 
+@pytest.mark.slow
 def test_a_join_fails_only_if_it_does_so_with_the_final_types(write_days):
     inputs, text = write_days("csv"), CALENDAR + " select max({}) from t join c using (day)"
     assert rows_of(run(text.format("1 / (v / w)"), inputs, workers=1).table) == [(8.0,)]
@@ -45,6 +47,7 @@ def test_a_join_fails_only_if_it_does_so_with_the_final_types(write_days):
         run(text.format("v + 1 / (w - 10)"), inputs, workers=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("window", ["() from t", "(order by k) from (select v, 1 k from t)"])
 def test_a_limit_above_a_window_does_not_end_the_scan(window, write_days, monkeypatch):
     monkeypatch.setattr(Memory, "task_bytes", 1000)

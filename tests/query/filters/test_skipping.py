@@ -100,6 +100,7 @@ def test_only_the_three_needed_days_are_read(path, stored):
         assert skipped(outcome) == [f"sales: skipped 9 of 12 {unit}"]
 
 
+@pytest.mark.slow
 def test_explain_analyze_shows_what_was_skipped_and_damage_there_is_not_read(tmp_path):
     path = write_sales("row groups", range(DAYS), tmp_path) / "0.parquet"
     metadata = pq.read_metadata(path)
@@ -113,6 +114,7 @@ def test_explain_analyze_shows_what_was_skipped_and_damage_there_is_not_read(tmp
     assert "sales: skipped 9 of 12 row groups" in str(report.to_pylist())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "groups",
     [
@@ -175,6 +177,7 @@ def test_a_selective_range_is_tested_first_unless_a_condition_can_fail(
     assert ("FilterExec: n@0 >= 10" in plan) == is_reordered
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -198,6 +201,7 @@ def test_an_excluded_infinite_time_is_not_cast(text, expected, tmp_path, monkeyp
     assert rows_of(run(text, {"t": tmp_path}, workers=1).table) == [(expected,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [

@@ -37,6 +37,7 @@ def write_structs(path, rng):
     pq.write_table(rows, path, row_group_size=20)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
     [pytest.param(seed, marks=pytest.mark.nightly if seed >= 7 else ()) for seed in range(140)],
@@ -64,6 +65,7 @@ def test_the_other_fields_are_not_decoded(tmp_path):
     assert rows_of(run(text, {"t": tmp_path}).table) == rows_of(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["true", "s is null or s.a > 0", "s is null or s = s"])
 def test_a_required_field_of_a_null_struct_is_null(where, tmp_path):
     fields = [pa.field(name, pa.int64(), nullable=False) for name in ("A", "a")]

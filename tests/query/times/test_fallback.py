@@ -147,6 +147,7 @@ def test_a_cast_to_nanoseconds_makes_a_sum_exact(query):
     assert rows_of(query(text)) == [(NOON_NS + 1500,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["interval '1 microsecond'", "arrow_cast(n, 'Duration(us)')"])
 def test_a_fraction_that_is_added_to_milliseconds_changes_only_its_own_sum(step, query):
     others = "ns - us::timestamp a, ns + interval '1 hour' b, ms + interval '1 day' c"

@@ -63,6 +63,7 @@ def test_a_conversion_does_not_depend_on_the_path(seed):
         assert (result[0].to_pylist(), result[1].type.tz) == ([hour], None), text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "condition",
     [
@@ -98,6 +99,7 @@ def test_parsed_text_has_the_zone_of_the_session():
     assert rows_of(result) == [(12, "2026-01-15T03:00:00+00:00")] * 2
 
 
+@pytest.mark.slow
 def test_a_table_keeps_its_instants_and_their_result_type():
     with laminar.Context(workers=1) as context:
 

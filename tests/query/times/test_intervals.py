@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from tests.query.workers import rows_of, run
 
 
@@ -21,6 +23,7 @@ def test_intervals_compare_sort_and_split_like_their_nanoseconds():
     assert found == expected
 
 
+@pytest.mark.slow
 def test_nested_bounds_of_an_interval_compare_by_length():
     bounded = "greatest(least(v::interval, interval '1 day'), interval '2.5 seconds')"
     tests = f"{bounded} > interval '2.6 seconds', {bounded} = interval '24 hours'"

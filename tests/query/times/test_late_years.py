@@ -25,6 +25,7 @@ def inputs_of(folder, times, zone):
     return {"t": folder}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "zone", ["Europe/Berlin", *(pytest.param(zone, marks=pytest.mark.nightly) for zone in ZONES)]
 )

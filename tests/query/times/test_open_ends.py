@@ -87,6 +87,7 @@ def test_a_series_beyond_nanoseconds_is_an_error(inputs):
         run("select generate_series(closed, closed, interval '1 day') from t", inputs, workers=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "condition",
     [

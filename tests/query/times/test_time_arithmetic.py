@@ -15,6 +15,7 @@ SEEDS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*FOUND_FAULTS, *SEEDS])
 def test_generated_arithmetic_equals_python(seed, tmp_path):
     case = case_of(seed)

@@ -19,6 +19,7 @@ def batches_of(tmp_path, monkeypatch):
     return lambda text: run(text, {"t": tmp_path}, workers=1, params=params).table.to_batches()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -32,11 +33,13 @@ def test_batches_of_wide_rows_follow_bytes(text, batches_of):
     assert max(batch.nbytes for batch in batches_of(text)) <= 2 * BATCH_BYTES
 
 
+@pytest.mark.slow
 def test_unread_columns_and_long_constants_leave_batches_large(batches_of):
     text = "select repeat('*', length((id * 99999)::text)) from t where array_has($ids, id)"
     assert list(map(len, batches_of(text))) == [100]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("copies", "batch_rows"), [(1, 100), (100, 5)])
 def test_a_rare_wide_value_shrinks_batches_if_a_join_repeats_it(
     copies, batch_rows, tmp_path, monkeypatch

@@ -35,6 +35,7 @@ def test_each_operator_equals_duckdb(kind, tmp_path):
         check([step], kind, *tables)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["embedding", "tensor"])
 def test_distinct_keeps_the_type(kind, tmp_path):
     tables = write_tables(tmp_path, kind, 1, ["parquet"] * 2, null_share=0.2)

@@ -101,6 +101,7 @@ def ranking_stage(outcome):
     return stage.number
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["", "order by v < 0"])
 def test_several_tasks_number_the_rows_of_one_key(order, numbers, monkeypatch):
     monkeypatch.setattr(large, "is_large", lambda *_: True)
@@ -135,6 +136,7 @@ def test_an_unused_total_is_not_computed(numbers, monkeypatch):
     assert len(outcome.stages) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "keeps_window"), [("name", True), ("v", False)])
 def test_groups_by_a_small_table_keep_their_window(key, keeps_window, numbers, monkeypatch):
     monkeypatch.setattr(Memory, "task_bytes", 1000)

@@ -58,6 +58,7 @@ def test_a_part_has_the_functions_and_parameters_of_its_query(inputs):
     assert run(text, inputs, udfs=[negated], params={"least": -3}).table[0].to_pylist() == [6]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zone", [None, "Asia/Tokyo"])
 def test_all_parts_see_the_same_time(zone, inputs):
     clocks = "now() a, current_time b, current_date c"

@@ -23,6 +23,7 @@ FRAMES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 600))
 def test_windows_that_skip_rows_equal_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)

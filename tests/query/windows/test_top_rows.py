@@ -17,6 +17,7 @@ CONDITIONS = ["r <= 3", "r = 1", "r < 3", "r between 2 and 9", "4 > r and v > 9"
 NEIGHBOURS = ["1", "1", "1", "rank() over w", "dense_rank() over w", "cume_dist() over w"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 600))
 def test_top_rows_equal_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
@@ -34,6 +35,7 @@ def test_top_rows_equal_duckdb(seed, tmp_path, monkeypatch):
         assert_same(run(text, inputs, workers=2).table, expected, ordered=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("keys", "groups"), [("", 1), ("partition by k", 3)])
 def test_each_task_sends_only_its_top_rows(keys, groups, tmp_path):
     inputs = {"t": write(pa.table({"k": [0, 1, None] * 200, "v": range(600)}), tmp_path / "t")}

@@ -52,6 +52,7 @@ def check_output(out, expected, by, multiset, schema=None):
             assert set(hashing.vnodes(batch).tolist()) == {number}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "anyio_backend",
     [("asyncio", {"use_uvloop": False}), ("asyncio", {"use_uvloop": True}), ("trio", {})],
@@ -77,6 +78,7 @@ async def test_parquet_to_parquet(orders, write, multiset, tmp_path):
     assert sorted(os.listdir(tmp_path)) == ["in", "out"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["arrow", "csv"])
 async def test_arrow_and_csv_inputs_are_shuffled(orders, write, multiset, tmp_path, suffix):
     table = orders
@@ -127,6 +129,7 @@ async def test_csv_files_are_merged_by_name_with_common_types(multiset, tmp_path
     check_output(tmp_path / "out", expected, ["id"], multiset)
 
 
+@pytest.mark.slow
 async def test_csv_files_merge_with_files_of_other_type_widths(write, multiset, tmp_path):
     at = datetime.datetime.fromisoformat("2026-01-01T10:00:00")
     schema = pa.schema(
@@ -182,6 +185,7 @@ NASTY = {
 }
 
 
+@pytest.mark.slow
 async def test_csv_text_round_trips(tmp_path):
     """Also where the first megabyte, from which types are inferred, has only harmless values."""
     source = tmp_path / "in.csv"
@@ -224,6 +228,7 @@ UNCOMMON_TYPES = {
 }
 
 
+@pytest.mark.slow
 async def test_arrow_output_keeps_unions_run_ends_and_nested_views(write, tmp_path):
     table = pa.table({"id": [i % 9 for i in range(90)], **UNCOMMON_TYPES})
     source = write(table, tmp_path / "in.arrow", max_chunksize=30)

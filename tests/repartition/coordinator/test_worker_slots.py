@@ -36,6 +36,7 @@ async def test_workers_report_their_addresses_and_exit_on_stop():
         assert [member.process.process.returncode for member in pool.slots] == [0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.fresh_processes
 async def test_the_run_key_is_required_and_not_exposed():
     """Other users of this machine can read command lines, and some can read environments."""

@@ -15,6 +15,7 @@ def batch_of(positions, values):
     return pa.record_batch(columns | {"position": pa.array(positions, pa.uint32())})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_skewed_rows_come_back_in_order_and_in_bounded_batches(seed, tmp_path):
     rng, positions = random.Random(seed), range(1000, 1300)

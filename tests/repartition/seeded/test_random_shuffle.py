@@ -132,6 +132,7 @@ def test_generated_jobs_give_the_specified_shards(seed, tmp_path):
     assert summary.rows == len(ids)
 
 
+@pytest.mark.slow
 def test_the_command_spreads_identical_rows(tmp_path):
     values = ["same"] * 500 + ["other"] * 500
     (tmp_path / "in.csv").write_text("\n".join(["text", *values]))

@@ -62,6 +62,7 @@ async def copy(folder, limit=1 << 30, partitions=1, **options):
     return plan.layout, sorted(out / file.name for file in files)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_integer", [False, True])
 @pytest.mark.parametrize("store_schema", [False, True])
 @pytest.mark.parametrize("sort_by", [(), ("id", "tax")])
@@ -93,6 +94,7 @@ async def test_directly_decoded_columns_keep_types_and_values(
     assert price.has_dictionary_page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limit_mib", "partitions", "first_group"),
     [

@@ -51,6 +51,7 @@ def run_failing_worker(error):
         return process.wait(20), messages, stderr
 
 
+@pytest.mark.slow
 def test_out_of_memory_is_reported():
     code, messages, _ = run_failing_worker("MemoryError('malloc of size 7 failed')")
     assert code == 1
@@ -60,6 +61,7 @@ def test_out_of_memory_is_reported():
     assert "out of memory" in failure.message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", ["TypeError('a bug')", "RuntimeError('a bug')"])
 def test_an_unexpected_exception_is_the_last_stderr_line(error):
     code, messages, stderr = run_failing_worker(error)
@@ -67,11 +69,13 @@ def test_an_unexpected_exception_is_the_last_stderr_line(error):
     assert stderr.splitlines()[-1].endswith("Error: a bug")
 
 
+@pytest.mark.slow
 def test_an_error_caused_by_the_data_is_an_input_failure():
     code, (_, failure), _ = run_failing_worker("UnicodeError('not text')")
     assert (code, failure) == (1, Failure("input", "cannot process the input: not text"))
 
 
+@pytest.mark.slow
 async def test_workers_exchange_rows_larger_than_the_usual_frame():
     size = ShuffleConfig().max_frame_bytes + 1
     config = shuffle_config("12ab", "00" * 16, divide(64 << 20, 2))

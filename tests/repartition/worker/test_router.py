@@ -2,6 +2,7 @@ from itertools import pairwise
 
 import numpy as np
 import pyarrow as pa
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -12,6 +13,7 @@ from laminar.repartition.scheduler import Read
 from laminar.repartition.worker.router import Router, Routes
 
 
+@pytest.mark.slow
 @given(st.integers(1, 5), st.integers(1, 40), st.integers(0, 300))
 @example(40, 40, 900)
 @example(1000, PARTITIONS_MAX, 3000)
@@ -42,6 +44,7 @@ def _rows(hashing, part):
     return zip(hashing.vnodes(part).tolist(), part.to_pylist(), strict=True)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 5), st.integers(1, 40), st.data())
 def test_already_received_rows_are_skipped_at_any_batch_boundaries(workers, partitions, data):
     nodes = [f"n{i}" for i in range(workers)]

@@ -201,6 +201,7 @@ async def test_small_bodies_cannot_expand_beyond_the_limits(calls, sizes, reason
     assert not calls["decompress"]
 
 
+@pytest.mark.slow
 @limited
 async def test_a_corrupt_body_closes_only_its_channel():
     body = b"".join(compress(BatchEncoder(MIB).encode(BATCHES[0]).buffers, (), Level.ZSTD).buffers)

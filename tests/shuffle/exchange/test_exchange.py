@@ -207,6 +207,7 @@ async def test_loopback_is_bounded_and_fair():
         assert sorted(done) == [0, 1, 2, 3]
 
 
+@pytest.mark.slow
 @limited
 async def test_slow_node_does_not_block_the_parts_for_other_nodes():
     got = {name: [] for name in NODES}

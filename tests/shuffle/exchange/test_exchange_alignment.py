@@ -15,6 +15,7 @@ from tests.shuffle.endpoints import BARRIER, SMALL, cluster, summarize
 from tests.wiring import KIB, eventually, limited, numbered, rows_of
 
 
+@pytest.mark.slow
 @limited
 async def test_every_checkpoint_is_a_consistent_cut():
     """Rows are numbered by the checkpoint they come before, and each node has its own speed."""

@@ -64,6 +64,7 @@ async def connect_two_inputs(receiver):
     return a, b
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["lost", "restarted"])
 @limited
 async def test_lost_input_is_reported_once_after_all_its_messages(how):
@@ -107,6 +108,7 @@ async def test_lost_input_is_reported_once_after_all_its_messages(how):
         )
 
 
+@pytest.mark.slow
 @limited
 async def test_loss_of_an_awaited_input_is_reported_before_the_barrier():
     async with AsyncExitStack() as stack:
@@ -128,6 +130,7 @@ async def test_loss_of_an_awaited_input_is_reported_before_the_barrier():
         ]
 
 
+@pytest.mark.slow
 @limited
 async def test_barrier_after_a_gap_is_never_emitted():
     """A barrier names its preceding frame; after a mismatch its input is dropped."""
@@ -168,6 +171,7 @@ async def test_a_node_that_leaves_before_it_opened_the_channel_is_an_error(leave
             await anext(exchange)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noticed", ["broken connection", "death notice"])
 @pytest.mark.parametrize("returns", [True, False], ids=["restarted", "lost"])
 @limited
@@ -198,6 +202,7 @@ async def test_exchange_opened_after_a_crash_does_not_report_it(returns, noticed
                 await anext(exchange)
 
 
+@pytest.mark.slow
 @limited
 async def test_late_death_notice_of_an_earlier_incarnation_is_ignored():
     async with AsyncExitStack() as stack:

@@ -91,6 +91,7 @@ def batch_of(kind, words):
     return batch.replace_schema_metadata({"k": "v"}) if kind == "noted" else batch
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(
     st.lists(

@@ -309,6 +309,7 @@ COLUMNS = {
 }
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(st.data())
 def test_accepted_batches_can_always_be_sent(data):

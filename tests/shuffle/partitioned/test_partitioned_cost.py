@@ -69,6 +69,7 @@ def test_waiting_rows_keep_no_parent_alive():
         assert shuffle.reader(0).read_all()["c0"].to_pylist() == [5, 6, 7, 8, 9] * 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [50_000, "1GiB"])
 def test_each_thread_keeps_the_order_of_its_rows(monkeypatch, limit):
     monkeypatch.setattr(collector, "STEP_BYTES_MIN", 1)

@@ -66,6 +66,7 @@ def answer(db, query, left, right):
     return [repr((query, row)) for row in db.sql(query).fetchall()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["16KiB", "1GiB"])
 def test_queries_per_partition_equal_duckdb(limit):
     tables = random_table(1), random_table(2)
@@ -93,6 +94,7 @@ def test_queries_per_partition_equal_duckdb(limit):
     assert sorted(row for done in on_both(work) for row in done.result()) == sorted(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.every_loop
 @pytest.mark.parametrize(("rows", "partitions"), [(0, 4), (1, 4), (100, 1)])
 @limited
@@ -114,6 +116,7 @@ async def test_every_partition_has_the_schema(rows, partitions):
     assert pa.concat_tables(found.values()) == table
 
 
+@pytest.mark.slow
 @pytest.mark.every_loop
 @limited
 async def test_a_cancelled_finish_frees_the_rows_and_fails_the_peer():
@@ -135,6 +138,7 @@ def run(node, data, **options):
         shuffle.finish()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "options", "message"),
     [

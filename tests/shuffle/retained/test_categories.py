@@ -51,6 +51,7 @@ def rows_of(categories, count, seed=0, nest=lambda column: column):
     return pa.table({"code": codes, "product": nest(column)})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(18))
 def test_every_batch_has_the_categories_and_codes_of_the_writer(nodes, monkeypatch, seed):
     rng, (nest, unnest) = random.Random(seed), NESTINGS[seed % 3]
@@ -99,6 +100,7 @@ def fetched_bytes(node, outputs, partition):
     return node.statistics().retained.fetched_bytes - before
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_runs")
 def test_a_large_dictionary_is_spilled_once_per_output_and_fetched_once_per_node(nodes):
     (a, b), categories = nodes, names(50_000, "once")
@@ -125,6 +127,7 @@ def test_dictionaries_that_alternate_within_a_run_are_encoded_once(nodes, monkey
     nodes[0].drop_shuffle("s")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nesting", range(len(NESTINGS)))
 @pytest.mark.parametrize("is_merged", [False, True])
 def test_many_different_dictionaries_lose_their_unused_values(
@@ -146,6 +149,7 @@ def test_many_different_dictionaries_lose_their_unused_values(
     a.drop_shuffle("s")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_runs")
 @pytest.mark.parametrize("grows", [False, True])
 def test_a_column_with_common_codes_keeps_them_beside_one_without(nodes, grows):
@@ -160,6 +164,7 @@ def test_a_column_with_common_codes_keeps_them_beside_one_without(nodes, grows):
     nodes[0].drop_shuffle("s")
 
 
+@pytest.mark.slow
 def test_each_shuffle_warns_of_a_pruned_column_and_keeps_a_common_one(nodes, monkeypatch, caplog):
     monkeypatch.setattr("laminar.arrow.concatenation.UNIFIED_BYTES_MAX", 50_000)
     common, tables = rows_of(names(500), 100), []
@@ -175,6 +180,7 @@ def test_each_shuffle_warns_of_a_pruned_column_and_keeps_a_common_one(nodes, mon
         nodes[0].drop_shuffle(name)
 
 
+@pytest.mark.slow
 def test_a_column_whose_dictionaries_become_large_later_is_pruned_too(nodes, monkeypatch):
     monkeypatch.setattr("laminar.arrow.concatenation.UNIFIED_BYTES_MAX", 50_000)
     tables = []

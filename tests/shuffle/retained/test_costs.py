@@ -94,6 +94,7 @@ def executed_lines(call):
     return lines
 
 
+@pytest.mark.slow
 def test_no_call_does_more_when_the_node_holds_more(nodes):
     node, rows = nodes[0], table(3)
     store = node._retained.store

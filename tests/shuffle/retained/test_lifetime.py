@@ -31,6 +31,7 @@ with laminar.connect(laminar.NodeConfig("driver", seeds=(sys.argv[1],))):
 """
 
 
+@pytest.mark.slow
 def test_the_outputs_of_an_owner_that_leaves_are_freed_with_their_copies():
     with members("ab", reconnect_timeout_s=1000) as (a, b):
         kept = [a.write_shuffle("s", table(9), owner=owner) for owner in (None, "a", "b")]
@@ -46,6 +47,7 @@ def test_the_outputs_of_an_owner_that_leaves_are_freed_with_their_copies():
             b.read_shuffle(owned).read_all()
 
 
+@pytest.mark.slow
 def test_the_outputs_of_a_killed_owner_are_freed_after_the_grace_with_a_warning(caplog):
     gossip = laminar.GossipConfig(interval_s=0.1)
     shuffle = ShuffleConfig(reconnect_timeout_s=1000, owner_grace_s=0.5)
@@ -127,6 +129,7 @@ class OwnerHistory:
             self.expected = []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_an_output_lives_as_long_as_its_owner_in_any_order_of_events(seed, monkeypatch):
     rng = random.Random(seed)

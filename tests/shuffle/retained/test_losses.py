@@ -97,6 +97,7 @@ def test_a_holder_that_is_killed_during_a_read_fails_it_and_leaves_no_file(tmp_p
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 @needs_proc
 @pytest.mark.parametrize("settings", [{}, {"network_memory_bytes": 20_000}, {"compression": "lz4"}])
 def test_any_damaged_byte_loses_just_its_output(tmp_path, settings):
@@ -237,6 +238,7 @@ def test_invalid_values_are_not_a_loss_that_a_retry_could_repair():
         assert c.read_shuffle(output).read_all() == midnight
 
 
+@pytest.mark.slow
 @limited
 async def test_a_holder_that_was_never_a_member_is_awaited_only_once():
     async with cluster("b") as (b,):

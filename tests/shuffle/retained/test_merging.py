@@ -99,6 +99,7 @@ def test_any_type_is_merged_unchanged(started, schema, seed):
         assert all(map(same_rows, found.slice(place, 1), rows.slice(source, 1)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_any_range_of_the_rows_of_a_read_can_be_read_alone(nodes, monkeypatch, seed):
     """Rows of very different sizes defeat the reader's guess of where a block begins."""
@@ -233,6 +234,7 @@ def test_the_share_of_a_merged_handle_does_not_grow_with_its_sources(nodes):
     assert len(share) < len(pickle.dumps(outputs[0].select(0))) + 100
 
 
+@pytest.mark.slow
 @pytest.mark.every_loop
 @limited
 async def test_a_cancelled_merge_leaves_nothing(monkeypatch):

@@ -205,6 +205,7 @@ def test_rows_without_columns_are_counted(nodes):
     assert nodes[1].read_shuffle(output, 1).read_all().num_rows == 10
 
 
+@pytest.mark.slow
 @pytest.mark.every_loop
 @limited
 async def test_a_cancelled_read_continues_and_can_feed_a_write():

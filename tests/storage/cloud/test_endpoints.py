@@ -34,6 +34,7 @@ def configure(patch, home, urls, more=""):
         patch.setenv(name, urls[name])
 
 
+@pytest.mark.slow
 def test_the_endpoint_is_that_of_botocore(tmp_path):
     rng = random.Random(1)
     for _ in range(24):
@@ -94,6 +95,7 @@ CLIENTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(len(SOURCES)), ids=SOURCES)
 def test_all_clients_reach_one_endpoint(first, servers, monkeypatch, tmp_path):
     urls, reached = servers

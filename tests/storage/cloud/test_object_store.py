@@ -51,6 +51,7 @@ def test_memory_keeps_the_contract(check):
     check(ObjectStore(MemoryStore()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", STORE_CHECKS, ids=lambda check: check.__name__)
 def test_s3_keeps_the_contract(check, server):
     check(ObjectStore(bucket_of(server)))

@@ -105,6 +105,7 @@ def test_google_accepts_s3_requests_with_a_bearer_token(service, monkeypatch, tm
         bucket.read("google")
 
 
+@pytest.mark.slow
 def test_open_errors_are_reported_in_one_line_within_seconds(service, monkeypatch, tmp_path):
     service.environment(monkeypatch)
     with pytest.raises(StoreError, match=r"^s3://other/x: there is no such bucket$"):

@@ -56,6 +56,7 @@ def test_generated_messages_of_several_writers_are_read_unchanged_or_refused(reg
     model.check_decoding(form, *zip(*messages, strict=True))
 
 
+@pytest.mark.slow
 @seeds(20, 400)
 def test_generated_rows_are_written_unchanged_or_refused(registry, seed):
     rng = random.Random(seed)
@@ -121,6 +122,7 @@ def test_types_of_different_families_convert_both_ways(registry, kind, body, col
     assert form.decoder()([message, None])[:1].equals(batch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "body", "target"),
     [

@@ -33,6 +33,7 @@ def expected_row(value):
     return {"n": row.get("n"), "s": row.get("s")} if valid else None
 
 
+@pytest.mark.slow
 def test_a_json_message_is_decoded_independently_of_its_neighbours():
     rng, form = random.Random(0), kafka.json({"n": "int64", "s": "string"})
     pairs = [[one, two] for one in JSON_VALUES for two in JSON_VALUES]

@@ -104,6 +104,7 @@ def test_generated_rows_are_written_unchanged(seed):
         model.check_decoding(kafka.json(batch.schema), rows, values)
 
 
+@pytest.mark.slow
 @seeds(20, 300)
 def test_the_schema_of_a_sink_converts_unchanged_or_refuses(tmp_path, seed):
     rng = random.Random(seed)

@@ -118,6 +118,7 @@ def ids_and_notes(name):
     return sorted(found["id"].to_pylist()), "".join(plan.notes)
 
 
+@pytest.mark.slow
 def test_version_hint_of_a_hadoop_catalog_is_only_a_hint(metadata):
     for number, path in enumerate(sorted(metadata.glob("*.metadata.json")), 8):
         path.rename(metadata / f"v{number}.metadata.json")

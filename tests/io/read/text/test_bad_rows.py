@@ -46,6 +46,7 @@ def test_report_never_replaces_or_joins_other_data(inputs, tmp_path):
     assert (tmp_path / "notes").read_text() == "mine"
 
 
+@pytest.mark.slow
 def test_run_writes_the_report_and_dry_run_does_not(tmp_path):
     (tmp_path / "x.csv").write_text("id,t\n1,a\n2\n3,\n")
     report, out = tmp_path / "bad.jsonl", tmp_path / "out"

@@ -22,6 +22,7 @@ def rows_of(path, block_bytes, **options):
     ]
 
 
+@pytest.mark.slow
 @given(
     st.integers(1, 3).flatmap(
         lambda width: st.lists(st.lists(fields, min_size=width, max_size=width), max_size=20)

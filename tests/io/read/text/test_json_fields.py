@@ -53,6 +53,7 @@ def test_keys_that_are_data_are_refused(tmp_path, pool, shape):
     assert pool.max_memory() < 64 << 20
 
 
+@pytest.mark.slow
 def test_other_columns_can_be_selected(tmp_path, pool):
     rows = [row | {"tags": [{"a": 0.5}]} for row in SHAPES["nested"](range(COUNT))]
     write(tmp_path / "x.jsonl", rows)
@@ -123,6 +124,7 @@ def test_sparse_rows_are_read_in_bounded_memory(tmp_path, pool):
     assert pool.max_memory() < 100 << 20
 
 
+@pytest.mark.slow
 def test_wide_rows_are_read(tmp_path):
     rows = [{"id": n, "wide": {f"f{it}": n for it in range(COUNT)}} for n in range(2)]
     write(tmp_path / "x.jsonl", rows)

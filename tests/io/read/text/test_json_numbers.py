@@ -44,6 +44,7 @@ OTHERS = [
 NUMBERS = [*PRINTED_DOUBLES, *DECIMALS, *OTHERS]
 
 
+@pytest.mark.slow
 @seeds(len(NUMBERS), 40 * len(NUMBERS))
 def test_number_is_kept_or_noted(tmp_path, monkeypatch, seed):
     random, make = Random(seed), NUMBERS[seed % len(NUMBERS)]

@@ -42,6 +42,7 @@ def lines(rows):
     return "".join(json.dumps(row, sort_keys=True) + "\n" for row in rows).encode()
 
 
+@pytest.mark.slow
 @given(ROWS, st.integers(1, 200))
 def test_values_are_unchanged_at_any_block_size(tmp_path_factory, rows, block_bytes):
     path = tmp_path_factory.getbasetemp() / "values.jsonl"
@@ -79,6 +80,7 @@ def test_the_python_parser_agrees_with_arrow(kind, unexpected):
         assert outcome(parse_with_python, text, schema, unexpected) == expected, text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "long", ["x" * 1_100_000, [0.5] * 250_000, {"b": ["y" * 600_000] * 2}], ids=type
 )

@@ -116,6 +116,7 @@ def test_filtered_rows_equal_duckdb(table, tmp_path, where):
     assert [(i,) for batch in batches for i in batch["i"].to_pylist()] == sorted(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "groups"),
     [
@@ -162,6 +163,7 @@ def test_partition_values_are_used_for_pruning(table):
     assert row_filter.possible(pieces) == {0, 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "message"),
     [
@@ -298,6 +300,7 @@ def test_long_conditions_work_and_deep_ones_are_refused():
         matches("i" + " + 1" * 2000 + " > 0", i=[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "where",
     [
@@ -313,6 +316,7 @@ def test_conditions_of_the_polars_dialect_still_work(where):
     assert matches(where, s=["abc"], S=["x"], q=pa.array([50_000], pa.int32())) == 1
 
 
+@pytest.mark.slow
 def test_data_error_is_reported_once_without_losing_a_worker(tmp_path):
     pq.write_table(pa.table({"s": ["7", "a"]}), path := tmp_path / "x.parquet")
     seen = []
