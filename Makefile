@@ -319,6 +319,7 @@ fmt: $(VENV)/dev/.ready
 
 docs: $(VENV)/dev/.ready
 	$(DEV)/python -m docs.generate_reference
+	$(DEV)/python -m docs.generate_sql_faults
 	$(DEV)/python -m sphinx --quiet --fail-on-warning --fresh-env docs $(BUILD)/site
 
 # --- dist --------------------------------------------------------------------------------

@@ -11,4 +11,4 @@ myst_heading_anchors = 4
 highlight_language = "none"
 autodoc_default_options = {"members": True, "undoc-members": True, "member-order": "bysource"}
 autoclass_content = "both"
-toc_object_entries_show_parents = "hide"
+toc_object_entries = False  # hundreds of members would hide the sections of the API

@@ -53,6 +53,7 @@ def api() -> Iterator[str]:
                 names.append(entry)
         yield f"## {group['title']}"
         yield group["guide"]
+        yield ", ".join(f"{{py:obj}}`{name} <laminar.{name}>`" for name in names)
         yield "\n".join(["```{eval-rst}", *map(_directive, names), "```"])
     if unlisted:
         raise LookupError(f"add these names to a group in {API_GROUPS}: {', '.join(unlisted)}")
@@ -83,9 +84,17 @@ def _directive(name: str) -> str:
     module, _, short_name = name.rpartition(".")
     if module and getattr(laminar, short_name, None) is value:  # also exported by `laminar`
         options.append(":no-index:")
-    if value is laminar.Context:  # its base class is private
+    if kind == "class" and _has_internal_base(value):
         options.append(":inherited-members:")
     return "\n   ".join([f".. auto{kind}:: laminar.{name}", *options])
+
+
+def _has_internal_base(cls: type) -> bool:
+    """Whether ``cls`` inherits members that have no entry of their own, as ``Node.exchange``."""
+    if issubclass(cls, Exception):
+        return False
+    bases = [base for base in cls.__bases__ if base.__module__.startswith("laminar.")]
+    return any(base.__name__ not in laminar.__all__ for base in bases)
 
 
 def commands() -> Iterator[str]:

@@ -69,11 +69,21 @@ def test_shown_output_is_compared_line_by_line():
     ]
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_links_to_pages_resolve(page):
-    for target in re.findall(r"\]\(([^)#]+)[^)]*\)", page.read_text()):
-        if "://" not in target and (page.parent / target).suffix == ".md":
-            assert (page.parent / target).exists(), f"{page.name} points at {target}"
+@cache
+def anchors(page):
+    prose = re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
+    headings = re.findall(r"^#+ (.*)", prose, re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize(
+    "page", [ROOT / "CHANGELOG.md", *PROJECT_PAGES, *PAGES], ids=lambda page: page.name
+)
+def test_links_to_pages_and_headings_resolve(page):
+    for path, anchor in re.findall(r"\]\(([^)#:]*\.md)?(?:#([^)]+))?\)", page.read_text()):
+        target = page.parent / path if path else page
+        assert target.exists(), f"{page.name} points at {path}"
+        assert not anchor or anchor in anchors(target), f"{page.name} points at {path}#{anchor}"
 
 
 @cache
