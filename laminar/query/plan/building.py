@@ -170,11 +170,6 @@ def sort(plan: Plan, keys: Sequence[Message], rows_max: int = _NO_LIMIT) -> Oper
     return Operator(Kind.SORT, message, (plan,))
 
 
-def sort_key(expression: Expression, *, is_descending: bool) -> Message:
-    """Build a sort key that puts nulls last."""
-    return Message.of((SortExpr.EXPR, expression), (SortExpr.ASC, not is_descending))
-
-
 def with_sort_expression(key: Message, expression: Expression) -> Message:
     """Return a sort key that orders ``expression`` in the direction of ``key``."""
     return key.replace(SortExpr.EXPR, expression)

@@ -48,6 +48,7 @@ from laminar.query.plan.operators import (
     walk_operators,
 )
 from laminar.query.plan.protobuf import Message
+from laminar.query.plan.windows import window_functions
 
 JOIN_FIELDS: Final[dict[Kind, type[HashJoinExec | NestedLoopJoinExec]]] = {
     Kind.HASH_JOIN: HashJoinExec,
@@ -91,7 +92,7 @@ def needs_partitioning(operator: Operator) -> bool:
         mode = operator.message.integer(AggregateExec.MODE)
         return mode in (AggregateMode.FINAL_PARTITIONED, AggregateMode.SINGLE_PARTITIONED)
     if operator.kind is Kind.WINDOW:
-        functions = _window_functions(operator)
+        functions = window_functions(operator)
         return any(function.has(WindowExpr.PARTITION_BY) for function in functions)
     return is_partitioned_join(operator)
 
@@ -105,6 +106,11 @@ class SortExpression(NamedTuple):
     expression: Expression
     is_descending: bool
     nulls_first: bool
+
+
+def encode_sort_key(expression: Expression, *, is_descending: bool) -> Message:
+    """Build a sort key that puts nulls last."""
+    return Message.of((SortExpr.EXPR, expression), (SortExpr.ASC, not is_descending))
 
 
 def decode_sort_key(key: Message) -> SortExpression:
@@ -149,7 +155,7 @@ def required_order(operator: Operator) -> list[Message]:
     """Return the sort keys that a merge or a window requires of its input."""
     if operator.kind is Kind.SORT_PRESERVING_MERGE:
         return _sort_keys(operator.message, SortPreservingMergeExec.EXPR)
-    function = _window_functions(operator)[0]
+    function = window_functions(operator)[0]
     partition_by = function.repeated(WindowExpr.PARTITION_BY)
     # Any order of the partition keys will do, and that of an existing sort costs nothing.
     existing_keys = {}
@@ -160,7 +166,7 @@ def required_order(operator: Operator) -> list[Message]:
     keys = list(existing_keys.values())
     for expression in partition_by:
         if expression not in existing_keys:
-            keys.append(Message.of((SortExpr.EXPR, expression), (SortExpr.ASC, True)))
+            keys.append(encode_sort_key(expression, is_descending=False))
     return keys + function.messages(WindowExpr.ORDER_BY)
 
 
@@ -384,12 +390,12 @@ def is_plain_aggregation(operator: Operator) -> bool:
 
 def window_names(window: Operator) -> list[str]:
     """Return the names of the columns that a window appends."""
-    return [function.text(WindowExpr.NAME) for function in _window_functions(window)]
+    return [function.text(WindowExpr.NAME) for function in window_functions(window)]
 
 
 def window_partition_keys(window: Operator) -> set[Expression]:
     """Return the expressions by which all functions of a window are partitioned."""
-    functions = _window_functions(window)
+    functions = window_functions(window)
     keys = [set(function.repeated(WindowExpr.PARTITION_BY)) for function in functions]
     return set.intersection(*keys)
 
@@ -405,7 +411,3 @@ def buffered_reads(plan: Plan) -> list[Read]:
         if gets_all_rows and not is_bounded:
             buffered += reads(operator)
     return buffered
-
-
-def _window_functions(window: Operator) -> list[Message]:
-    return window.message.messages(WindowAggExec.WINDOW_EXPR)

@@ -33,7 +33,7 @@ _IGNORE_NULLS: Final = " IGNORE NULLS"
 def ranks_of(window: Operator) -> dict[str, str]:
     """Map each result column to its function, if all are :data:`RANKS` over the same keys."""
     ranks = {}
-    functions = _functions(window)
+    functions = window_functions(window)
     for function in functions:
         name = _built_in_name(function)
         keys = (WindowExpr.PARTITION_BY, WindowExpr.ORDER_BY)
@@ -46,7 +46,7 @@ def ranks_of(window: Operator) -> dict[str, str]:
 
 def keys_of(window: Operator) -> tuple[list[Expression], list[Message]]:
     """Return the partition keys and the sort keys of a window's first function."""
-    function = _functions(window)[0]
+    function = window_functions(window)[0]
     return function.repeated(WindowExpr.PARTITION_BY), function.messages(WindowExpr.ORDER_BY)
 
 
@@ -56,7 +56,7 @@ def restored(window: Operator) -> Operator:
     Serialization loses ``FILTER``, ``IGNORE NULLS``, and that a function is evaluated in reverse.
     Only the name of the output column still records them.
     """
-    functions = map(_restore_function, _functions(window))
+    functions = map(_restore_function, window_functions(window))
     return replace(window, message=window.message.replace(WindowAggExec.WINDOW_EXPR, *functions))
 
 
@@ -109,5 +109,6 @@ def _built_in_name(function: Message) -> str:
     return function.text(WindowExpr.USER_DEFINED_WINDOW_FUNCTION)
 
 
-def _functions(window: Operator) -> list[Message]:
+def window_functions(window: Operator) -> list[Message]:
+    """Return the ``PhysicalWindowExprNode`` of each function that a window computes."""
     return window.message.messages(WindowAggExec.WINDOW_EXPR)

@@ -87,7 +87,7 @@ def _match(query: QueryContext, plan: Operator) -> _TopK | None:
     if plan.kind is Kind.SORT and properties.stops_early(plan) and not plan.is_placed:
         [order, *_], rows = properties.top_k_of(plan)
     elif plan.kind is Kind.AGGREGATE and (extreme := properties.sole_extreme(plan)):
-        order = building.sort_key(extreme.expression, is_descending=extreme.is_descending)
+        order = properties.encode_sort_key(extreme.expression, is_descending=extreme.is_descending)
         rows = 1
     else:
         return None

@@ -25,7 +25,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, Project, Relation, Window
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import fail_if
-from laminar.query.corrections.rules.scalars.overflow import unchecked
+from laminar.query.corrections.rules.scalars.overflow import WRAPPING, unchecked
 from laminar.query.engine_errors import LARGE_SUMS
 
 SUMS_MIN: Final = 3
@@ -33,8 +33,7 @@ SUMS_MIN: Final = 3
 
 _BOUND_MAX: Final = 9e18
 """Less than 2 ** 63 by far more than the rounding errors of a bound."""
-_WRAPPING: Final = ("+", "-", "*", "NEGATIVE")
-_BOUNDED: Final = (*_WRAPPING, "/", "%", "CASE", "CAST", "abs", "coalesce", "greatest", "least")
+_BOUNDED: Final = (*WRAPPING, "/", "%", "CASE", "CAST", "abs", "coalesce", "greatest", "least")
 """Apart from ``*``, these give no more than the sum of the magnitudes of their operands."""
 
 
@@ -105,7 +104,7 @@ def _widened(node: Expr, catalog: Catalog, *, is_operand: bool = False) -> Expr:
     if not node.args:
         return node
     is_wide = _wraps_as_bigint(node, catalog)
-    is_narrow_operand = is_operand and node.op in _WRAPPING and not is_wide
+    is_narrow_operand = is_operand and node.op in WRAPPING and not is_wide
     args = [
         _widened(arg, catalog, is_operand=is_wide or is_narrow_operand)
         if arg in _operands(node)
@@ -141,7 +140,7 @@ def _bound(node: Expr, compute: Compute) -> Expr:
         # Constants are rounded up to a power of two, so that similar sums share their bound.
         bits = 0 if node == ex.NULL else int(node.key.strip("()")).bit_length()
         return ex.leaf("BOUND", f"{2**bits}e0")
-    if node.op == "%" and not node.args[0].has(*_WRAPPING):
+    if node.op == "%" and not node.args[0].has(*WRAPPING):
         return _bound(node.args[1], compute)  # the dividend is often a hash, and cannot overflow
     bounds = [_bound(operand, compute) for operand in _operands(node)]
     separator = " * " if node.op == "*" else " + "
@@ -172,14 +171,14 @@ def _unchecked_sum(call: Call, summand: Expr, compute: Compute, catalog: Catalog
 def _without_constants(node: Expr) -> Expr:
     """Return the ``x`` of ``2 * x + 1``, which is null for the same rows."""
     variables = [operand for operand in node.args if operand.op != "NUMBER"]
-    if node.op in _WRAPPING and len(variables) == 1:
+    if node.op in WRAPPING and len(variables) == 1:
         return _without_constants(variables[0])
     return node
 
 
 def _wraps_as_bigint(node: Expr, catalog: Catalog) -> bool:
     """Whether the bound covers ``node``. Narrower arithmetic keeps its check, which is cheap."""
-    return node.op in _WRAPPING and pat.is_int64(catalog.type_of(node))
+    return node.op in WRAPPING and pat.is_int64(catalog.type_of(node))
 
 
 def _without_checks(node: Expr, catalog: Catalog) -> Expr:

@@ -22,10 +22,10 @@ from laminar.query.corrections.algebra.relations import (
     Window,
 )
 from laminar.query.corrections.rules.lineage import lineage, lineage_columns
+from laminar.query.plan.windows import RANKS
 
 _MANY_TO_ONE: Final = ("CAST", "arrow_cast", "/", "*")
 """Operators ``f`` for which DataFusion concludes from ``f(x) = 1`` that ``x`` is constant."""
-_ASCENDING_FUNCTIONS: Final = ("row_number", "rank", "dense_rank")
 
 
 class Doubts(NamedTuple):
@@ -129,7 +129,7 @@ def _doubtful_sort_keys(rows: Relation) -> tuple[Column, ...]:
     """Return the columns by which DataFusion cannot safely sort the output of ``rows``."""
     if isinstance(rows, Window):
         # A running minimum passes for sorted, although its nulls are not.
-        return tuple(output for output, call in rows.calls if call.name not in _ASCENDING_FUNCTIONS)
+        return tuple(output for output, call in rows.calls if call.name not in RANKS)
     if isinstance(rows, Union):
         # A later sort is pushed into each branch, without the keys that are constant there.
         return rows.columns

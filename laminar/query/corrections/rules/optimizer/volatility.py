@@ -119,9 +119,7 @@ def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
                 SELECT id FROM shared WHERE r < 0.5 UNION SELECT id FROM shared WHERE r >= 0.5
     """
     bottom_up = list(rel.walk(root))
-    reader_counts: Counter[Relation] = Counter()
-    for relation in bottom_up:
-        reader_counts.update(relation.below)
+    reader_counts = Counter(child for parent in bottom_up for child in parent.below)
     recursive_steps = find_recursive_steps(bottom_up)
 
     shared: list[Relation] = []

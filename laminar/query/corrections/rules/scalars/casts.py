@@ -13,6 +13,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
+from laminar.query.corrections.rules.times.units import is_time_point
 
 _TRY_FUNCTIONS: Final = ("arrow_try_cast", "try_cast_to_type")
 CASTS: Final = ("CAST", "arrow_cast", "cast_to_type", *_TRY_FUNCTIONS)
@@ -64,12 +65,8 @@ def _keeps_order(source: pa.DataType, target: pa.DataType) -> bool:
     return (
         (is_number(source) and is_number(target))
         or (is_text(source) and is_text(target))
-        or (_is_date_or_timestamp(source) and _is_date_or_timestamp(target))
+        or (is_time_point(source) and is_time_point(target))
     )
-
-
-def _is_date_or_timestamp(data_type: pa.DataType) -> bool:
-    return pat.is_date(data_type) or pat.is_timestamp(data_type)
 
 
 def _drops_digits(source: pa.DataType, target: pa.DataType) -> bool:

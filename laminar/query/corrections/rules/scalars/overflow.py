@@ -22,7 +22,7 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import fail_if, unsimplified
 from laminar.query.corrections.rules.lineage import is_source_column, lineage
 
-_ARITHMETIC: Final = ("+", "-", "*", "NEGATIVE")
+WRAPPING: Final = ("+", "-", "*", "NEGATIVE")
 _COUNTS: Final = ("count", "SIGNED")
 """``SIGNED`` is a rank, a count or a length that was cast to ``BIGINT``."""
 _WIDE_INTEGER: Final = "Decimal128(20, 0)"
@@ -49,7 +49,7 @@ def check_arithmetic(value: Expr, catalog: Catalog) -> Expr:
     """
     if not value.args:
         return value
-    if value.op == "UNCHECKED" and value.args[0].op in _ARITHMETIC:
+    if value.op == "UNCHECKED" and value.args[0].op in WRAPPING:
         [node] = value.args
         return unchecked(node.with_args(check_arithmetic(arg, catalog) for arg in node.args))
     if not _is_integer_arithmetic(value, catalog) or _always_fits(value, catalog):
@@ -160,7 +160,7 @@ def _integer_type_name(data_type: pa.DataType) -> str:
 
 
 def _is_integer_arithmetic(node: Expr, catalog: Catalog) -> bool:
-    if node.op not in _ARITHMETIC:
+    if node.op not in WRAPPING:
         return False
     return all(pat.is_integer(catalog.type_of(value)) for value in (*node.args, node))
 
