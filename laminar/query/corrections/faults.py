@@ -1,4 +1,4 @@
-"""What DataFusion 55 gets wrong. ``tests/query/test_corrections.py`` has queries for each."""
+"""What DataFusion 55 gets wrong. ``docs/reference/sql-faults.md`` has a query for each fault."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@
 
 A rule sees types but no data. It adds a ``Fault`` to ``catalog.faults`` whenever DataFusion could
 be wrong without it. To add a rule, list it in :mod:`..rewriting`, and add a query that shows the
-fault to ``tests/query/test_corrections.py``; ``make test-slow`` compares it with DuckDB.
+fault to ``tests/query/datafusion_faults.toml``; ``make docs`` publishes it.
 
 The docstrings show simplified SQL. In them, ``unsimplified``, ``unknown``, ``behind_join``,
 ``behind_fence`` and ``fail_if`` stand for the SQL that these functions of ``barriers`` generate,
