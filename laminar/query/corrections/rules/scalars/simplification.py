@@ -66,6 +66,8 @@ def _misread_positions(node: Expr, catalog: Catalog) -> list[int]:
     """Return the positions of the operands of ``node`` that would trigger a wrong identity."""
     if node.op in ("AND", "OR"):
         return _positions_of_mergeable_lists(node.args)
+    if node.op == "log" and len(node.args) == 2 and not node.args[0].is_constant:
+        return [0]  # log(b, 1) and log(b, b) are simplified even for a base such as -2 or 1
     if node.op in _INVERSE_FUNCTIONS:
         return _positions_computed_by(node.args, _INVERSE_FUNCTIONS)
     if node.op in ("&", "|"):  # the simplifier takes a minus for a bitwise NOT
