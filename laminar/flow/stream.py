@@ -193,7 +193,7 @@ class KeyedStream:
     def ttl(self, duration: Duration) -> KeyedStream:
         """Drop a key's running state when the watermark is ``duration`` past its latest row.
 
-        Keys expire in batches, up to an eighth of ``duration`` later.
+        Expiry is exact. The memory is freed up to an eighth of ``duration`` later.
         """
         return replace(self, expiry=steps.Ttl(self._time("a ttl"), _positive(duration, "ttl")))
 
