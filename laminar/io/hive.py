@@ -23,7 +23,7 @@ import pyarrow.compute as pc
 from laminar.errors import InputError
 from laminar.io.conversion.cast import cast
 from laminar.io.dialects.categories import wide_index
-from laminar.io.nested import storage
+from laminar.io.nested import decoded_array, decoded_type, storage
 from laminar.io.read.plan import Rules
 from laminar.io.schema import pack_schema, unpack_schema, without
 from laminar.partition.gather import gather
@@ -100,9 +100,7 @@ def columns_of(files: Sequence[tuple[str, Keys]], rules: Rules = Rules.CURRENT) 
 def check_folders(schema: pa.Schema, names: Sequence[str]) -> None:
     """Raise :class:`~laminar.errors.InputError` for columns that cannot be partition columns."""
     for name in names:
-        kind: Any = schema.field(name).type
-        if pa.types.is_dictionary(kind):
-            kind = kind.value_type
+        kind = decoded_type(schema.field(name).type)
         if pa.types.is_nested(kind) or pa.types.is_floating(kind) or not _has_text(kind):
             raise InputError(
                 f"column {name!r} is {kind}: this type cannot be used for partition folders"
@@ -144,7 +142,7 @@ def folders(
     for a value that cannot be read back from a folder name.
     """
     changes = np.zeros(batch.num_rows, np.bool_)
-    columns: list[Any] = [_decoded(batch.column(name)) for name in names]
+    columns = [decoded_array(batch.column(name)) for name in names]
     for column in columns:
         indices = column.dictionary_encode(null_encoding="encode").indices
         places = np.frombuffer(indices.buffers()[1], np.int32, len(indices))
@@ -168,10 +166,6 @@ def _escaped(text: str) -> str:
     return _ESCAPED.sub(lambda match: f"%{ord(match[0]):02X}", text)
 
 
-def _decoded(column: Any) -> Any:
-    return column.dictionary_decode() if pa.types.is_dictionary(column.type) else column
-
-
 def column(value: str | None, kind: Any, rows: int) -> Any:
     """A column that holds the value of a folder in every row."""
     if value is None:
@@ -187,7 +181,7 @@ def column(value: str | None, kind: Any, rows: int) -> Any:
 
 def spelling(kind: pa.DataType, value: str | None) -> str | None:
     """The folder value for rows of this type. Raises ``pyarrow.ArrowException`` if none fits."""
-    text: str | None = _decoded(column(value, kind, 1)).cast(pa.string())[0].as_py()
+    text: str | None = decoded_array(column(value, kind, 1)).cast(pa.string())[0].as_py()
     return text
 
 

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
 Field: TypeAlias = "pa.Field[Any]"
 FieldPath: TypeAlias = tuple[str, ...]
+
+_LIST_CONSTRUCTORS: Final[dict[int, Any]] = {
+    constructor(pa.int8()).id: constructor
+    for constructor in (pa.list_, pa.large_list, pa.list_view, pa.large_list_view)
+}
 
 
 def is_list(kind: Any) -> bool:
@@ -34,6 +39,16 @@ def storage(kind: Any) -> Any:
     return storage(kind.value_type) if pa.types.is_dictionary(kind) else kind
 
 
+def decoded_type(kind: Any) -> Any:
+    """The type of the values of a dictionary type; any other type itself."""
+    return kind.value_type if pa.types.is_dictionary(kind) else kind
+
+
+def decoded_array(array: Any) -> Any:
+    """The values of a dictionary array; any other array itself."""
+    return array.dictionary_decode() if pa.types.is_dictionary(array.type) else array
+
+
 def children(kind: Any) -> dict[str, Field]:
     """Child fields by name. Writers name those of lists and maps differently: use Parquet's."""
     if pa.types.is_map(kind):
@@ -50,13 +65,12 @@ def map_children(kind: Any, change: Callable[[str, Field], Field]) -> Any:
     fields = [change(*child) for child in children(kind).items()]
     if not fields:
         return kind
-    arrow: Any = pa
     if pa.types.is_map(kind):
+        arrow: Any = pa
         return arrow.map_(*fields, keys_sorted=kind.keys_sorted)
     if pa.types.is_fixed_size_list(kind):
         return pa.list_(fields[0], kind.list_size)
-    makers = (arrow.list_, arrow.large_list, arrow.list_view, arrow.large_list_view)
-    return next(made for make in makers if (made := make(fields[0])).id == kind.id)
+    return _LIST_CONSTRUCTORS[kind.id](fields[0])
 
 
 def walk(fields: Iterable[Field]) -> Iterator[tuple[FieldPath, Field]]:
@@ -96,9 +110,9 @@ def leaves(fields: Iterable[Field]) -> Iterator[Field]:
             yield field
 
 
-def leaf_count(schema: pa.Schema) -> int:
+def leaf_count(fields: Iterable[Field]) -> int:
     """The number of :func:`leaves`."""
-    return sum(1 for _ in leaves(schema))
+    return sum(1 for _ in leaves(fields))
 
 
 def map_leaves(schema: pa.Schema, change: Callable[[int, Field], Field]) -> pa.Schema:

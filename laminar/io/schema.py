@@ -27,7 +27,7 @@ from laminar.errors import InputError
 from laminar.io.conversion.cast import cast
 from laminar.io.dialects.categories import wide_index
 from laminar.io.dialects.logical_types import name_of
-from laminar.io.nested import leaves
+from laminar.io.nested import leaves, map_children
 
 STORED_SCHEMA_KEY: Final = b"ARROW:schema"
 
@@ -62,35 +62,16 @@ def physical_type(logical: Any) -> Any:
     if types.is_binary_view(logical):
         return pa.binary()
     if types.is_dictionary(logical):
-        return _physical_dictionary(logical)
-    if types.is_struct(logical):
-        return pa.struct([_physical_field(logical.field(i)) for i in range(logical.num_fields)])
-    if types.is_map(logical):
-        key, item = _physical_field(logical.key_field), _physical_field(logical.item_field)
-        make_map: Any = pa.map_
-        return make_map(key, item, keys_sorted=logical.keys_sorted)
-    if types.is_fixed_size_list(logical):
-        return pa.list_(_physical_field(logical.value_field), logical.list_size)
-    if types.is_list(logical):
-        return pa.list_(_physical_field(logical.value_field))
-    if types.is_large_list(logical):
-        return pa.large_list(_physical_field(logical.value_field))
-    return logical
-
-
-def _physical_field(field: pa.Field[Any]) -> pa.Field[Any]:
-    return field.with_type(physical_type(field.type))
-
-
-def _physical_dictionary(logical: Any) -> Any:
-    index = wide_index(logical)
-    return pa.dictionary(index, physical_type(logical.value_type), ordered=logical.ordered)
+        values = physical_type(logical.value_type)
+        return pa.dictionary(wide_index(logical), values, ordered=logical.ordered)
+    if not logical.num_fields or types.is_list_view(logical) or types.is_large_list_view(logical):
+        return logical
+    return map_children(logical, lambda _, child: child.with_type(physical_type(child.type)))
 
 
 def stored_metadata(logical: pa.Schema) -> dict[bytes, bytes]:
     """The Parquet key-value metadata from which readers restore the logical schema."""
-    stored = base64.b64encode(logical.serialize().to_pybytes())
-    return {**(logical.metadata or {}), STORED_SCHEMA_KEY: stored}
+    return {**(logical.metadata or {}), STORED_SCHEMA_KEY: pack_schema(logical).encode()}
 
 
 def without(schema: pa.Schema, names: Collection[str]) -> pa.Schema:

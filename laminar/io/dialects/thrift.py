@@ -35,7 +35,7 @@ def split_footer(footer: bytes) -> tuple[bytes, list[Struct], bytes]:
     size, _, at = _list_header(footer, at)
     before, elements = footer[:at], []
     for _ in range(size):
-        element, at = _struct(footer, at)
+        element, at = decode_at(footer, at)
         elements.append(element)
     return before, elements, footer[at:]
 
@@ -78,9 +78,11 @@ def row_groups(footer: bytes) -> tuple[Struct, list[bytes]]:
         if number == _GROUPS_FIELD:
             count, _, at = _list_header(footer, at)
             for _ in range(count):
-                groups.append(footer[at : (at := _end(footer, at, _STRUCT))])
+                start, at = at, _end(footer, at, _STRUCT)
+                groups.append(footer[start:at])
         else:
-            fields[number] = kind, footer[at : (at := _end(footer, at, kind))]
+            start, at = at, _end(footer, at, kind)
+            fields[number] = kind, footer[start:at]
         number, kind, at = _field_header(footer, at, number)
     return fields, groups
 
@@ -88,14 +90,17 @@ def row_groups(footer: bytes) -> tuple[Struct, list[bytes]]:
 def with_row_groups(fields: Struct, groups: Sequence[bytes], rows: int) -> bytes:
     """The inverse of :func:`row_groups`, for some of them, which have so many ``rows``."""
     count = len(groups)
-    header = bytes([min(count, 15) << 4 | _STRUCT]) + _encoded(count) * (count >= 15)
+    header = bytes([min(count, 15) << 4 | _STRUCT])
+    if count >= 15:
+        header += _encoded(count)
     listed = _LIST, header + b"".join(groups)
     return encode([fields | {_ROWS_FIELD: (_I64, _encoded(rows << 1)), _GROUPS_FIELD: listed}])
 
 
 def without_indexes(footer: bytes) -> bytes:
     """A ``FileMetaData`` that refers to no page index and no Bloom filter."""
-    _copy_without(footer, 0, {_GROUPS_FIELD: _INDEXES}, copy := bytearray())
+    copy = bytearray()
+    _copy_without(footer, 0, {_GROUPS_FIELD: _INDEXES}, copy)
     return bytes(copy)
 
 
@@ -110,7 +115,8 @@ def _copy_without(data: bytes, at: int, dropped: Mapping[int, Any], copy: bytear
         copy += _header_of(number, kind, written)
         written = number
         if number not in dropped:
-            copy += data[start : (at := _end(data, start, kind))]
+            at = _end(data, start, kind)
+            copy += data[start:at]
             continue
         count, _, at = _list_header(data, start) if kind == _LIST else (1, kind, start)
         copy += data[start:at]
@@ -134,12 +140,7 @@ def _encoded(number: int) -> bytes:
 
 def decode(encoded: bytes) -> Struct:
     """The fields of one struct."""
-    return _struct(encoded, 0)[0]
-
-
-def decode_prefix(encoded: bytes) -> tuple[Struct, int]:
-    """The first struct and its size. Raises ``IndexError`` if it is incomplete."""
-    return _struct(encoded, 0)
+    return decode_at(encoded, 0)[0]
 
 
 def encode(structs: Sequence[Struct]) -> bytes:
@@ -170,12 +171,14 @@ def _header_of(number: int, kind: int, previous: int) -> bytes:
 # Each of these reads at an offset, and returns the offset after what it has read.
 
 
-def _struct(data: bytes, at: int) -> tuple[Struct, int]:
+def decode_at(data: bytes, at: int) -> tuple[Struct, int]:
+    """The fields of a struct, and its end. Raises ``IndexError`` if it is incomplete."""
     fields: Struct = {}
     number, kind, at = _field_header(data, at, 0)
     while kind:
-        fields[number] = kind, data[at : (at := _end(data, at, kind))]
-        number, kind, at = _field_header(data, at, number)
+        end = _end(data, at, kind)
+        fields[number] = kind, data[at:end]
+        number, kind, at = _field_header(data, end, number)
     return fields, at
 
 

@@ -10,6 +10,7 @@ import pyarrow.compute as pc
 
 from laminar.errors import InputError
 from laminar.io.hive import check_years
+from laminar.io.nested import decoded_array
 from laminar.io.output_options import ICEBERG, Derived
 from laminar.io.schema import check_columns
 from laminar.io.write import iceberg_transforms
@@ -43,8 +44,7 @@ def derive(batch: pa.RecordBatch, columns: Sequence[Derived], schema: pa.Schema)
 
 
 def _evaluate(column: Derived, source: Any) -> Any:
-    if pa.types.is_dictionary(source.type):
-        source = source.dictionary_decode()
+    source = decoded_array(source)
     if column.function.startswith(ICEBERG):
         try:
             return iceberg_transforms.evaluate(column.function, source)

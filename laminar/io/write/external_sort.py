@@ -25,7 +25,7 @@ from laminar.arrow.row_sizes import (
 )
 from laminar.arrow.unifying import concat
 from laminar.errors import InputError
-from laminar.io.nested import leaf_count
+from laminar.io.nested import decoded_array, leaf_count
 from laminar.io.schema import physical_type
 from laminar.io.sort_key import SortKey
 from laminar.partition.gather import Positions, gather_rows, no_rows
@@ -65,29 +65,23 @@ def positions(rows: pa.RecordBatch, keys: Sequence[SortKey]) -> Positions:
     Text is ordered by its UTF-8 bytes, and NaN is greater than all numbers, as in DuckDB and Spark.
     """
     columns: list[Any] = []
-    descending: list[bool] = []
+    directions: list[str] = []
     for key in keys:
-        column: Any = rows.column(key.column)
-        if pa.types.is_dictionary(column.type):
-            column = column.dictionary_decode()
+        column = decoded_array(rows.column(key.column))
         if key.categories:
-            column = pc.index_in(
-                column.cast(pa.large_string()), pa.array(key.categories, pa.large_string())
-            )
+            categories = pa.array(key.categories, pa.large_string())
+            column = pc.index_in(column.cast(pa.large_string()), categories)
         if key.nulls_first:  # Arrow sorts nulls last
             columns.append(column.is_valid())
-            descending.append(False)
+            directions.append("ascending")
         if key.descending and pa.types.is_floating(column.type):  # Arrow always sorts NaN last
             columns.append(pc.is_nan(column))
-            descending.append(True)
+            directions.append("descending")
         columns.append(column)
-        descending.append(key.descending)
+        directions.append("descending" if key.descending else "ascending")
     names = [str(place) for place in range(len(columns))]
-    order = ["descending" if down else "ascending" for down in descending]
-    sort_indices: Any = pc.sort_indices
-    found = sort_indices(
-        pa.record_batch(columns, names=names), sort_keys=list(zip(names, order, strict=True))
-    )
+    sort_keys: Any = list(zip(names, directions, strict=True))
+    found: Any = pc.sort_indices(pa.record_batch(columns, names=names), sort_keys=sort_keys)
     return np.frombuffer(found.buffers()[1], np.int64, len(found))  # to_numpy loads pandas
 
 
@@ -124,11 +118,10 @@ def merged(
     run_at = lru_cache(tables_max)(runs.__getitem__)
     blocks: list[_Block] = []
     firsts: list[pa.RecordBatch] = []
+    block_bytes_max = memory_bytes // (2 * len(runs))
     for number in range(len(runs)):
-        of_run, first_keys = _blocks(
-            number, run_at(number), keys, memory_bytes // (2 * len(runs)), release
-        )
-        blocks += of_run
+        run_blocks, first_keys = _blocks(number, run_at(number), keys, block_bytes_max, release)
+        blocks += run_blocks
         firsts += first_keys
     blocks = [blocks[index] for index in _order(firsts, keys, memory_bytes, release)]
     del firsts
@@ -174,10 +167,12 @@ def _order(
         return list(positions(concat(firsts), keys).tolist())
     rows = [(batch, row) for batch in firsts for row in range(len(batch))]
 
-    def compare(one: int, other: int) -> int:
-        pair = concat([batch.slice(row, 1) for batch, row in (rows[other], rows[one])])
+    def compare(left: int, right: int) -> int:
+        """``sorted`` asks only whether ``left`` is less. If so, a stable sort swaps the pair."""
+        pair = [batch.slice(row, 1) for batch, row in (rows[right], rows[left])]
+        copied = concat(pair)
         release()
-        return -1 if positions(pair, keys)[0] else 0  # sorted() asks only whether one is less
+        return -1 if positions(copied, keys)[0] else 0
 
     return sorted(range(len(rows)), key=cmp_to_key(compare))
 

@@ -16,9 +16,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import OutputError
+from laminar.io.conversion.arrays import is_binary
 from laminar.io.nested import FieldPath, is_bytes, is_text, storage
 from laminar.io.output_options import ICEBERG, Derived
 from laminar.partition.buckets import iceberg_buckets
+from laminar.partition.hashing import raw_values
 
 _UNITS: Final = {"year": "Y", "month": "M", "day": "D", "hour": "h"}
 _TRANSFORM: Final = re.compile(r"identity|year|month|day|hour|(bucket|truncate)\[\d+\]")
@@ -56,8 +58,7 @@ def evaluate(function: str, array: Any) -> Any:
 
 def _numpy(array: Any) -> Any:
     """The integers of an array; those of nulls are arbitrary."""
-    size = array.type.byte_width
-    return np.frombuffer(array.buffers()[1], f"i{size}", len(array), array.offset * size)
+    return raw_values(array, f"i{array.type.byte_width}")
 
 
 def _ordinals(array: Any, unit: str) -> Any:
@@ -86,12 +87,8 @@ def _with_nulls(numbers: Any, source: Any) -> Any:
     return pa.Array.from_buffers(pa.from_numpy_dtype(numbers.dtype), len(source), buffers)
 
 
-def _is_binary(kind: Any) -> bool:
-    return is_bytes(kind) or pa.types.is_fixed_size_binary(kind)
-
-
 def _texts(values: Any) -> Any:
-    if _is_binary(values.type):
+    if is_binary(values.type):
         values = pa.array([value.hex() for value in values.to_pylist()], pa.string())
     elif pa.types.is_temporal(values.type):
         values = values.view(pa.int32() if values.type.bit_width == 32 else pa.int64())
@@ -103,6 +100,6 @@ def parse(text: str | None, kind: Any) -> Any:
     if text is None:
         return None
     text, kind = text.removeprefix("~"), storage(kind)
-    if _is_binary(kind):
+    if is_binary(kind):
         return bytes.fromhex(text)
     return int(text) if pa.types.is_temporal(kind) else pa.scalar(text).cast(kind).as_py()

@@ -50,7 +50,7 @@ def read_header(file: Any, offset: int) -> tuple[thrift.Struct, int] | None:
     """The fields of the page header at ``offset`` and where it ends; None if there is none."""
     for size in HEADER_READS_BYTES:
         try:
-            fields, length = thrift.decode_prefix(file.read_at(size, offset))
+            fields, length = thrift.decode_at(file.read_at(size, offset), 0)
         except IndexError:
             continue
         except (ValueError, OverflowError, RecursionError):

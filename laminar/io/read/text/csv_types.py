@@ -122,6 +122,8 @@ _AS_IN_THE_FILE: Final = str.maketrans("\0.", ".,")
 
 _DECIMAL: Final = re.compile(r"(?:decimal|numeric)\((\d+),\s*(\d+)\)")
 
+compute: Final[Any] = pc  # the stubs reject many valid calls
+
 
 def type_named(name: str, option: str = "--csv-types") -> pa.DataType:
     """Parse a type name. Raises :class:`~laminar.errors.ConfigError` if it is unknown."""
@@ -194,7 +196,6 @@ class ColumnTypes:
 
     def _plain(self, text: Any) -> Any:
         """Normalise a column according to the options: empty fields, dates and number formats."""
-        compute: Any = pc
         if self._keeps_nulls:
             text = compute.if_else(compute.equal(text, ""), None, text)
         if self._options.date_order:
@@ -265,7 +266,6 @@ def typed(text: Any, kind: pa.DataType, rules: Rules = Rules.CURRENT) -> Any | N
         standard = _respelled(text, kind)
         values = _scientific(standard) if kind == pa.float64() else _kept(standard, kind)
     if values is None and kind in OTHER_FORMS:
-        compute: Any = pc
         form, usual = OTHER_FORMS[kind]
         if compute.all(compute.match_substring_regex(text, form)).as_py():
             text = compute.replace_substring_regex(text, form, usual)
@@ -285,13 +285,11 @@ def _respelled(text: Any, kind: pa.DataType) -> Any:
 
 
 def _ungrouped(text: Any, pattern: str, mark: str) -> Any:
-    compute: Any = pc
     grouped = compute.match_substring_regex(text, pattern)
     return compute.if_else(grouped, compute.replace_substring(text, mark, ""), text)
 
 
 def _iso_dates(text: Any, order: str) -> Any:
-    compute: Any = pc
     pattern = _YEAR_FIRST if order == "ymd" else _YEAR_LAST
     matches = compute.match_substring_regex(text, pattern)
     if not matches.true_count:
@@ -305,7 +303,6 @@ def _iso_dates(text: Any, order: str) -> Any:
 
 def _scientific(text: Any) -> Any | None:
     """Floats, of which some have a signed exponent. ``1E5`` may be an identifier."""
-    compute: Any = pc
     others = text.filter(compute.invert(compute.match_substring_regex(text, _SCIENTIFIC)))
     return None if _kept(others, pa.float64()) is None else text.cast(pa.float64())
 
@@ -316,7 +313,6 @@ def _kept(text: Any, kind: pa.DataType, *, mixed: bool = False) -> Any | None:
         values: Any = text.cast(kind)
     except pa.ArrowInvalid:
         return None
-    compute: Any = pc
     matched = None
     for printed in _printed(values):
         if printed.equals(text):
@@ -344,7 +340,6 @@ def _any_number(text: Any) -> Any | None:
 
 def _float(text: Any) -> Any | None:
     """What :func:`_any_number` is up to release 0.3, which allows no exponent."""
-    compute: Any = pc
     if not compute.all(compute.match_substring_regex(text, _NUMBER), min_count=0).as_py():
         return None
     values = text.cast(pa.float64())
@@ -416,7 +411,6 @@ def _decimals(text: Any) -> Types:
 
 def _printed(values: Any) -> Iterator[Any]:
     """Yield each common text format of the values; null where tools disagree on the format."""
-    compute: Any = pc
     if pa.types.is_temporal(values.type):
         first = pa.scalar(FIRST_DAY).cast(values.type)
         values = compute.if_else(compute.greater_equal(values, first), values, None)

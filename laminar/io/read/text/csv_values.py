@@ -35,9 +35,8 @@ def _integers(text: Any) -> Any | None:
     if (digits := plain_digits(text)) is None:
         return None
     values = text.cast(pa.int64())
-    return (
-        values if _has_negatives(values, raw_values(values, np.int64), digits.negatives) else None
-    )
+    numbers = raw_values(values, np.int64)
+    return values if _has_negatives(values, numbers, digits.negatives) else None
 
 
 def _decimals(text: Any, kind: Any) -> Any | None:
@@ -48,7 +47,8 @@ def _decimals(text: Any, kind: Any) -> Any | None:
     if digits.longest > min(SAFE_DIGITS, kind.precision):
         return None
     points = digits.ends - (kind.scale + 1)
-    if (points[1:] <= digits.ends[:-1]).any() or points[0] <= _offsets(text)[0]:
+    first_start = raw_values(text, np.int32)[0]
+    if (points[1:] <= digits.ends[:-1]).any() or points[0] <= first_start:
         return None
     if (digits.codes.take(points) != ord(".")).any():
         return None
@@ -78,7 +78,3 @@ def _moments(text: Any, kind: Any) -> Any | None:
         if kind.tz and compute.ends_with(text, "Z").false_count:
             return None
     return None if compute.starts_with(text, "0000").true_count else values
-
-
-def _offsets(text: Any) -> Any:
-    return np.frombuffer(text.buffers()[1], np.int32, 1, 4 * text.offset)

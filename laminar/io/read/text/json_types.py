@@ -17,6 +17,7 @@ from laminar.io.nested import (
     FieldPath,
     child_arrays,
     children,
+    decoded_type,
     is_list,
     is_text,
     map_fields,
@@ -37,7 +38,7 @@ def as_parsed(schema: pa.Schema) -> pa.Schema:
     """The types in which the parser reads values without changing them."""
 
     def parsed(_: FieldPath, field: Field) -> Field:
-        kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
+        kind = decoded_type(field.type)
         if is_text(kind) or exact.is_moment(kind):
             return field.with_type(pa.string())
         return field.with_type(pa.float64() if kind == pa.float32() else kind)

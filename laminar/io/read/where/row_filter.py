@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from laminar.arrow.nested_types import any_type
 from laminar.errors import ConfigError, InputError
+from laminar.io.nested import decoded_type
 from laminar.io.read.where.bounds import Known
 from laminar.io.read.where.polars_dialect import (
     NANOSECOND_YEARS,
@@ -230,7 +231,7 @@ def time_zone(schema: pa.Schema) -> str:
 
 
 def _plain_type(kind: Any) -> Any:
-    kind = kind.value_type if pa.types.is_dictionary(kind) else kind
+    kind = decoded_type(kind)
     return pa.float32() if kind == pa.float16() else as_decimal128(physical_type(kind))
 
 
