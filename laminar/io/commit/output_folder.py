@@ -71,10 +71,8 @@ class Staging:
         for_table: bool = False,
         belongs_to_table: bool = False,
     ) -> None:
-        try:
+        with outputs.failing("access", out):
             self._out = Path(os.path.realpath(out))
-        except OSError as error:
-            raise OutputError(f"cannot access {out}: {error.strerror}") from error
         self._display_name = out
         self.run_id = run_id
         self._overwrite = overwrite
@@ -141,19 +139,15 @@ class Staging:
     def save(self, manifest: bytes) -> None:
         """See :meth:`.output.Output.save`."""
         path = self.place / MANIFEST
-        try:
+        with outputs.failing("write", path):
             replace_file(path, manifest)
             sync_folder(self.place.parent)
-        except OSError as error:
-            raise OutputError(f"cannot write {path}: {error.strerror}") from error
 
     def saved(self) -> bytes:
         """See :meth:`.output.Output.saved`."""
         path = self.place / MANIFEST
-        try:
+        with outputs.failing("read", path):
             return path.read_bytes()
-        except OSError as error:
-            raise OutputError(f"cannot read {path}: {error.strerror}") from error
 
     def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
         """See :meth:`.output.Output.delete_begun`."""
@@ -192,21 +186,18 @@ class Staging:
     def add(self, files: Collection[File], record: bytes) -> outputs.EarlierRuns:
         """See :meth:`.output.Output.add`."""
         names = [file.name for file in files]
-        try:
-            with self._locked():
-                self._check_publishable(names)
-                self._out.mkdir(exist_ok=True)
-                if not (self._out / IN_A_TABLE).exists():
-                    (self._out / IN_A_TABLE).touch()
-                replace_file(self._out / f"{PENDING}{self.run_id}", record)
-                reveal_files(self.place, names, self._out)
-                sync_folder(self._out)
-                sync_folder(self._folders.parent)
-                self._discard_older_work()  # this includes the manifest of this run
-                earlier_files = outputs.parts_in(self._out).difference(names)
-                return outputs.EarlierRuns(earlier_files, self._records_of_ended_runs())
-        except OSError as error:
-            raise OutputError(f"cannot publish {self._display_name}: {error.strerror}") from error
+        with outputs.failing("publish", self._display_name), self._locked():
+            self._check_publishable(names)
+            self._out.mkdir(exist_ok=True)
+            if not (self._out / IN_A_TABLE).exists():
+                (self._out / IN_A_TABLE).touch()
+            replace_file(self._out / f"{PENDING}{self.run_id}", record)
+            reveal_files(self.place, names, self._out)
+            sync_folder(self._out)
+            sync_folder(self._folders.parent)
+            self._discard_older_work()  # this includes the manifest of this run
+            earlier_files = outputs.parts_in(self._out).difference(names)
+            return outputs.EarlierRuns(earlier_files, self._records_of_ended_runs())
 
     def check_owner(self) -> None:
         """See :meth:`.output.Output.check_owner`."""
@@ -215,11 +206,9 @@ class Staging:
 
     def delete(self, names: Iterable[str]) -> None:
         """See :meth:`.output.Output.delete`."""
-        try:
+        with outputs.failing("clean up", self._display_name):
             for name in names:
                 (self._out / name).unlink(missing_ok=True)
-        except OSError as error:
-            raise OutputError(f"cannot clean up {self._display_name}: {error.strerror}") from error
 
     def _records_of_ended_runs(self) -> dict[str, bytes]:
         records = {}
@@ -348,7 +337,7 @@ class Staging:
             )
 
     def _check_output(self) -> None:
-        try:
+        with outputs.failing("access", self._display_name):
             if self._belongs_to_table or not self._out.exists():
                 return
             names = [entry.name for entry in outputs.entries(self._out)]
@@ -356,8 +345,6 @@ class Staging:
                 outputs.check_table_folder(self._display_name, names)
             elif names:
                 self._check_replaceable()
-        except OSError as error:
-            raise OutputError(f"cannot access {self._display_name}: {error.strerror}") from error
 
     def _check_replaceable(self) -> None:
         outputs.check_replaceable(
@@ -379,11 +366,7 @@ class Staging:
             raise OutputError(f"cannot replace {self._display_name}: {why}")
 
     def _make_parents(self, out: Path) -> None:
-        missing = []
-        parent = out.parent
-        while not parent.exists():
-            missing.append(parent)
-            parent = parent.parent
+        missing = list(takewhile(lambda parent: not parent.exists(), out.parents))
         for folder in reversed(missing):
             folder.mkdir(exist_ok=True)
             self._created.append(folder)

@@ -69,6 +69,15 @@ class EarlierRuns(NamedTuple):
     """The pending records of the runs that can no longer commit, by name."""
 
 
+@contextmanager
+def failing(action: str, place: object) -> Iterator[None]:
+    """Raise an ``OSError`` as :class:`~laminar.errors.OutputError`."""
+    try:
+        yield
+    except OSError as error:
+        raise OutputError(f"cannot {action} {place}: {error.strerror}") from error
+
+
 def check_replaceable(
     place: object,
     foreign: str | None,
@@ -186,13 +195,11 @@ def delete_begun(folder: Path, partitions: Container[int], finished: Container[s
 
     Raises :class:`~laminar.errors.OutputError`.
     """
-    try:
+    with failing("clean up", folder):
         for staged_name in files_in(folder):
             name = staged_name.removesuffix(STAGED)
             if partition_of(name) in partitions and name not in finished:
                 os.unlink(folder / staged_name)
-    except OSError as error:
-        raise OutputError(f"cannot clean up {folder}: {error.strerror}") from error
 
 
 @contextmanager

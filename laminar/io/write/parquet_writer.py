@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -108,11 +108,20 @@ class _Relay:
         """The destination is closed by its owner."""
 
 
-def column_paths(field: Field, path: str | None = None) -> Iterator[tuple[str, Field]]:
+def column_paths(fields: Iterable[Field]) -> Iterator[tuple[str, Field]]:
     """Each leaf with the dotted path by which the writer's options refer to it."""
-    kind, path = storage(field.type), field.name if path is None else path
+    for field in fields:
+        yield from _leaf_paths(field, field.name)
+
+
+def _leaf_paths(field: Field, path: str) -> Iterator[tuple[str, Field]]:
+    kind = storage(field.type)
     if not kind.num_fields:
         yield path, field
     for name, child in children(kind).items():
-        step = f"key_value.{name}" if pa.types.is_map(kind) else name
-        yield from column_paths(child, f"{path}.{f'list.{child.name}' if is_list(kind) else step}")
+        if is_list(kind):
+            yield from _leaf_paths(child, f"{path}.list.{child.name}")
+        elif pa.types.is_map(kind):
+            yield from _leaf_paths(child, f"{path}.key_value.{name}")
+        else:
+            yield from _leaf_paths(child, f"{path}.{name}")

@@ -26,8 +26,8 @@ from laminar.io.write.writers import (
     Encoding,
     PartitionFile,
     WriterBudget,
-    cannot_write,
     open_partition,
+    write_errors,
 )
 
 FILES_MAX: Final = 100_000
@@ -61,6 +61,7 @@ class PartitionOutput:
         """``name`` is the base name of the files, which may be numbered or in folders."""
         self._files = files
         self._name = name
+        self._display_name = f"{files}/{name}"
         self._encoding = encoding
         self._budget = budget
         self._options = options
@@ -87,22 +88,18 @@ class PartitionOutput:
             self._append(rows, last=last)
             return
         batches = [batch for batch in rows.to_batches() if batch.num_rows]
-        try:
+        with write_errors(self._display_name):
             if last and self._spill is None and len(batches) == 1:
                 self._arrange(self._sorted(batches[0]))
                 return
             for batch in batches:
                 self._spill = self._spill or TableSpill(self._files.scratch)
                 self._spill.append(self._sorted(batch))
-        except (pa.ArrowException, OSError) as error:
-            raise cannot_write(f"{self._files}/{self._name}", error) from error
 
     def write_in_order(self, batches: Iterable[pa.RecordBatch]) -> None:
         """Write all rows of the partition, which are already in their order, without a spill."""
-        try:
+        with write_errors(self._display_name):
             self._arrange(batches)
-        except (pa.ArrowException, OSError) as error:
-            raise cannot_write(f"{self._files}/{self._name}", error) from error
 
     def prefetch(self) -> None:
         """Start to load the spilled rows that :meth:`close` needs. Thread-safe."""
@@ -111,15 +108,13 @@ class PartitionOutput:
 
     def close(self) -> tuple[Written, ...]:
         """Write the remaining rows and finish the files; later calls only return them."""
-        try:
+        with write_errors(self._display_name):
             if self._spill is not None:
                 spill, self._spill = self._spill, None
                 self._arrange(self._merged(spill))
             if self._file is None and not self._written and not self._options.partition_by:
                 self._open()  # an empty one: each partition has a file
             self._finish()
-        except (pa.ArrowException, OSError) as error:
-            raise cannot_write(f"{self._files}/{self._name}", error) from error
         return tuple(self._written)
 
     def _sorted(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
@@ -139,13 +134,11 @@ class PartitionOutput:
 
     def _arrange(self, batches: Iterable[pa.RecordBatch]) -> None:
         """Write all rows of the partition, which must already be sorted."""
+        partition_by = self._options.partition_by
         for batch in batches:
-            kept = [
-                place
-                for place, name in enumerate(batch.schema.names)
-                if name not in self._options.partition_by
-            ]
-            runs = folders(batch, self._options.partition_by, for_table=self._encoding.for_table)
+            names = batch.schema.names
+            kept = [place for place, name in enumerate(names) if name not in partition_by]
+            runs = folders(batch, partition_by, for_table=self._encoding.for_table)
             for within, start, stop in runs:
                 if within != self._within:
                     self._finish()

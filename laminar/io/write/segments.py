@@ -22,13 +22,7 @@ from laminar.io.sort_key import SortKey
 from laminar.io.write.external_sort import positions
 from laminar.io.write.parquet_writer import ParquetWriter
 from laminar.io.write.staged_folder import StagedFolder
-from laminar.io.write.writers import (
-    SAMPLE_ROWS,
-    Encoding,
-    dictionary_columns,
-    parquet_writer,
-    unified,
-)
+from laminar.io.write.writers import SAMPLE_ROWS, Encoding, dictionary_columns, unified
 from laminar.partition.gather import gather_rows
 
 ROW_GROUP_ROWS: Final = 1 << 20
@@ -171,7 +165,8 @@ class SegmentWriter:
             for_table=store.for_table,
         )
         sink = store.files.create(store.prefix + name)
-        file = self._open[folder] = _OpenFile(name, sink, parquet_writer(sink, encoding))
+        file = _OpenFile(name, sink, ParquetWriter(sink, encoding.parquet_setup))
+        self._open[folder] = file
         return file
 
     def _close(self, folder: str) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import takewhile
@@ -17,6 +18,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from laminar.arrow.buffer.table_spill import TableSpill
+from laminar.arrow.codec import empty_batch
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.arrow.unifying import combine_chunks, unify_dictionaries
 from laminar.errors import OutputError
@@ -153,6 +155,15 @@ def cannot_write(file: object, error: BaseException) -> OutputError:
     return OutputError(f"cannot write {file}: {reason(error)}")
 
 
+@contextmanager
+def write_errors(file: object) -> Iterator[None]:
+    """Raise the errors of Arrow and of the system with :func:`cannot_write`."""
+    try:
+        yield
+    except (pa.ArrowException, OSError) as error:
+        raise cannot_write(file, error) from error
+
+
 class ParquetFile:
     """A Parquet file.
 
@@ -175,14 +186,12 @@ class ParquetFile:
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
         """Append ``rows``."""
-        try:
+        with write_errors(self._file):
             if self._spill is None and (last or self._is_admitted(rows)):
                 self._append(rows)
             elif rows.num_rows:
                 self._spill = self._spill or TableSpill(self._scratch)
                 self._spill.append(iter(rows.to_batches()))
-        except (pa.ArrowException, OSError) as error:
-            raise cannot_write(self._file, error) from error
 
     @property
     def size_bytes(self) -> int:
@@ -213,10 +222,8 @@ class ParquetFile:
         held: list[pa.Table] = []
         for table in tables:
             held.append(table)
-            if (
-                sum(held_batch.get_total_buffer_size() for held_batch in held)
-                >= self._budget.row_group_bytes
-            ):
+            held_bytes = sum(rows.get_total_buffer_size() for rows in held)
+            if held_bytes >= self._budget.row_group_bytes:
                 self._append(pa.concat_tables(held))
                 held = []
                 mapped.release()
@@ -230,7 +237,7 @@ class ParquetFile:
 
     def close(self) -> int:
         """Write the spilled rows and the footer, and finish the file."""
-        try:
+        with write_errors(self._file):
             if self._spill is not None:
                 self._append_spilled(self._spill)
             if self._writer is None:
@@ -239,21 +246,15 @@ class ParquetFile:
             self._writer = None  # frees its row group metadata
             self._sink.close()
             return self._file.finish()
-        except (pa.ArrowException, OSError) as error:
-            raise cannot_write(self._file, error) from error
 
     def _open(self) -> ParquetWriter:
         self._sink = self._file.open()
-        return parquet_writer(self._sink, self._encoding)
-
-
-def parquet_writer(where: Any, encoding: Encoding) -> ParquetWriter:
-    """A writer that leaves the schema as it is: names of list elements, types, ids."""
-    return ParquetWriter(where, encoding.parquet_setup)
+        return ParquetWriter(self._sink, self._encoding.parquet_setup)
 
 
 def _parquet_setup(encoding: Encoding) -> WriterSetup:
-    columns = [column for field in encoding.physical for column in column_paths(field)]
+    """The writer must leave the schema as it is: names of list elements, types, ids."""
+    columns = column_paths(encoding.physical)
     categories = [path for path, leaf in columns if pa.types.is_dictionary(leaf.type)]
     return WriterSetup(
         encoding.logical,
@@ -276,11 +277,12 @@ def _sorting_columns(encoding: Encoding) -> list[pq.SortingColumn] | None:
     position = 0
     for field in encoding.physical:
         first[field.name] = position
-        position += len(list(leaves([field])))
+        position += leaf_count([field])
     by_value = takewhile(lambda key: not key.categories, encoding.order)
-    return [
+    columns = [
         pq.SortingColumn(first[key.column], key.descending, key.nulls_first) for key in by_value
-    ] or None
+    ]
+    return columns or None
 
 
 def _with_differences(encoding: Encoding) -> list[str]:
@@ -316,14 +318,13 @@ def _with_statistics(encoding: Encoding) -> list[str]:
     prune nothing, and computing them takes as long as writing the column.
     """
     if encoding.for_table:
-        columns = (column for field in encoding.logical for column in column_paths(field))
-        return [path for path, leaf in columns if is_ordered(leaf)]
-    return [
-        held.name
-        for field, held in zip(encoding.logical, encoding.physical, strict=True)
-        if field.type == held.type or not (encoding.is_mixed and pa.types.is_dictionary(held.type))
-        if is_ordered(field)
-    ]
+        return [path for path, leaf in column_paths(encoding.logical) if is_ordered(leaf)]
+    names = []
+    for field, held in zip(encoding.logical, encoding.physical, strict=True):
+        is_low_cardinality = field.type != held.type and pa.types.is_dictionary(held.type)
+        if is_ordered(field) and not (is_low_cardinality and encoding.is_mixed):
+            names.append(held.name)
+    return names
 
 
 class ArrowFile:
@@ -338,7 +339,7 @@ class ArrowFile:
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
         """Append ``rows`` as one record batch, or as several if they are large when decoded."""
-        try:
+        with write_errors(self._file):
             writer, logical = self._writer or self._open(), self._encoding.logical
             for batch in combine_chunks(unified(rows)).to_batches():
                 extended = self._extend_dictionaries(batch)
@@ -346,21 +347,16 @@ class ArrowFile:
                     for part in conform_in_slices(held, logical, RECORD_BATCH_BYTES_MAX):
                         writer.write_batch(part)
             self._file.appended(self._sink)
-        except (pa.ArrowException, OSError) as error:
-            raise cannot_write(self._file, error) from error
 
     def prefetch(self) -> None:
         """Nothing is spilled."""
 
     def close(self) -> int:
         """Write the footer and finish the file."""
-        try:
+        with write_errors(self._file):
             (self._writer or self._open()).close()
-            if self._sink is not None:
-                self._sink.close()
+            self._sink.close()
             return self._file.finish()
-        except (pa.ArrowException, OSError) as error:
-            raise cannot_write(self._file, error) from error
 
     @property
     def size_bytes(self) -> int:
@@ -480,16 +476,12 @@ def written_schema(
     sink = pa.BufferOutputStream()
     try:
         if output_format == "parquet":
-            parquet_writer(sink, Encoding(logical, physical, "parquet", codec)).close()
+            ParquetWriter(sink, Encoding(logical, physical, "parquet", codec).parquet_setup).close()
             return pq.read_schema(pa.BufferReader(sink.getvalue()))
         with arrow_writer(sink, logical, codec) as writer:
-            writer.write_batch(conform(_no_rows(physical), logical))
+            writer.write_batch(conform(empty_batch(physical), logical))
         return pa.ipc.open_file(sink.getvalue()).schema
     except (pa.ArrowException, OSError) as error:
         raise OutputError(
             f"cannot write this schema as {output_format}: {reason(error)}"
         ) from error
-
-
-def _no_rows(schema: pa.Schema) -> pa.RecordBatch:
-    return pa.RecordBatch.from_arrays([pa.nulls(0, f.type) for f in schema], schema=schema)
