@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from itertools import chain
 
 import pyarrow as pa
 
@@ -12,7 +13,7 @@ from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.folder_columns import shadowing_keys, with_folders
 from laminar.io.read.letter_case import incompatible_columns, with_common_names
 from laminar.io.read.parquet.decoding import is_short_decimal
-from laminar.io.read.plan import SMALL_BYTES, Split
+from laminar.io.read.plan import SMALL_BYTES, Rules, Split
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text import json_numbers
 from laminar.io.read.text.csv_types import (
@@ -43,7 +44,8 @@ def unify(
     there. Raises :class:`~laminar.errors.InputError` if the folders do not fit.
     """
     stored = stored or pa.schema([])
-    facts = [_without_mixed_numbers(fact, texts) for fact in facts] if texts else facts
+    if texts:
+        facts = [_without_mixed_numbers(fact, texts) for fact in facts]
     if facts[0].source.rules.since_0_3:
         facts = _settle_names_and_types(facts, stored, {*named, *stored.names})
     else:
@@ -52,12 +54,13 @@ def unify(
 
 
 def _without_mixed_numbers(fact: FileFacts, names: Collection[str]) -> FileFacts:
-    fitting = tuple(
-        types
-        and tuple(candidate for candidate in types if candidate != ANY_NUMBER or name not in names)
-        for name, types in zip(fact.schema.names, fact.fitting, strict=False)
-    )
-    return dataclasses.replace(fact, fitting=fitting)
+    fitting = []
+    for name, types in zip(fact.schema.names, fact.fitting, strict=False):
+        if types and name in names:
+            fitting.append(tuple(kind for kind in types if kind != ANY_NUMBER))
+        else:
+            fitting.append(types)
+    return replace(fact, fitting=tuple(fitting))
 
 
 def _settle_names_and_types(
@@ -66,13 +69,11 @@ def _settle_names_and_types(
     """Match names in any letter case, except in columns that would then have no common type."""
     folders = shadowing_keys(facts)
     matched = with_common_names(facts, folders, named)
-    respelled = {
-        new.name
-        for before, after in zip(facts, matched, strict=True)
-        if after is not before
-        for old, new in zip(before.schema, after.schema, strict=True)
-        if old != new
-    }
+    respelled: set[str] = set()
+    for before, after in zip(facts, matched, strict=True):
+        if after is not before:
+            fields = zip(before.schema, after.schema, strict=True)
+            respelled.update(new.name for old, new in fields if old != new)
     settled = _settle_csv(_settle_json(matched, stored), stored)
     # A folder's value replaces the stored one, whatever its type.
     replaced = {name.lower() for name in folders}
@@ -81,7 +82,7 @@ def _settle_names_and_types(
         listed = ", ".join(map(repr, separate[:8]))
         note = f"names that differ in letter case and have no common type stay separate: {listed}"
         matched = with_common_names(facts, folders, named, separate)
-        matched[0] = dataclasses.replace(matched[0], notes=(*matched[0].notes, note))
+        matched[0] = replace(matched[0], notes=(*matched[0].notes, note))
         return _settle_csv(_settle_json(matched, stored), stored)
     return settled
 
@@ -89,6 +90,8 @@ def _settle_names_and_types(
 def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
     """A unit of work: ``pieces`` of one file."""
     counts = [piece.rows for piece in pieces if piece.rows is not None]
+    is_small = fact.source.size_bytes <= SMALL_BYTES and len(pieces) == fact.row_groups == 1
+    is_standard = fact.stored_schema is not None and not (fact.scan or fact.shadowed)
     return Split(
         source=fact.source.name,
         format=fact.source.format,
@@ -105,10 +108,7 @@ def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
         undecided=fact.undecided,
         rounded=tuple((path, int(rounding.loss)) for path, rounding in fact.precision.lost.items()),
         exact=fact.exact,
-        is_simple=fact.stored_schema is not None
-        and fact.source.size_bytes <= SMALL_BYTES
-        and len(pieces) == 1 == fact.row_groups
-        and not (fact.scan or fact.shadowed),
+        is_simple=is_small and is_standard,
     )
 
 
@@ -118,45 +118,36 @@ def _settle_json(facts: Sequence[FileFacts], stored: pa.Schema) -> Sequence[File
     A field that is decimal in the ``stored`` output or table is read as that.
     """
     files = [fact for fact in facts if fact.source.format == "json"]
+    if not files:
+        return facts
     precision = json_numbers.merged([(fact.precision, fact.schema) for fact in files])
-    given = {
-        path: field.type
-        for path, field in walk(stored)
-        if files and pa.types.is_decimal128(field.type)
-    }
-    exact = {
-        field.name: field.type
-        for fact in files
-        for field in fact.schema
-        if field.name in fact.exact
-    }
-    given = {path: kind for path, kind in given.items() if path[0] not in exact}
+    exact: set[str] = set()
+    for fact in files:
+        exact.update(name for name in fact.schema.names if name in fact.exact)
+    given = {}
+    for path, field in walk(stored):
+        if pa.types.is_decimal128(field.type) and path[0] not in exact:
+            given[path] = field.type
     if not precision.lost and not given:
         return facts
-    precision = dataclasses.replace(
-        precision,
-        lost={path: rounding for path, rounding in precision.lost.items() if path not in given},
-    )
+    lost = {path: rounding for path, rounding in precision.lost.items() if path not in given}
+    precision = replace(precision, lost=lost)
+    excluded: set[FieldPath] = {(name,) for name in exact}
     # Decimals have no common type with the numbers of other formats.
-    others = (stored, *(fact.schema for fact in facts if fact.source.format != "json"))
-    taken = {path for schema in others for path, field in walk(schema) if _is_number(field)}
-    kinds, notes = json_numbers.decimal_types(precision, taken | {(name,) for name in exact})
+    other_schemas = [fact.schema for fact in facts if fact.source.format != "json"]
+    for schema in (stored, *other_schemas):
+        excluded.update(path for path, field in walk(schema) if _is_number(field))
+    kinds, notes = json_numbers.decimal_types(precision, excluded)
     kinds |= given
 
     def retyped(path: FieldPath, field: Field) -> Field:
         return field.with_type(kinds[path]) if path in kinds and _is_number(field) else field
 
-    return [
-        dataclasses.replace(
-            fact,
-            schema=map_fields(fact.schema, retyped),
-            precision=precision,
-            notes=(*fact.notes, *notes),
-        )
-        if fact.source.format == "json"
-        else fact
-        for fact in facts
-    ]
+    def settled(fact: FileFacts) -> FileFacts:
+        schema = map_fields(fact.schema, retyped)
+        return replace(fact, schema=schema, precision=precision, notes=(*fact.notes, *notes))
+
+    return [settled(fact) if fact.source.format == "json" else fact for fact in facts]
 
 
 def _is_number(field: Field) -> bool:
@@ -165,65 +156,77 @@ def _is_number(field: Field) -> bool:
 
 def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts]:
     """Give the columns of CSV files the first file's order, and types that fit in all files."""
-    if all(fact.source.format != "csv" for fact in facts):
+    files = [fact for fact in facts if fact.source.format == "csv"]
+    if not files:
         return list(facts)
     rules = facts[0].source.rules
     columns: list[tuple[str, Types | None]] = []
     for fact in sorted(facts, key=lambda fact: fact.source.format == "csv"):  # typed formats first
-        types = fact.fitting or [counterparts(kind, rules) for kind in fact.schema.types]
-        columns += zip(fact.schema.names, types, strict=True)
-    kinds = settle(columns)
-    floats = {
-        field.name: counterparts(field.type) for field in stored if pa.types.is_floating(field.type)
-    }
-    widened_floats = settle(
-        [*floats.items(), *(column for column in columns if column[0] in floats)]
-    )
-    kinds |= {name: kind for name, kind in widened_floats.items() if kind == ANY_NUMBER}
+        candidate_types = fact.fitting or [counterparts(kind, rules) for kind in fact.schema.types]
+        columns += zip(fact.schema.names, candidate_types, strict=True)
     texts = {field.name for field in stored if field.type in (pa.string(), pa.large_string())}
     texts -= {name for name, types in columns if types and pa.string() not in types}
-    kinds |= dict.fromkeys(texts, pa.string())
-    for fact in facts:  # a type without alternatives was declared
-        pairs = zip(fact.schema.names, fact.fitting, strict=False)
-        kinds |= {name: types[0] for name, types in pairs if types and len(types) == 1}
+    kinds = settle(columns) | _widened_floats(columns, stored) | dict.fromkeys(texts, pa.string())
+    kinds |= _declared_types(facts)
     fitting = candidates(columns)
-    exact = tuple(
-        {name: None for file in facts if file.source.format == "csv" for name in file.exact}
-    )
     undecided = tuple(
         name
         for name, types in fitting.items()
         if name not in texts and kinds[name] == pa.string() and is_undecided(types)
     )
-    orders = {
-        name: kind.field(0).name for name, kind in kinds.items() if kind in DATE_ORDERS.values()
-    }
-    kinds |= dict.fromkeys(orders, pa.date32())
-    # Later values of a column of floats may have any notation, unless they could make it decimal.
-    numbers = tuple(
-        name
-        for name, kind in kinds.items()
-        for types in [fitting.get(name) or ()]
-        if kind == ANY_NUMBER
-        or (rules.since_0_4 and kind == pa.float64() and types[1:2] == (ANY_NUMBER,))
+    date_orders = tuple(
+        (name, kind.field(0).name) for name, kind in kinds.items() if kind in DATE_ORDERS.values()
     )
+    numbers = tuple(
+        name for name in kinds if _has_any_notation(kinds[name], fitting.get(name), rules)
+    )
+    kinds |= {name: pa.date32() for name, _ in date_orders}
     kinds |= dict.fromkeys(numbers, pa.float64())
+    exact = tuple(dict.fromkeys(chain.from_iterable(file.exact for file in files)))
     short = frozenset(name for name in kinds if rules.since_0_4 and is_short_decimal(kinds[name]))
-    return [
-        dataclasses.replace(
+
+    def settled(fact: FileFacts) -> FileFacts:
+        names = _ordered(fact.schema.names, facts[0].schema.names)
+        return replace(
             fact,
             schema=pa.schema([(name, kinds[name]) for name in names]),
             numbers=numbers,
             exact=exact,
             short_decimals=short,
             undecided=undecided if fact.is_sample and fact.source.rules.since_0_3 else (),
-            date_orders=tuple(orders.items()),
+            date_orders=date_orders,
         )
-        if fact.source.format == "csv"
-        else fact
-        for fact in facts
-        for names in [_ordered(fact.schema.names, facts[0].schema.names)]
-    ]
+
+    return [settled(fact) if fact.source.format == "csv" else fact for fact in facts]
+
+
+def _widened_floats(
+    columns: Sequence[tuple[str, Types | None]], stored: pa.Schema
+) -> dict[str, pa.DataType]:
+    """``ANY_NUMBER`` for each column of numbers that is ``stored`` as floats."""
+    floats = {
+        field.name: counterparts(field.type) for field in stored if pa.types.is_floating(field.type)
+    }
+    in_files = [(name, types) for name, types in columns if name in floats]
+    kinds = settle([*floats.items(), *in_files])
+    return {name: kind for name, kind in kinds.items() if kind == ANY_NUMBER}
+
+
+def _has_any_notation(kind: pa.DataType, types: Types | None, rules: Rules) -> bool:
+    """Later values of a column of floats may have any notation, unless it could become decimal."""
+    if rules.since_0_4 and kind == pa.float64():
+        return types is not None and types[1:2] == (ANY_NUMBER,)
+    return kind == ANY_NUMBER
+
+
+def _declared_types(facts: Sequence[FileFacts]) -> dict[str, pa.DataType]:
+    """The types that have no alternative in some file."""
+    declared = {}
+    for fact in facts:
+        for name, types in zip(fact.schema.names, fact.fitting, strict=False):
+            if types and len(types) == 1:
+                declared[name] = types[0]
+    return declared
 
 
 def _ordered(names: list[str], first: list[str]) -> list[str]:

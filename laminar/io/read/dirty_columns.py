@@ -89,10 +89,13 @@ class TextUses:
         def rename(columns: frozenset[str]) -> frozenset[str]:
             return frozenset(names.get(column, column) for column in columns)
 
+        pairs = frozenset(
+            (names.get(left, left), names.get(right, right)) for left, right in self.pairs
+        )
         return TextUses(
             rename(self.operands),
             rename(self.compared),
-            frozenset((names.get(one, one), names.get(other, other)) for one, other in self.pairs),
+            pairs,
             rename(self.required),
             rename(self.beside_numbers),
             rename(self.numerals),
@@ -109,10 +112,10 @@ class TextUses:
         optional -= {first for first, second in self.pairs if second in numbers}
         texts = {name for name, kind in kinds.items() if is_text(kind)}
         texts.update(self.required.intersection(dirty), self.operands & optional)
-        texts.update(
+        texts |= {
             name for name in self.compared & optional if not pa.types.is_temporal(kinds[name])
-        )
-        texts.update(name for name in self.numerals & optional if not is_number(kinds[name]))
+        }
+        texts |= {name for name in self.numerals & optional if not is_number(kinds[name])}
         pairs = [(first, second) for first, second in self.pairs if first in optional]
         while added := {first for first, second in pairs if second in texts} - texts:
             texts |= added
@@ -195,13 +198,12 @@ def without_dirty_columns(
     if all(fact.source.format != "csv" for fact in facts):
         return Cleaned(facts)
     fitting = candidates(_columns_of(fact for fact in facts if fact.source.name in read))
-    decided = {key for key, types in fitting.items() if types is not None}
-    own = {key: best(types) for key, types in fitting.items() if key in decided}
+    own = {key: best(types) for key, types in fitting.items() if types is not None}
+    decided = set(own)
     if not read or len(decided) < len(fitting):
         without_texts = _csv_kinds(_emptied(fact, _text_keys(fact)) for fact in facts)
-        own = {
-            key: own.get(key, without_texts[key]) for key in (fitting if read else without_texts)
-        }
+        keys = fitting.keys() if read else without_texts.keys()
+        own = {key: own.get(key, without_texts[key]) for key in keys}
     together = _csv_kinds(facts)
     kept = {*texts, *map(str.lower, texts)}
     dirty = {key for key, kind in own.items() if not is_text(kind) and is_text(together[key])}
@@ -209,8 +211,8 @@ def without_dirty_columns(
     if not dirty:
         return Cleaned(facts)
     names = _names_by_key(facts)
-    kinds = {key.lower(): own[key] if key in dirty else together[key] for key in own}
-    kinds.update((key.lower(), own[key]) for key in dirty)  # where names differ only in case
+    kinds = {key.lower(): together[key] for key in own}
+    kinds.update((key.lower(), own[key]) for key in dirty)  # these win if names differ in case
     kinds = {name: _STANDS_FOR.get(kind, kind) for name, kind in kinds.items()}
     used = find_uses().texts(kinds, set(map(str.lower, dirty)))
     own_types = {name: kinds[name] for name in used}
@@ -225,10 +227,12 @@ def without_dirty_columns(
                 f"column {names[key]!r} has the type of the files that are read; with the skipped "
                 "files it would be text: --csv-types fixes its type"
             )
-    cleaned = [
-        fact if fact.source.name in read else _emptied(fact, dirty & (decided | _text_keys(fact)))
-        for fact in facts
-    ]
+    cleaned = []
+    for fact in facts:
+        if fact.source.name in read:
+            cleaned.append(fact)
+        else:
+            cleaned.append(_emptied(fact, dirty & (decided | _text_keys(fact))))
     return Cleaned(cleaned, tuple(notes), frozenset(map(str.lower, dirty)), own_types)
 
 
@@ -292,11 +296,13 @@ def _text_keys(fact: FileFacts) -> set[str]:
 
 def _emptied(fact: FileFacts, keys: Collection[str]) -> FileFacts:
     """The file as if these columns had only nulls."""
+    places = [place for place, key in enumerate(_keys(fact)) if key in keys]
     if fact.fitting:
-        pairs = zip(_keys(fact), fact.fitting, strict=True)
-        return replace(fact, fitting=tuple(None if key in keys else types for key, types in pairs))
-    fields = [
-        pa.field(field.name, pa.null()) if key in keys else field
-        for key, field in zip(_keys(fact), fact.schema, strict=True)
-    ]
+        fitting = list(fact.fitting)
+        for place in places:
+            fitting[place] = None
+        return replace(fact, fitting=tuple(fitting))
+    fields = list(fact.schema)
+    for place in places:
+        fields[place] = pa.field(fields[place].name, pa.null())
     return replace(fact, schema=pa.schema(fields).with_metadata(fact.schema.metadata))

@@ -136,11 +136,10 @@ def damaged(source_name: str) -> InputError:
 
 def schema_keys(facts: Sequence[FileFacts]) -> list[bytes]:
     """For each file, a value that is equal if the columns are. Small files share one schema."""
-    schemas = {id(fact.schema): fact.schema for fact in facts}
-    keys = {
-        at: file_schema.remove_metadata().serialize().to_pybytes()
-        for at, file_schema in schemas.items()
-    }
+    keys: dict[int, bytes] = {}
+    for fact in facts:
+        if id(fact.schema) not in keys:
+            keys[id(fact.schema)] = fact.schema.remove_metadata().serialize().to_pybytes()
     return [keys[id(fact.schema)] for fact in facts]
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import pyarrow as pa
 
@@ -40,47 +40,41 @@ def with_folders(
     closed: Sequence[SourceFile] = (),
 ) -> list[FileFacts]:
     """Add the columns of partition folders; see :func:`~laminar.io.read.dataset.unify`."""
-    count, facts = len(facts), [*facts, *_stand_ins(facts[0], closed)]
+    opened = list(facts)
+    facts = [*opened, *_stand_ins(opened[0], closed)]
     found, notes, agreeing = _partition_keys(facts, given, {*named, *given, *stored.names})
-    keys = [tuple(key.items()) for key in found]
+    keys = [tuple(values.items()) for values in found]
     files = [(fact.source.name, key) for fact, key in zip(facts, keys, strict=True)]
     rules = facts[0].source.rules
     inferred = hive.columns_of(files, rules)
     for name in given.keys() - inferred.names:
         raise InputError(f"--folder-types names {name!r}, but no partition folder defines it")
     table = next((fact.source.schema for fact in facts if fact.source.schema is not None), None)
-    recorded = [
-        hive.recorded_types(schema) for schema in _schemas(facts) if inferred and rules.since_0_3
-    ]
+    schemas = _schemas(facts)
+    recorded = list(map(hive.recorded_types, schemas)) if inferred and rules.since_0_3 else []
     fields = []
     for index, field in enumerate(inferred):
-        name, values = field.name, {key[index][1]: file for file, key in files}
+        name = field.name
+        values = {key[index][1]: file for file, key in files}
         if name in given:
-            kind = type_named(given[name], "--folder-types")
-            if mismatch := _mismatch(values, kind):
-                raise InputError(f"{mismatch}: change --folder-types {name}={given[name]}")
+            fields.append(field.with_type(_given_type(name, given[name], values)))
         elif table is not None and name in table.names:
             fields.append(table.field(name))
-            continue
         else:
-            own = written_type({types[name] for types in recorded if name in types}, values)
-            if own is not None and field.type == pa.string() and not is_text(storage(own)):
-                notes.append(f"folder column {name!r} is {own} as it was written, not text")
-            kinds = (own, _fitting(_stored_type(facts, name), values), field.type)
-            kind = next(candidate for candidate in kinds if candidate is not None)
-            wanted = stored.field(name).type if name in stored.names else kind
-            if wanted != kind and not _mismatch(values, wanted):
-                notes.append(f"folder column {name!r} is {wanted} as in the output, not {kind}")
-                kind = wanted
-        fields.append(field.with_type(kind))
+            written = written_type({types[name] for types in recorded if name in types}, values)
+            fields.append(
+                field.with_type(_chosen_type(field, values, written, facts, stored, notes))
+            )
     added = pa.schema(fields)
     decided = frozenset((*added.names, *agreeing))
-    if not (decided or notes or any(hive.recorded_types(schema) for schema in _schemas(facts))):
-        return facts[:count]
-    extended = {id(schema): _extended(schema, added) for schema in _schemas(facts)}
+    if not (decided or notes or any(map(hive.recorded_types, schemas))):
+        return opened
+    extended = {id(schema): _extended(schema, added) for schema in schemas}
     names, added_bytes = added.names, row_bytes_of(added)
-    return [
-        replace(
+
+    def with_constants(fact: FileFacts, constants: hive.Keys) -> FileFacts:
+        schema, shadowed = extended[id(fact.schema)]
+        return replace(
             fact,
             schema=schema,
             constants=constants,
@@ -91,9 +85,40 @@ def with_folders(
             row_bytes=fact.row_bytes + added_bytes,
             notes=(*fact.notes, *notes),
         )
-        for fact, constants in zip(facts[:count], keys, strict=False)
-        for schema, shadowed in [extended[id(fact.schema)]]
-    ]
+
+    return list(map(with_constants, opened, keys))
+
+
+def _given_type(name: str, type_name: str, values: Values) -> pa.DataType:
+    kind = type_named(type_name, "--folder-types")
+    if mismatch := _mismatch(values, kind):
+        raise InputError(f"{mismatch}: change --folder-types {name}={type_name}")
+    return kind
+
+
+def _chosen_type(
+    inferred: pa.Field[Any],
+    values: Values,
+    written: pa.DataType | None,
+    facts: Sequence[FileFacts],
+    stored: pa.Schema,
+    notes: list[str],
+) -> pa.DataType:
+    """The first type that fits: the output's, the ``written`` one, the files', the inferred one."""
+    name, kind = inferred.name, inferred.type
+    if written is not None:
+        if kind == pa.string() and not is_text(storage(written)):
+            notes.append(f"folder column {name!r} is {written} as it was written, not text")
+        kind = written
+    else:
+        in_files = _stored_type(facts, name)
+        if in_files is not None and not _mismatch(values, in_files):
+            kind = in_files
+    wanted = stored.field(name).type if name in stored.names else kind
+    if wanted != kind and not _mismatch(values, wanted):
+        notes.append(f"folder column {name!r} is {wanted} as in the output, not {kind}")
+        return wanted
+    return kind
 
 
 def _stand_ins(opened: FileFacts, closed: Sequence[SourceFile]) -> list[FileFacts]:
@@ -106,7 +131,7 @@ def _stand_ins(opened: FileFacts, closed: Sequence[SourceFile]) -> list[FileFact
 
 
 def _schemas(facts: Sequence[FileFacts]) -> list[pa.Schema]:
-    """Small files share theirs."""
+    """The distinct schema objects; small files share one."""
     return list({id(fact.schema): fact.schema for fact in facts}.values())
 
 
@@ -126,20 +151,19 @@ def _partition_keys(
         set(fact.schema.names) if keys else () for fact, keys in zip(facts, found, strict=True)
     ]
     notes, agreeing = [], []
-    for name in sorted({name for keys in found for name in keys}):
+    for name in sorted(set().union(*found)):
         having = [number for number, keys in enumerate(found) if name in keys]
         is_outer = all((name, found[number][name]) in outer[number] for number in having)
         storing = [number for number in having if name in columns[number]]
-        if storing:
-            wins, note = (False, None)
-            if sources[0].rules.since_0_3 and not is_outer:
-                wins, note = _precedence(facts, found, name, storing, is_given=name in given)
-                values = {keys[name]: "" for keys in found if name in keys}
-                is_whole = len(having) == len(facts) and not (wins or note)
-                if is_whole and not _is_summary(values, _stored_type(facts, name)):
-                    agreeing.append(name)
-            notes += [note] if note else []
-            for number in () if wins else storing:
+        folders_win = False
+        if storing and sources[0].rules.since_0_3 and not is_outer:
+            folders_win, note = _precedence(facts, found, name, storing, is_given=name in given)
+            if note:
+                notes.append(note)
+            elif len(having) == len(facts) and not (folders_win or _is_summary(facts, found, name)):
+                agreeing.append(name)
+        if not folders_win:
+            for number in storing:
                 del found[number][name]
             having = [number for number in having if name in found[number]]
         differs = len(having) == len(facts) and len({found[index][name] for index in having}) > 1
@@ -158,14 +182,14 @@ def _in_case_of_columns(
 ) -> list[dict[str, str | None]]:
     """Spell a key like the stored column that the job names in another letter case."""
     keys = {name.lower(): name for name in shadowing_keys(facts) if name not in named}
-    spellings = {
-        keys[name.lower()]: name
-        for name in named
-        if name.lower() in keys and any(name in fact.schema.names for fact in facts)
-    }
-    return [
-        {spellings.get(name, name): value for name, value in values.items()} for values in found
-    ]
+    spellings = {}
+    for name in named:
+        if name.lower() in keys and any(name in fact.schema.names for fact in facts):
+            spellings[keys[name.lower()]] = name
+    respelled = []
+    for values in found:
+        respelled.append({spellings.get(name, name): value for name, value in values.items()})
+    return respelled
 
 
 def _precedence(
@@ -177,17 +201,14 @@ def _precedence(
     is_given: bool,
 ) -> tuple[bool, str | None]:
     """Whether the folders replace a column that the files ``storing`` have too, and a note."""
-    ambiguous = next(
-        (facts[index] for index in storing if name not in facts[index].as_folders), None
-    )
-    values = {keys[name]: "" for keys in found if name in keys}
+    may_differ = any(name not in facts[index].as_folders for index in storing)
     if not all(name in keys for keys in found):
         wins = False
     elif is_given or len(storing) < len(facts):
         wins = True
     else:
-        wins = ambiguous is not None and not _is_summary(values, _stored_type(facts, name))
-    if ambiguous is None:
+        wins = may_differ and not _is_summary(facts, found, name)
+    if not may_differ:
         return wins, None
     start = f"column {name!r} is in both the files and their folder names"
     if wins:
@@ -198,10 +219,14 @@ def _precedence(
     return wins, f"{start}: the files' values are used; Spark and DuckDB use those of the folders"
 
 
-def _is_summary(values: Values, kind: pa.DataType | None) -> bool:
+def _is_summary(
+    facts: Sequence[FileFacts], found: Sequence[Mapping[str, str | None]], name: str
+) -> bool:
     """Whether folder names cannot be meant as the values: the day of a timestamp, for example."""
+    kind = _stored_type(facts, name)
     if kind is None:
         return False
+    values = {keys[name]: "" for keys in found if name in keys}
     if pa.types.is_timestamp(kind) and any(":" not in value for value in filter(None, values)):
         return True
     is_formatted = pa.types.is_temporal(kind) or pa.types.is_nested(kind)
@@ -210,11 +235,10 @@ def _is_summary(values: Values, kind: pa.DataType | None) -> bool:
 
 
 def _stored_type(facts: Sequence[FileFacts], name: str) -> pa.DataType | None:
-    kinds = {
-        storage(schema.field(position).type)
-        for schema in _schemas(facts)
-        for position in schema.get_all_field_indices(name)
-    }
+    kinds = set()
+    for schema in _schemas(facts):
+        for position in schema.get_all_field_indices(name):
+            kinds.add(storage(schema.field(position).type))
     return widest(kinds - {pa.null()})
 
 
@@ -222,12 +246,9 @@ def written_type(kinds: Collection[pa.DataType], values: Values) -> pa.DataType 
     """The type that Laminar wrote, unless folders of other values were added or renamed since."""
     if not kinds:
         return None
-    kind = pa.string() if (common := widest(kinds)) is None else common
+    common = widest(kinds)
+    kind = pa.string() if common is None else common
     return kind if all(hive.is_spelled_as(kind, value) for value in values) else None
-
-
-def _fitting(kind: pa.DataType | None, values: Values) -> pa.DataType | None:
-    return None if kind is None or _mismatch(values, kind) else kind
 
 
 def _mismatch(values: Values, kind: pa.DataType) -> str | None:

@@ -29,37 +29,37 @@ def with_common_names(
 
     The columns ``separate`` keep their spellings, at every depth.
     """
-    keys = [
-        key if fact.source.schema is None and fact.source.format != "json" else None
-        for key, fact in zip(schema_keys(facts), facts, strict=True)
-    ]
-    distinct = {key: fact.schema for key, fact in zip(keys, facts, strict=True) if key}
+    files = list(filter(_may_be_respelled, facts))
+    distinct = {key: fact.schema for key, fact in zip(schema_keys(files), files, strict=True)}
     if len(distinct) < 2 and not folders:
         return list(facts)
+    folder_schema = pa.schema((name, pa.null()) for name in folders)
     found: dict[FieldPath, set[str]] = {}
     apart: set[FieldPath] = {(name.lower(),) for name in separate}
-    for schema in (*distinct.values(), pa.schema((name, pa.null()) for name in folders)):
+    for schema in (*distinct.values(), folder_schema):
         for path, names in spellings_of(schema).items():
             found.setdefault(path, set()).update(names)
-            apart.update([path] if len(names) > 1 else [])
-    apart.update(
-        field_path
-        for field_path in found
-        if len(field_path) == 1 and len(found[field_path].intersection(named)) > 1
-    )
-    spellings = {
-        path: max(names, key=lambda name: (name in named, name in folders, name))
-        for path, names in found.items()
-        if len(names) > 1 and not any(path[:end] in apart for end in range(1, len(path) + 1))
-    }
+            if len(names) > 1:
+                apart.add(path)
+    for path, names in found.items():
+        if len(path) == 1 and len(names.intersection(named)) > 1:
+            apart.add(path)
+    spellings = {}
+    for path, names in found.items():
+        prefixes = (path[:end] for end in range(1, len(path) + 1))
+        if len(names) > 1 and apart.isdisjoint(prefixes):
+            spellings[path] = max(names, key=lambda name: (name in named, name in folders, name))
     if not spellings:
         return list(facts)
     listed = ", ".join(repr(name) for name in sorted(set(spellings.values()))[:8])
     note = f"names that differ only in letter case are matched, as in Spark and DuckDB: {listed}"
     return [
-        _respelled(fact, spellings, note) if key else fact
-        for key, fact in zip(keys, facts, strict=True)
+        _respelled(fact, spellings, note) if _may_be_respelled(fact) else fact for fact in facts
     ]
+
+
+def _may_be_respelled(fact: FileFacts) -> bool:
+    return fact.source.schema is None and fact.source.format != "json"
 
 
 def incompatible_columns(facts: Sequence[FileFacts], columns: Sequence[str]) -> list[str]:
@@ -68,10 +68,11 @@ def incompatible_columns(facts: Sequence[FileFacts], columns: Sequence[str]) -> 
         if columns:
             reconcile(facts, columns, union_by_name=True)
     except InputError:
-        if half := len(columns) // 2:
-            parts = columns[:half], columns[half:]
-            return [name for part in parts for name in incompatible_columns(facts, part)]
-        return list(columns)
+        if len(columns) == 1:
+            return list(columns)
+        half = len(columns) // 2
+        first, second = columns[:half], columns[half:]
+        return incompatible_columns(facts, first) + incompatible_columns(facts, second)
     return []
 
 

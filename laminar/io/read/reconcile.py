@@ -15,7 +15,7 @@ from laminar.io.nested import Field, FieldPath, map_fields, tag, walk
 from laminar.io.read.file_facts import FileFacts, schema_keys
 from laminar.io.read.text.json_fields import check_files
 from laminar.io.schema import without
-from laminar.io.schema_union import common_schema, differences, in_any_order, wider
+from laminar.io.schema_union import Named, common_schema, differences, in_any_order, wider
 
 
 def reconcile(
@@ -34,10 +34,8 @@ def reconcile(
     keys = schema_keys(facts)
     distinct = {key: fact.schema for key, fact in zip(keys, facts, strict=True)}
     if columns is not None:
-        distinct = {
-            key: without(file_schema, {*file_schema.names} - {*columns})
-            for key, file_schema in distinct.items()
-        }
+        for key, schema in distinct.items():
+            distinct[key] = without(schema, set(schema.names).difference(columns))
     json_files = (
         (fact.source.name, distinct[key], fact.inspected_rows)
         for key, fact in zip(keys, facts, strict=True)
@@ -62,14 +60,14 @@ def reconcile(
         return field.with_type(kind)
 
     aligned = {key: map_fields(schema, align) for key, schema in distinct.items()}
-    own = {id(fact.schema): (key, fact.schema) for key, fact in zip(keys, facts, strict=True)}
-    shared = {
-        at: aligned[key].with_metadata(file_schema.metadata)
-        for at, (key, file_schema) in own.items()
-    }
-    schemas = [(fact.source.name, shared[id(fact.schema)]) for fact in facts]
-    firsts = {id(file_schema): name for name, file_schema in reversed(schemas)}
-    models = [(firsts[id(file_schema)], file_schema) for file_schema in shared.values()]
+    first_files: dict[int, Named] = {}  # by schema object, which small files share
+    schemas = []
+    for key, fact in zip(keys, facts, strict=True):
+        name, schema_id = fact.source.name, id(fact.schema)
+        if schema_id not in first_files:
+            first_files[schema_id] = name, aligned[key].with_metadata(fact.schema.metadata)
+        schemas.append((name, first_files[schema_id][1]))
+    models = list(first_files.values())
     schema = common_schema(models, union_by_name=union_by_name)
     if len(aligned) > 1 and facts[0].source.rules.since_0_3:
         schema = in_any_order(schema, aligned.values())
@@ -90,7 +88,7 @@ def _agree(
     if assumed := [field for field in fields if tag(field, int96.KEY)]:
         if any(field.type.unit == "ns" for field in assumed):
             notes.append(f"column {name!r}: INT96 keeps its nanoseconds, which Spark cannot read")
-        stated = (file_field.type for file_field in fields if not tag(file_field, int96.KEY))
+        stated = (field.type for field in fields if not tag(field, int96.KEY))
         return next(filter(pa.types.is_timestamp, stated), assumed[0].type)
     if not all(map(categories.is_open, fields)):
         return None
@@ -111,10 +109,9 @@ def _check_sortable(
     kinds: Mapping[FieldPath, Any],
 ) -> None:
     for name in sort_by:
-        was_ordered = any(
-            getattr(file_field.type, "ordered", False) for file_field in fields.get((name,), ())
-        )
-        if was_ordered and not getattr(kinds[name,], "ordered", True):
+        path = (name,)
+        was_ordered = any(getattr(field.type, "ordered", False) for field in fields.get(path, ()))
+        if was_ordered and not getattr(kinds[path], "ordered", True):
             raise InputError(
                 f"cannot sort by column {name!r}: it has other categories in some files than in "
                 "others: give all files the same categories"
