@@ -28,6 +28,11 @@ def display_name(place: Path | str) -> str:
     return f"{scheme}://{address}"
 
 
+def shown_name(name: str) -> str:
+    """The :func:`display_name` of a URI; a local path stays as the user wrote it."""
+    return display_name(name) if is_uri(name) else name
+
+
 def below(folder: str, path: str) -> str:
     """The name of ``path`` in a local folder or at a URI, where it is percent-encoded."""
     if not is_uri(folder):

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 from laminar.errors import InputError
 from laminar.io.hive import keys_of, outer_keys
-from laminar.io.location import below, display_name, is_uri
+from laminar.io.location import below, is_uri, shown_name
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.listing import (
@@ -84,9 +84,7 @@ def find_sources(
         if first is not file and not (file.schema and search.has_several_versions):
             repeated.append((file.name, first.name))
     if repeated:
-        again, first_name = (
-            display_name(location) if is_uri(location) else location for location in repeated[0]
-        )
+        again, first_name = map(shown_name, repeated[0])
         kinds.other_notes.add(
             f"files that are named twice, or are in a folder and in a link to it, are read once; "
             f"Spark reads them twice: {len(repeated):,}, such as {again}"
@@ -119,7 +117,7 @@ def _identity(file: SourceFile, realpath: Callable[[str], str]) -> object:
     # A relative path does not show the keys above it, so only those that links change count.
     real = os.path.join(realpath(folder), name)
     keys = keys_of(local) if file.keys is None and "=" in local else ()
-    return real, frozenset(keys).difference(keys and keys_of(real))
+    return real, frozenset(keys).difference(keys_of(real) if keys else ())
 
 
 def plain_file(path: str, kinds: Kinds) -> SourceFile:
@@ -183,9 +181,9 @@ class _Search:
     def __init__(
         self, kinds: Kinds, rules: Rules = Rules.CURRENT, earlier: Iterable[str] = ()
     ) -> None:
-        self._earlier = {
-            ancestor for path in map(_as_path, earlier) for ancestor in (path, *path.parents)
-        }
+        self._earlier: set[PurePosixPath] = set()
+        for path in map(_as_path, earlier):
+            self._earlier.update((path, *path.parents))
         self.notes: list[str] = []
         self._kinds, self._rules = kinds, rules
         self._table_kinds: dict[str, TableKind | None] = {}
@@ -217,7 +215,7 @@ class _Search:
     def _iceberg_tables(self, given: str) -> list[str]:
         if given.startswith("iceberg:") or not WILDCARD.search(given.partition("?")[0]):
             return [given]
-        place, path, pattern = _uri_start(given) if is_uri(given) else _local_start(given)
+        place, path, pattern = _start_of(given)
         return sorted(map(place.name_of, _matches(place.listing, lambda _: False, path, pattern)))
 
     def _version(self, kind: TableKind, table: str) -> TableVersion:
@@ -225,9 +223,8 @@ class _Search:
         known = self._newest.setdefault(opened.identity, opened)
         if known.order != opened.order:
             self.has_several_versions = True
-            known = self._newest[opened.identity] = max(
-                known, opened, key=lambda version: version.order
-            )
+            if opened.order > known.order:
+                known = self._newest[opened.identity] = opened
             self._kinds.versions[opened.identity] = known.label
         return known
 
@@ -244,17 +241,13 @@ class _Search:
         base = given
         try:
             if _names_iceberg(given):
-                tables = {
-                    self._version("Iceberg", candidate): candidate
-                    for candidate in self._iceberg_tables(given)
-                }
-                files = [
-                    source
-                    for table in tables.values()
-                    for source in self._table_files("Iceberg", table, is_root=True)
-                ]
+                names = self._iceberg_tables(given)
+                by_version = {self._version("Iceberg", name): name for name in names}
+                files = []
+                for table in by_version.values():
+                    files += self._table_files("Iceberg", table, is_root=True)
             else:
-                place, path, pattern = _uri_start(given) if is_uri(given) else _local_start(given)
+                place, path, pattern = _start_of(given)
                 base = place.name_of(path)
                 files = list(self._start(place, path, pattern))
         except OSError as error:
@@ -265,8 +258,8 @@ class _Search:
             if not outer and self._rules is Rules.CURRENT:
                 return files
             return [replace(file, outer_keys=outer, rules=self._rules) for file in files]
-        if is_uri(given):
-            files = sorted(files, key=lambda file: "" if file.schema else unquote(file.name))
+        if is_uri(given):  # the files of tables come first, and keep their order
+            files.sort(key=lambda file: "" if file.schema else unquote(file.name))
         return [replace(file, rules=self._rules) for file in files]
 
     def _start(self, place: _Place, path: str, pattern: Sequence[str]) -> Iterator[SourceFile]:
@@ -290,17 +283,20 @@ class _Search:
         could_be_data = entry.is_folder or self._kinds.of(path) == "parquet"
         if could_be_data and (inside or entry.is_link) and (table := self.table_above(place, path)):
             yield from self._live_files(place, path, *table)
-        elif not entry.is_folder:
+            return
+        if not entry.is_folder:
             if self._kinds.accepts(path):
                 yield self.file(place, path)
-        elif table := self.table_in(place, path, entries := place.listing.entries(path)):
+            return
+        entries = place.listing.entries(path)
+        if table := self.table_in(place, path, entries):
             yield from self._table_files(*table, is_root=inside)
-        else:
-            self._kinds.commit_logs.update(UNREAD_LOGS.intersection(entries))
-            for name in sorted(entries, key=lambda name: (entries[name].is_folder, name)):
-                child = os.path.join(path, name)
-                if not self._skips(place, child, name) and not _leads_back(child, entries[name]):
-                    yield from self._visit(place, child, entries[name])
+            return
+        self._kinds.commit_logs.update(UNREAD_LOGS.intersection(entries))
+        for name in sorted(entries, key=lambda name: (entries[name].is_folder, name)):
+            child = os.path.join(path, name)
+            if not self._skips(place, child, name) and not _leads_back(child, entries[name]):
+                yield from self._visit(place, child, entries[name])
 
     def _was_read(self, place: _Place, path: str) -> bool:
         """Whether the resumed run of release 0.1 had a file at or below a path."""
@@ -372,10 +368,10 @@ class _Search:
                 return "Iceberg"
             file = InputFile(below(root, f"metadata/{iceberg_versions.HINT}"))
             hint = file.last(iceberg_versions.HINT_BYTES_MAX).decode(errors="replace")
-        name = display_name(root) if is_uri(root) else root
-        version, note = iceberg_versions.current(name, metadata, hint, inside=above)
+        version, note = iceberg_versions.current(shown_name(root), metadata, hint, inside=above)
         self._versions[root] = below(root, f"metadata/{version}")
-        self._kinds.other_notes.update([note] if note else [])
+        if note:
+            self._kinds.other_notes.add(note)
         return "Iceberg"
 
     def _live_files(
@@ -424,8 +420,10 @@ def _as_path(name: str) -> PurePosixPath:
     return PurePosixPath(unquote(name.partition("?")[0]) if is_uri(name) else name)
 
 
-def _local_start(given: str) -> tuple[_Place, str, Sequence[str]]:
+def _start_of(given: str) -> tuple[_Place, str, Sequence[str]]:
     """Where an input is, its path up to the first wildcard, and the rest."""
+    if is_uri(given):
+        return _uri_start(given)
     if os.path.lexists(given) or not WILDCARD.search(given):
         return _LOCAL, given, ()
     parts = PurePosixPath(given).parts

@@ -93,23 +93,22 @@ def inspect(
             facts = _inspect_arrow(source, opened)
         else:
             on_bad_row = None if bad_rows is None else bad_rows.add
-            limits = before_growing, memory_limit_bytes, opened
             text = TextFile(
-                source.name, SAMPLE_BYTES, record_bytes_max, on_bad_row, source.rules, *limits
+                source.name,
+                SAMPLE_BYTES,
+                record_bytes_max,
+                on_bad_row,
+                source.rules,
+                before_growing,
+                memory_limit_bytes,
+                opened,
             )
-            given = _stored_types(source, stored, wanted)
+            given, declared = _stored_types(source, stored, wanted), json_types or {}
             if source.format == "csv":
                 facts = inspect_csv(source, text, whole_csv, csv, given)
             else:
                 facts = inspect_json(
-                    source,
-                    text,
-                    whole_csv,
-                    wanted,
-                    json_types or {},
-                    given,
-                    measure=measure,
-                    kinds=kinds,
+                    source, text, whole_csv, wanted, declared, given, measure=measure, kinds=kinds
                 )
     except (ConfigError, InputError):
         raise
@@ -130,13 +129,12 @@ def _table_columns(table: pa.Schema, source: SourceFile) -> pa.Schema:
 def _stored_types(
     source: SourceFile, stored: pa.Schema | None, wanted: Collection[str] | None
 ) -> dict[str, pa.DataType]:
-    """Without the columns whose values folders may replace."""
-    folders = {name for name, _ in keys_of(source.name)}
-    return {
-        field.name: field.type
-        for field in (stored if stored and source.rules.since_0_4 else ())
-        if field.name not in folders and (wanted is None or field.name in wanted)
-    }
+    """The types of the ``stored`` columns, except those whose values folders may replace."""
+    if not (stored and source.rules.since_0_4):
+        return {}
+    folders = dict(keys_of(source.name))
+    fields = [field for field in stored if wanted is None or field.name in wanted]
+    return {field.name: field.type for field in fields if field.name not in folders}
 
 
 def _inspect_arrow(source: SourceFile, opened: InputFile) -> FileFacts:
@@ -155,9 +153,8 @@ def _inspect_arrow(source: SourceFile, opened: InputFile) -> FileFacts:
             with pa.ipc.open_file(file) as reader:
                 schema, count = reader.schema, reader.num_record_batches
             pieces = tuple(Piece(i, None, source.size_bytes // count) for i in range(count))
-            unit = _largest_batch(
-                source, ARROW_FILE_START_BYTES, source.size_bytes // max(1, count)
-            )
+            mean_bytes = source.size_bytes // max(1, count)
+            unit = _largest_batch(source, ARROW_FILE_START_BYTES, mean_bytes)
         found: categories.Categories = {}
         if not legacy and (names := categories.open_columns(schema)):
             found = categories.collect(arrow_columns(file, [*map(schema.names.index, names)]))

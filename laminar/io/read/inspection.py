@@ -47,55 +47,28 @@ def inspect_all(
     and if a file starts with a row whose types are not those of most rows.
     """
 
-    def inspect_some(some: Sequence[SourceFile], **options: Any) -> list[_Found]:
-        return [_inspected(source, partial(inspect, **options)) for source in some]
-
     def inspect_each(files: Sequence[SourceFile], bad: BadRows, **options: Any) -> list[_Found]:
-        inspect_part: Any = partial(
-            inspect_some, bad_rows=None if report is None else bad, **options
-        )
-        threads = (
-            INSPECTION_THREADS
-            if all(local_path(source.name) for source in files)
-            else REMOTE_THREADS
-        )
-        step = max(1, len(files) // (threads * 4))
-        if len(files) < 2:
-            return list(inspect_part(files))
-        parts = (files[at : at + step] for at in range(0, len(files), step))
-        with waiting_for_store() if threads == REMOTE_THREADS else nullcontext():
-            inspected: list[_Found] = list(
-                chain.from_iterable(all_results(inspect_part, parts, threads))
-            )
-        if step > 1:  # many files: the freed footers of a large table take hundreds of megabytes
-            trim_heaps()
-        return inspected
+        listed = None if report is None else bad
+        return _inspect_in_threads(files, partial(inspect, bad_rows=listed, **options))
 
     with ExitStack() as stack:
-        found = inspect_each(sources, bad_rows := stack.enter_context(closing(BadRows())))
-        files = [
-            result
-            for result in found
-            if isinstance(result, FileFacts) and result.source.format == "json"
-        ]
-        kinds = majorities(file.votes for file in files)
-        if any(odd_field(file.schema, kinds) for file in files):
+        bad_rows = stack.enter_context(closing(BadRows()))
+        found = inspect_each(sources, bad_rows)
+        json_files = [fact for fact in _facts_in(found) if fact.source.format == "json"]
+        kinds = majorities(file.votes for file in json_files)
+        if any(odd_field(file.schema, kinds) for file in json_files):
             bad_rows = stack.enter_context(closing(BadRows()))
             found = inspect_each(sources, bad_rows, kinds=kinds)
-        known = [
-            (result.precision, result.schema) for result in found if isinstance(result, FileFacts)
-        ]
-        if merged(known).needs_digits:
-            texts = [number for number, source in enumerate(sources) if source.format == "json"]
+        if merged([(fact.precision, fact.schema) for fact in _facts_in(found)]).needs_digits:
+            places = [place for place, source in enumerate(sources) if source.format == "json"]
+            json_sources = [sources[place] for place in places]
             with closing(BadRows()) as again:
-                measured = inspect_each(
-                    [sources[index] for index in texts], again, measure=True, kinds=kinds
-                )
-            for number, fact in zip(texts, measured, strict=True):
-                found[number] = fact
+                measured = inspect_each(json_sources, again, measure=True, kinds=kinds)
+            for place, result in zip(places, measured, strict=True):
+                found[place] = result
         if report is not None and write and (bad_rows.count or write_empty):
             bad_rows.write(report)
-    facts = [result for result in found if isinstance(result, FileFacts)]
+    facts = _facts_in(found)
     if empty := [result for result in found if isinstance(result, EmptyFileError)]:
         if not facts:
             raise empty[0]
@@ -105,6 +78,29 @@ def inspect_all(
         note = f"bad rows skipped: {bad_rows.count:,}" + (f", listed in {report}" if write else "")
         facts[0] = replace(facts[0], notes=(note, *facts[0].notes))
     return facts
+
+
+def _facts_in(found: Iterable[_Found]) -> list[FileFacts]:
+    return [result for result in found if isinstance(result, FileFacts)]
+
+
+def _inspect_in_threads(
+    files: Sequence[SourceFile], inspect: Callable[..., FileFacts]
+) -> list[_Found]:
+    def inspect_part(part: Sequence[SourceFile]) -> list[_Found]:
+        return [_inspected(source, inspect) for source in part]
+
+    is_local = all(local_path(source.name) for source in files)
+    if len(files) < 2:
+        return inspect_part(files)
+    threads = INSPECTION_THREADS if is_local else REMOTE_THREADS
+    step = max(1, len(files) // (threads * 4))
+    parts = (files[start : start + step] for start in range(0, len(files), step))
+    with nullcontext() if is_local else waiting_for_store():
+        found = list(chain.from_iterable(all_results(inspect_part, parts, threads)))
+    if step > 1:  # many files: the freed footers of a large table take hundreds of megabytes
+        trim_heaps()
+    return found
 
 
 def _inspected(source: SourceFile, inspect: Callable[..., FileFacts]) -> _Found:

@@ -72,10 +72,12 @@ class FixedListing:
         self._sizes = dict(sizes)
         self._folders: dict[str, dict[str, Entry]] = {}
         for path in self._sizes:
-            (folder, name), is_folder = posixpath.split(path), False
+            folder, name = posixpath.split(path)
+            entry = Entry(is_folder=False)
             while name:
-                self._folders.setdefault(folder, {})[name] = Entry(is_folder)
-                (folder, name), is_folder = posixpath.split(folder), True
+                self._folders.setdefault(folder, {})[name] = entry
+                folder, name = posixpath.split(folder)
+                entry = Entry(is_folder=True)
 
     def entries(self, folder: str) -> Mapping[str, Entry]:
         """The items of a folder by name."""
@@ -187,27 +189,24 @@ def _tagged_listing(uri: str) -> FixedListing | None:
     except OSError:
         return None
     # obstore shows the placeholder of a folder like an empty file.
-    folders = {
-        str(folder)
-        for name in set(map(posixpath.dirname, versions))
-        for folder in PurePosixPath(name, "_").parents
-    }
-    files = {
-        path: version for path, version in versions.items() if version.size or path not in folders
-    }
-    is_unclear = any(
-        not version.size and posixpath.basename(path) != SUCCESS for path, version in files.items()
-    )
-    if is_unclear or not files:
-        return None
-    sizes = ((path, version.size) for path, version in files.items())
-    return FixedListing(sizes, ((path, version.tag) for path, version in files.items()))
+    folders: set[str] = set()
+    for parent in set(map(posixpath.dirname, versions)):
+        folders.update(map(str, PurePosixPath(parent, "_").parents))
+    sizes, tags = {}, {}
+    for path, (size, tag) in versions.items():
+        if not size and path in folders:
+            continue
+        if not size and posixpath.basename(path) != SUCCESS:  # it may be an empty folder
+            return None
+        sizes[path], tags[path] = size, tag
+    return FixedListing(sizes.items(), tags.items()) if sizes else None
 
 
 def _first_request(uri: str) -> pafs.FileInfo:
     """The first request, with a timeout: some of Arrow's clients retry silently for minutes."""
     if uri.startswith(("gs:", "gcs:")) and "retry_limit_seconds=" not in uri:
-        uri += f"{'&' if '?' in uri else '?'}retry_limit_seconds={FIRST_RETRIES_S}"
+        separator = "&" if "?" in uri else "?"
+        uri += f"{separator}retry_limit_seconds={FIRST_RETRIES_S}"
     answer: Future[pafs.FileInfo] = Future()
 
     def request() -> None:

@@ -83,8 +83,8 @@ class Reader:
         self._slice_bytes = max(budget.batch_bytes, LEAF_BYTES_MIN * leaf_count(self._held))
         self._dictionary_columns = [
             field.name
-            for field, other in zip(logical, physical, strict=True)
-            if pa.types.is_dictionary(other.type) and not pa.types.is_dictionary(field.type)
+            for field, held in zip(logical, physical, strict=True)
+            if pa.types.is_dictionary(held.type) and not pa.types.is_dictionary(field.type)
         ]
         self._short_decimals = {
             field.name for field in physical if pa.types.is_decimal64(field.type)
@@ -110,7 +110,7 @@ class Reader:
             with closing(self.read_ahead(splits if splits[1:] else ())) as own:
                 yield from self.batches(*splits, ahead=own)
             return
-        limit = min(COMBINED_BYTES_MAX, self._budget.batch_bytes // 2) * (len(splits) > 1)
+        limit = min(COMBINED_BYTES_MAX, self._budget.batch_bytes // 2) if len(splits) > 1 else 0
         held: list[tuple[Split, pa.RecordBatch]] = []
         size = 0
         for split in splits:
@@ -142,7 +142,7 @@ class Reader:
 
     def _rows(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         read: Callable[[Split, ReadAhead], Any] = {
-            "parquet": self._parquet,
+            "parquet": partial(self._groups.batches, row_bytes=self._row_bytes),
             "arrow": self._arrow,
             "csv": self._csv,
             "json": self._json,
@@ -179,7 +179,8 @@ class Reader:
                 held.clear()
                 yield from self._sized(whole)
         while held:
-            with reading(split := held[0][0]):
+            split = held[0][0]
+            with reading(split):
                 wanted = self._wanted(held.pop(0)[1], split)
             yield from self._sized(wanted)
 
@@ -205,12 +206,9 @@ class Reader:
             if name in self._held.names:
                 kind = self._logical.field(name).type
                 values = hive.column(value, kind, batch.num_rows)
-                others = [
-                    place
-                    for place, column_name in enumerate(batch.schema.names)
-                    if column_name != name
-                ]
-                batch = batch.select(others) if len(others) < batch.num_columns else batch
+                names = batch.schema.names
+                if name in names:
+                    batch = batch.select([at for at, own in enumerate(names) if own != name])
                 batch = batch.append_column(name, values)
         return batch
 
@@ -220,9 +218,6 @@ class Reader:
             yield from bounded_slices(batch, self._slice_bytes)
         elif batch.num_rows:
             yield batch
-
-    def _parquet(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
-        return self._groups.batches(split, ahead, self._row_bytes)
 
     def _arrow(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         batches = self._stored_arrow(split, ahead)
@@ -273,16 +268,17 @@ class Reader:
         schema = schema or pa.schema({"": pa.null()})  # rows count even if no column is read
         opened = _opened(split, ahead)
         file = self._text_file(split, opened)
-        for piece in split.pieces if file.on_bad_row is None and is_divisible(file) else [None]:
+        is_divided = file.on_bad_row is None and is_divisible(file)
+        for piece in split.pieces if is_divided else [None]:
             if piece and piece != split.pieces[0]:
                 opened.hold(ahead.take(split, piece))
-            yield from JsonReader(file, piece, wanted, schema, exact).batches(
-                dict(split.rounded), split.shadowed
-            )
+            reader = JsonReader(file, piece, wanted, schema, exact)
+            yield from reader.batches(dict(split.rounded), split.shadowed)
 
     def _csv(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         schema = without(self._logical, [name for name, _ in split.constants])
-        renames, exact = split.scan.renames if split.scan else None, _exact_types(schema, split)
+        renames = split.scan.renames if split.scan else None
+        exact = _exact_types(schema, split)
         opened = _opened(split, ahead)
         reader = CsvReader(self._text_file(split, opened), self._options.csv, renames, exact)
         for piece in split.pieces:

@@ -7,6 +7,7 @@ when it may not reach far enough. For when they make it text, see :mod:`.dirty_c
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -80,13 +81,15 @@ class Selection:
             return facts
         others = without_files(self.sources, chosen)
         if facts:
-            spread = others[:: -(-len(others) // SAMPLES_MAX)]
-            return facts + [fact for source in spread if (fact := self._sample(source))]
+            spread = others[:: math.ceil(len(others) / SAMPLES_MAX)]
+            return [*facts, *filter(None, map(self._sample, spread))]
         if self.stand_in and (sample := self._sample(self.stand_in)):
             return [sample]
-        others.sort(
-            key=lambda source: -sum(str(value) in likely for _, value in source.partition_values)
-        )
+
+        def mentions(source: SourceFile) -> int:
+            return sum(str(value) in likely for _, value in source.partition_values)
+
+        others.sort(key=mentions, reverse=True)
         if sample := next(filter(None, map(self._sample, others)), None):
             return [sample]
         return inspect_all(others[:1], self._inspected, self._report, write=False)
@@ -136,9 +139,10 @@ class Selection:
         with suppress(EmptyFileError):
             for fact in inspect_all(together, inspected, self._report, write=False):
                 name = fact.source.name
-                found[name] = (
-                    _with_rows_of(own.get(name), fact) if name in read else _without_rows(fact)
-                )
+                if name in read:
+                    found[name] = _with_rows_of(own.get(name), fact)
+                else:
+                    found[name] = _without_rows(fact)
         wider = [found[file.name] for file in self.sources if file.name in found]
         if scans_whole and all(file.name in sampled or file.name in found for file in skipped):
             return wider, ()
@@ -151,14 +155,11 @@ class Selection:
         return fact.source.format == "csv" and (csv.all_text or declared >= {*fact.schema.names})
 
     def first(self, files: Sequence[SourceFile], rows: int) -> Sequence[SourceFile]:
-        """The first of ``files`` that have so many rows for certain, or all."""
+        """A prefix of ``files`` that certainly has ``rows`` rows; all files if there is none."""
         count = 1
         while count < len(files):
             facts = inspect_all(files[:count], self._inspected, self._report, write=False)
-            counts = (
-                fact.inspected_rows or sum(p.rows or 0 for p in fact.pieces) for fact in facts
-            )
-            if sum(counts) >= rows:
+            if sum(map(_known_rows, facts)) >= rows:
                 break
             count *= 4
         return files[:count]
@@ -200,6 +201,10 @@ def _spread(files: Sequence[SourceFile], count: int) -> list[SourceFile]:
     if len(files) <= count:
         return list(files)
     return [files[number * (len(files) - 1) // (count - 1)] for number in range(count)]
+
+
+def _known_rows(fact: FileFacts) -> int:
+    return fact.inspected_rows or sum(piece.rows or 0 for piece in fact.pieces)
 
 
 def _without_rows(fact: FileFacts) -> FileFacts:
@@ -273,18 +278,19 @@ def without_files(sources: Iterable[SourceFile], others: Iterable[SourceFile]) -
 
 
 def _lacks_types(facts: Sequence[FileFacts]) -> bool:
-    def untyped(fact: FileFacts) -> set[str]:
-        empty = (
-            name for name, types in zip(fact.schema.names, fact.fitting, strict=False) if not types
-        )
-        nulls = (
-            field.name
-            for field in fact.schema
-            if any(pa.types.is_null(x.type) for x in leaves([field]))
-        )
-        return {*empty, *nulls}
-
-    names = untyped(facts[0]) if facts[0].source.schema is None else set()
+    """Whether some column has no type in any file, because it has no value."""
+    names = _untyped_columns(facts[0]) if facts[0].source.schema is None else set()
     for fact in facts[1:]:
-        names = names and names & untyped(fact)
+        if names:
+            names &= _untyped_columns(fact)
     return bool(names)
+
+
+def _untyped_columns(fact: FileFacts) -> set[str]:
+    names = {
+        name for name, types in zip(fact.schema.names, fact.fitting, strict=False) if not types
+    }
+    for field in fact.schema:
+        if any(pa.types.is_null(leaf.type) for leaf in leaves([field])):
+            names.add(field.name)
+    return names

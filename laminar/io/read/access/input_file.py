@@ -37,7 +37,7 @@ class InputFile:
         self._tail: bytes | None = None
         self._status: os.stat_result | None = None
         if self.path is None:
-            self.remote = RemoteFile(name, version, TAIL_BYTES * needs_tail)
+            self.remote = RemoteFile(name, version, TAIL_BYTES if needs_tail else 0)
             self.size = self.remote.size
         else:
             self._status = os.stat(self.path)

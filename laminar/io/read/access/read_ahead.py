@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Collection, Iterable
 from concurrent.futures import Future
 from functools import lru_cache
+from itertools import chain
 from threading import Lock
 from typing import Any, Final, NamedTuple
 
@@ -42,7 +43,7 @@ class ReadAhead:
     def __init__(self, splits: Iterable[Split], columns: Collection[str], limit_bytes: int) -> None:
         self._columns, self._free_bytes = columns, min(BYTES_MAX, limit_bytes)
         remote = (split for split in splits if local_path(split.source) is None)
-        pieces = (piece for split in remote for piece in _pieces(split))
+        pieces = chain.from_iterable(map(_pieces, remote))
         self._waiting = deque(piece for piece in pieces if piece.size_bytes <= limit_bytes)
         self._started: dict[tuple[str, int], tuple[int, Future[Held]]] = {}
         self._threads = RequestThreads(SMALL_REQUESTS_AT_ONCE)

@@ -56,19 +56,20 @@ class RemoteFile:
     def _parts(self, size: int, offset: int) -> list[Data]:
         parts, stop = [], min(self.size, offset + size)
         while offset < stop:
-            held = (*self._prefetched, *self._kept)
-            start, data = next(
-                (part for part in held if 0 <= offset - part[0] < len(part[1])), (0, b"")
-            )
-            if not data:
-                end = min(
-                    (at for at, known in held if offset < at < stop <= at + len(known)),
-                    default=stop,
-                )
-                start, data = offset, self._request(range(offset, end))
+            start, data = self._part_at(offset, stop)
             parts.append(data[offset - start : stop - start])
             offset += len(parts[-1])
         return parts
+
+    def _part_at(self, offset: int, stop: int) -> tuple[int, Data]:
+        """The held part with the byte at ``offset``, or else a new one from there to ``stop``."""
+        end = stop
+        for start, data in (*self._prefetched, *self._kept):
+            if start <= offset < start + len(data):
+                return start, data
+            if offset < start < stop <= start + len(data):  # it has the rest
+                end = min(end, start)
+        return offset, self._request(range(offset, end))
 
     def keep(self, size: int, offset: int) -> bytes:
         """Like :meth:`read_at`, for bytes that will be read again."""

@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.fs as pafs
 
 from laminar.errors import OutputError
-from laminar.io.location import display_name, is_uri
+from laminar.io.location import shown_name
 from laminar.io.read.sources import local_path, on_filesystem, reason
 from laminar.io.read.text.records import Record
 
@@ -35,7 +35,7 @@ class BadRows:
     def add(self, name: str, record: Record, cause: str) -> None:
         """Record one row. Bytes that are not UTF-8 are written as backslash escapes."""
         row = {
-            "file": display_name(name) if is_uri(name) else name,
+            "file": shown_name(name),
             "line": record.line,
             "reason": cause,
             "text": record.text.rstrip(b"\r\n").decode(errors="backslashreplace"),
