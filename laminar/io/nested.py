@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import count
+from itertools import count, repeat
 from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
@@ -113,6 +113,12 @@ def leaves(fields: Iterable[Field]) -> Iterator[Field]:
 def leaf_count(fields: Iterable[Field]) -> int:
     """The number of :func:`leaves`."""
     return sum(1 for _ in leaves(fields))
+
+
+def leaf_owners(schema: pa.Schema) -> Iterator[str]:
+    """For each of :func:`leaves`, the name of its top-level column."""
+    for field in schema:
+        yield from repeat(field.name, leaf_count([field]))
 
 
 def map_leaves(schema: pa.Schema, change: Callable[[int, Field], Field]) -> pa.Schema:

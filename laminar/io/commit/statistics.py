@@ -9,7 +9,6 @@ import json
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from decimal import Decimal
 from typing import Any, Final
 
 import pyarrow as pa
@@ -17,8 +16,8 @@ import pyarrow as pa
 from laminar.io.dialects.metadata import NAN_COUNTS
 from laminar.io.location import below
 from laminar.io.nested import Field, FieldPath, is_text, storage, walk
-from laminar.io.read.access.input_file import InputFile
-from laminar.io.read.parquet.footer import footer_of, parsed
+from laminar.io.read.parquet.footer import groups_of, read_metadata
+from laminar.io.read.where.bounds import decoded_decimal
 from laminar.io.target import File
 
 FOOTER_THREADS: Final = 16
@@ -61,20 +60,18 @@ def read_statistics(folder: str, files: Sequence[File]) -> list[dict[FieldPath, 
 
 
 def _read(name: str) -> dict[FieldPath, Column]:
-    footer = parsed(footer_of(InputFile(name, needs_tail=True)))
+    footer = read_metadata(name)
     nans = json.loads((footer.metadata or {}).get(NAN_COUNTS, b"{}"))
-    groups = [footer.row_group(index) for index in range(footer.num_row_groups)]
-    fields = [
-        entry for entry in walk(footer.schema.to_arrow_schema()) if not entry[1].type.num_fields
-    ]
-    if len(fields) != footer.num_columns:  # nested extension types, in files of release 0.1
+    fields = walk(footer.schema.to_arrow_schema())
+    leaves = [(path, field) for path, field in fields if not field.type.num_fields]
+    if len(leaves) != footer.num_columns:  # nested extension types, in files of release 0.1
         return {}
-    return {
-        path: _column(
-            field, [group.column(n) for group in groups if group.num_rows], nans.get(str(n))
-        )
-        for n, (path, field) in enumerate(fields)
-    }
+    groups = [group for group in groups_of(footer) if group.num_rows]
+    columns = {}
+    for number, (path, field) in enumerate(leaves):
+        chunks = [group.column(number) for group in groups]
+        columns[path] = _column(field, chunks, nans.get(str(number)))
+    return columns
 
 
 def _column(field: Field, chunks: Sequence[Any], nans: int | None) -> Column:
@@ -92,6 +89,5 @@ def _column(field: Field, chunks: Sequence[Any], nans: int | None) -> Column:
 
 def _value(raw: Any, kind: Any) -> Any:
     if pa.types.is_decimal(kind):
-        unscaled = int.from_bytes(raw, signed=True) if isinstance(raw, bytes) else raw
-        return Decimal(f"{unscaled}E{-kind.scale}")
+        return decoded_decimal(raw, kind.scale)
     return raw.decode() if is_text(kind) else raw

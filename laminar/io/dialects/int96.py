@@ -13,7 +13,16 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.io.nested import Field, leaf_arrays, leaves, map_leaves, tag, with_tag
+from laminar.io.nested import (
+    Field,
+    leaf_arrays,
+    leaf_count,
+    leaf_owners,
+    leaves,
+    map_leaves,
+    tag,
+    with_tag,
+)
 
 KEY: Final = b"laminar:int96"
 """Marks a leaf whose time zone is assumed, so that other files or a table may overrule it."""
@@ -29,15 +38,14 @@ def leaf_numbers(footer: Any) -> frozenset[int]:
 
 def columns_with(schema: pa.Schema, numbers: frozenset[int]) -> list[str]:
     """The top-level columns that contain any of the leaves ``numbers``."""
-    owners = (field.name for field in schema for _ in leaves([field]))
-    relevant = enumerate(islice(owners, max(numbers, default=-1) + 1))
+    relevant = enumerate(islice(leaf_owners(schema), max(numbers, default=-1) + 1))
     return list(dict.fromkeys(name for number, name in relevant if number in numbers))
 
 
 def as_instants(schema: pa.Schema, numbers: frozenset[int], stored: pa.Schema | None) -> pa.Schema:
     """``schema`` with the leaves ``numbers`` in UTC, or in the zone that Arrow has ``stored``."""
     originals: list[Any] = list(leaves(stored or ()))
-    is_stated = len(originals) == len(list(leaves(schema)))
+    is_stated = len(originals) == leaf_count(schema)
 
     def zoned(number: int, field: Field) -> Field:
         if number not in numbers or not pa.types.is_timestamp(field.type):

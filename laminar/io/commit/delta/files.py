@@ -15,8 +15,7 @@ from laminar.io.commit.delta.schema import partition_value
 from laminar.io.commit.replacement import LiveFile, Partition
 from laminar.io.dialects.delta import arrow_schema
 from laminar.io.location import below, is_uri
-from laminar.io.read.access.input_file import InputFile
-from laminar.io.read.parquet.footer import footer_of, parsed
+from laminar.io.read.parquet.footer import read_metadata
 from laminar.io.read.sources import plain_name
 
 _UNESCAPED: Final = "!$&'()+,/:;=@"
@@ -38,23 +37,24 @@ def live_files(table: Any, folder: str) -> Iterator[LiveFile]:
         actions[f"partition.{name}"].cast(schema.field(name).type).cast(pa.string()).to_pylist()
         for name in columns
     ]
-    vector = [name for name in actions.column_names if name.startswith("deletion_vector.")]
-    rows: Any = actions.select(["path", "size_bytes", "num_records", *vector]).to_pylist()
+    vector_columns = [name for name in actions.column_names if name.startswith("deletion_vector.")]
+    rows: Any = actions.select(["path", "size_bytes", "num_records", *vector_columns]).to_pylist()
     for row, *values in zip(rows, *texts, strict=True):
         path = unquote(row["path"])
         is_absolute = is_uri(path) or path.startswith(("file:", "/"))
         name = plain_name(path) if is_absolute else below(folder, path)
-        stored = _stored_rows(name) if row["num_records"] is None else row["num_records"]
-        deleted = row.get("deletion_vector.cardinality")
-        logged = {
-            column: partition_value(text, schema.field(column).type)
-            for column, text in zip(columns, values, strict=True)
-        }
+        stored_rows = row["num_records"]
+        if stored_rows is None:
+            stored_rows = read_metadata(name).num_rows
+        deleted_rows = row.get("deletion_vector.cardinality")
+        vector = tuple(row[key] for key in vector_columns)
+        keys = list(zip(columns, values, strict=True))
+        logged = {column: partition_value(text, schema.field(column).type) for column, text in keys}
         yield LiveFile(
             name,
-            partition_of(zip(columns, values, strict=True)),
-            stored - (deleted or 0),
-            deletion_vector=None if deleted is None else tuple(row[key] for key in vector),
+            partition_of(keys),
+            stored_rows - (deleted_rows or 0),
+            deletion_vector=None if deleted_rows is None else vector,
             refusal="" if quote(path, safe=_UNESCAPED) == row["path"] else _RESPELLED,
             entry=(path, row["size_bytes"], logged),
         )
@@ -80,7 +80,7 @@ def removal_arguments(
         return [RemoveAction(path, True, now_ms, *details) for path, *details in entries], None
     partitions = [dict(file.partition) for file in files]
     columns = named_columns or partitions[0]
-    terms = [_term(name, {partition[name] for partition in partitions}) for name in columns]
+    terms = [_term(name, partitions) for name in columns]
     if len(table.file_uris(file_pruning_predicate=terms)) != len(files):
         raise OutputError(
             "deltalake cannot replace this combination of partitions while their files have "
@@ -89,10 +89,8 @@ def removal_arguments(
     return [], terms
 
 
-def _term(name: Any, values: Collection[Any]) -> tuple[str, str, Any]:
+def _term(name: Any, partitions: Iterable[dict[Any, Any]]) -> tuple[str, str, Any]:
+    """The condition that a column has one of its values in ``partitions``."""
+    values = {partition[name] for partition in partitions}
     texts = [value or "" for value in values]  # the empty string selects null, but not in a list
     return (name, "=", texts[0]) if len(texts) == 1 else (name, "in", texts)
-
-
-def _stored_rows(name: str) -> int:
-    return int(parsed(footer_of(InputFile(name, needs_tail=True))).num_rows)

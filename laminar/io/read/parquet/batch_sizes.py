@@ -19,7 +19,7 @@ import pyarrow.parquet as pq
 from laminar.arrow.codec import size_of
 from laminar.arrow.row_sizes import bounded_spans, least_bytes, row_sizes, total_bytes
 from laminar.io.memory_budget import BATCH_ROWS_MAX, MIB, PAGE_BYTES, WRITE_BATCH_ROWS
-from laminar.io.nested import leaf_arrays, leaves
+from laminar.io.nested import leaf_arrays, leaf_owners
 from laminar.io.read.parquet.page_scan import Page, content_of, count_rows, scan_pages
 
 VALUE_BYTES: Final = 8
@@ -106,10 +106,10 @@ class BatchSizer:
         self._metadata = metadata
         self._batch_bytes = batch_bytes
         self._widths = [(field.name, least_bytes(field.type)) for field in schema]
-        names = [field.name for field in schema for _ in leaves([field])]
+        columns = zip(leaf_owners(schema), metadata.schema, strict=False)
         self._variable = [
             (name, number, column)
-            for number, (name, column) in enumerate(zip(names, metadata.schema, strict=False))
+            for number, (name, column) in enumerate(columns)
             if column.physical_type == "BYTE_ARRAY" or column.max_repetition_level
         ]
         self._short_entry_bytes: dict[str, float] = {}
@@ -195,14 +195,11 @@ class BatchSizer:
         else:
             return expected
         counts = [count_rows(self._raw, chunk, column, page, rows) for page in pages]
-        uncounted = sum(
-            page.values for page, count in zip(pages, counts, strict=True) if count is None
-        )
-        rows_per_value = max(0, rows - sum(filter(None, counts))) / max(1, uncounted)
-        return [
-            page.values * rows_per_value if count is None else count
-            for page, count in zip(pages, counts, strict=True)
-        ]
+        counted = list(zip(pages, counts, strict=True))
+        other_rows = max(0, rows - sum(filter(None, counts)))
+        other_values = sum(page.values for page, count in counted if count is None)
+        rows_per_value = other_rows / max(1, other_values)
+        return [page.values * rows_per_value if count is None else count for page, count in counted]
 
     def _with_steps(self, spans: list[Span]) -> list[Span]:
         """See :data:`LARGE_PAGE_STEPS`."""

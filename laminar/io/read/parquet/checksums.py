@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 
 from laminar.io.dialects import thrift
 from laminar.io.read.file_facts import READ_ERRORS, damaged, unreadable
-from laminar.io.read.parquet.footer import MAGIC, chunk_ranges, chunk_start
+from laminar.io.read.parquet.footer import MAGIC, chunk_ranges, chunk_start, groups_of
 from laminar.io.read.parquet.page_scan import read_header
 
 FIRST_PAGE: Final = len(MAGIC)
@@ -31,13 +31,11 @@ def verify(path: str, columns: Collection[str], offsets: range | None = None) ->
         with pa.OSFile(path, "rb") as file:
             if not _has_checksums(file, FIRST_PAGE):
                 return
-            metadata = pq.read_metadata(file)
-            is_intact = all(
-                _is_intact(file, chunk)
-                for group in map(metadata.row_group, range(metadata.num_row_groups))
-                if group.num_rows and (offsets is None or chunk_start(group.column(0)) in offsets)
-                for chunk in chunk_ranges(group, columns)
-            )
+            chunks = []
+            for group in groups_of(pq.read_metadata(file)):
+                if group.num_rows and (offsets is None or chunk_start(group.column(0)) in offsets):
+                    chunks += chunk_ranges(group, columns)
+            is_intact = all(_is_intact(file, chunk) for chunk in chunks)
     except READ_ERRORS as error:
         raise unreadable(path, "Parquet", error) from error
     if not is_intact:

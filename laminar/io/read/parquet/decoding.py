@@ -33,21 +33,24 @@ def short_decimals(schema: pa.Schema, metadata: Any) -> frozenset[str]:
         for field in schema
         if is_short_decimal(field.type) and schema.names.count(field.name) == 1
     }
-    return frozenset(
-        column.name
-        for column in (metadata.schema if names else ())
-        if column.path == column.name and column.name in names
-        if column.physical_type == "INT64"
-        or (column.physical_type == "FIXED_LEN_BYTE_ARRAY" and column.length <= 8)
-    )
+    if not names:
+        return frozenset()
+    columns = (column for column in metadata.schema if column.path == column.name)
+    return frozenset(names).intersection(column.name for column in columns if _has_64_bits(column))
+
+
+def _has_64_bits(column: Any) -> bool:
+    is_short_array = column.physical_type == "FIXED_LEN_BYTE_ARRAY" and column.length <= 8
+    return bool(is_short_array or column.physical_type == "INT64")
 
 
 def direct_schema(stored: pa.Schema, decimal_columns: Collection[str]) -> pa.Schema:
     """``stored`` with the physical type for top-level views and for ``decimal_columns``."""
-    return pa.schema(
-        held if is_view(field.type) or field.name in decimal_columns else field
-        for field, held in zip(stored, physical_schema(stored, (), decimal_columns), strict=True)
-    )
+    fields = []
+    for field, held in zip(stored, physical_schema(stored, (), decimal_columns), strict=True):
+        is_decoded_directly = is_view(field.type) or field.name in decimal_columns
+        fields.append(held if is_decoded_directly else field)
+    return pa.schema(fields)
 
 
 def with_stored_schema(raw: Any, schema: pa.Schema) -> Any:
@@ -71,10 +74,8 @@ def with_sorted_dictionaries(batch: pa.RecordBatch, names: Collection[str]) -> p
             order = pc.array_sort_indices(column.dictionary)
             ranks = np.argsort(raw_values(order, np.uint64)).astype(np.int32)
             if (ranks[1:] < ranks[:-1]).any():
-                indices, values = (
-                    array_of(ranks).take(column.indices),
-                    column.dictionary.take(order),
-                )
+                indices = array_of(ranks).take(column.indices)
+                values = column.dictionary.take(order)
                 column = pa.DictionaryArray.from_arrays(indices, values, safe=False)
                 batch = batch.set_column(position, batch.schema.field(position), column)
     return batch

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -14,10 +13,17 @@ from laminar.io.nested import storage
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.file_facts import FileFacts, Piece, Unit, fixed_bytes, row_bytes_of
 from laminar.io.read.parquet.decoding import short_decimals
-from laminar.io.read.parquet.footer import footer_of, parsed, selectable
+from laminar.io.read.parquet.footer import (
+    chunks_of,
+    groups_of,
+    parsed,
+    read_metadata,
+    selectable,
+)
 from laminar.io.read.parquet.pages import HEADER_BYTES, page_header, pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.read.parquet.writers import columns_with_wrong_bounds, has_long_delta_blocks
+from laminar.io.read.plan import TableScan
 from laminar.io.read.sources import Ranges, SourceFile
 from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
 from laminar.io.read.where.bounds import holds_only, ranges_of_groups
@@ -56,27 +62,22 @@ def inspect_parquet(
         metadata, schema = file.metadata, file.schema_arrow
         scan = scan_of(source, schema)
         stored = stored_names(scan, schema)
-        ranged = {stored[name]: name for name in compared if name in stored}
         wrong_bounds = frozenset(columns_with_wrong_bounds(metadata))
-        ranged = {column: name for column, name in ranged.items() if column not in wrong_bounds}
-        pieces = _parquet_pieces(metadata, source.size_bytes, ranged)
-        if scan is not None:
-            live_rows = Scanner(scan, metadata).live_rows
-            pieces = tuple(
-                dataclasses.replace(piece, rows=live_rows(piece.index)) for piece in pieces
-            )
+        ranges = _ranges(metadata, stored, compared, wrong_bounds)
+        pieces = _parquet_pieces(metadata, source.size_bytes, ranges, scan)
         step = max(1, metadata.num_row_groups // SAMPLED_ROW_GROUPS)
         groups = [metadata.row_group(i) for i in range(0, metadata.num_row_groups, step)]
         read = set(schema.names)
         if wanted is not None and selectable(schema.names):
             lower = {name.lower() for name in wanted}  # files may differ in letter case
             read = {stored[name] for name in stored if name.lower() in lower}
+        logical = file.legacy_schema() if legacy else file.schema(read, sample=sample)
+        read_schema = pa.schema([field for field in schema if field.name in read])
         return FileFacts(
             source,
-            file.legacy_schema() if legacy else file.schema(read, sample=sample),
+            logical,
             pieces,
-            _parquet_row_bytes(pa.schema([field for field in schema if field.name in read]), groups)
-            + _repeated_bytes(opened, groups, read),
+            _parquet_row_bytes(read_schema, groups) + _repeated_bytes(opened, groups, read),
             _low_cardinality(schema, groups).difference(scan.renames if scan else ()),
             _largest_page(opened, metadata, read),
             categories={} if legacy else file.categories(read),
@@ -93,7 +94,7 @@ def inspect_parquet(
 
 def metadata_of(facts: FileFacts) -> Any:
     """Parse the footer of an inspected file, which is read again unless it was kept."""
-    return parsed(facts.footer or footer_of(InputFile(facts.source.name, needs_tail=True)))
+    return parsed(facts.footer) if facts.footer else read_metadata(facts.source.name)
 
 
 def group_ranges(facts: FileFacts, columns: Collection[str]) -> list[Ranges]:
@@ -101,40 +102,47 @@ def group_ranges(facts: FileFacts, columns: Collection[str]) -> list[Ranges]:
     source = facts.source
     metadata = metadata_of(facts)
     stored = stored_names(facts.scan, metadata.schema.to_arrow_schema())
-    names = {stored[name]: name for name in columns if name in stored}
-    names = {column: name for column, name in names.items() if column not in facts.wrong_bounds}
     logged = source.statistics(columns) if source.statistics else {}
-    groups = [metadata.row_group(index) for index in range(metadata.num_row_groups)]
-    return [
-        {**logged, **{names[name]: known for name, known in ranges.items()}}
-        for ranges in ranges_of_groups(groups, names)
-    ]
+    return [{**logged, **own} for own in _ranges(metadata, stored, columns, facts.wrong_bounds)]
+
+
+def _ranges(
+    metadata: Any,
+    stored: Mapping[str, str],
+    columns: Collection[str],
+    wrong_bounds: Collection[str],
+) -> list[Ranges]:
+    """The usable statistics of each row group. ``stored`` has the file's name for each column."""
+    names = {stored[name]: name for name in columns if name in stored}
+    names = {column: name for column, name in names.items() if column not in wrong_bounds}
+    renamed: list[Ranges] = []
+    for ranges in ranges_of_groups(list(groups_of(metadata)), names):
+        renamed.append({names[column]: known for column, known in ranges.items()})
+    return renamed
 
 
 def _as_folders(source: SourceFile, schema: pa.Schema, metadata: Any) -> frozenset[str]:
+    """See :attr:`FileFacts.as_folders`."""
     keys = dict(keys_of(source.name) if source.keys is None else ())
-    return frozenset(
-        field.name
-        for field in (schema if keys else ())
-        if field.name in keys
-        if all(
-            holds_only(group, field.name, storage(field.type), keys[field.name])
-            for group in map(metadata.row_group, range(metadata.num_row_groups))
-            if group.num_rows
-        )
-    )
+
+    def matches_folder(field: pa.Field[Any]) -> bool:
+        kind, value = storage(field.type), keys[field.name]
+        groups = (group for group in groups_of(metadata) if group.num_rows)
+        return all(holds_only(group, field.name, kind, value) for group in groups)
+
+    if not keys:
+        return frozenset()
+    return frozenset(field.name for field in schema if field.name in keys and matches_folder(field))
 
 
 def _largest_page(opened: InputFile, metadata: Any, read: Collection[str]) -> Unit:
     """The largest page of the columns ``read``, among chunks that may exceed the page budget."""
     largest = Unit()
     with opened.open() as file:
-        for index in range(metadata.num_row_groups):
-            group = metadata.row_group(index)
+        for group in groups_of(metadata):
             if group.total_byte_size * 3 <= PAGES_BYTES_MIN:
                 continue
-            for column in range(group.num_columns):
-                chunk = group.column(column)
+            for chunk in chunks_of(group):
                 if chunk.total_uncompressed_size * 3 > PAGES_BYTES_MIN and _is_of(chunk, read):
                     size = pages_of(file, chunk).peak_bytes
                     if size > largest.size_bytes:
@@ -148,21 +156,18 @@ def _is_of(chunk: Any, columns: Collection[str]) -> bool:
 
 
 def _parquet_pieces(
-    metadata: Any, file_bytes: int, compared: Mapping[str, str]
+    metadata: Any, file_bytes: int, ranges: Sequence[Ranges], scan: TableScan | None
 ) -> tuple[Piece, ...]:
-    groups = [metadata.row_group(index) for index in range(metadata.num_row_groups)]
+    groups = list(groups_of(metadata))
     total = sum(group.total_byte_size for group in groups) or 1
-    ranges = ranges_of_groups(groups, compared)
-    return tuple(
-        Piece(
-            index,
-            group.num_rows,
-            file_bytes * group.total_byte_size // total,
-            {compared[name]: known for name, known in ranges[index].items()},
-        )
-        for index, group in enumerate(groups)
-        if group.num_rows > 0
-    )
+    scanner = scan and Scanner(scan, metadata)
+    pieces = []
+    for index, group in enumerate(groups):
+        if group.num_rows > 0:
+            rows = scanner.live_rows(index) if scanner else group.num_rows
+            size_bytes = file_bytes * group.total_byte_size // total
+            pieces.append(Piece(index, rows, size_bytes, ranges[index]))
+    return tuple(pieces)
 
 
 def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:
@@ -180,12 +185,11 @@ def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:
     if not groups:
         return frozenset()
     for group in groups:
-        for index in range(group.num_columns):
-            chunk = group.column(index)
+        for chunk in chunks_of(group):
             name = chunk.path_in_schema
             if name in text and not _is_small_dictionary(chunk):
                 text.discard(name)
-    seen = {groups[0].column(i).path_in_schema for i in range(groups[0].num_columns)}
+    seen = {chunk.path_in_schema for chunk in chunks_of(groups[0])}
     return frozenset(text & seen)
 
 
@@ -205,8 +209,7 @@ def _parquet_row_bytes(schema: pa.Schema, groups: list[Any]) -> float:
     fixed = sum(fixed_bytes(field.type) or 0 for field in schema)
     variable = 0
     for group in groups:
-        for index in range(group.num_columns):
-            chunk = group.column(index)
+        for chunk in chunks_of(group):
             top = chunk.path_in_schema.partition(".")[0]
             position = schema.get_field_index(top)
             if position >= 0 and fixed_bytes(schema.field(position).type) is None:
@@ -220,7 +223,7 @@ def _repeated_bytes(opened: InputFile, groups: list[Any], read: Collection[str])
     A long dictionary value takes a few bits per row in the file, but its full length in memory. The
     lengths are taken from the first row group's dictionaries.
     """
-    chunks = [groups[0].column(i) for i in range(groups[0].num_columns)] if groups else []
+    chunks = chunks_of(groups[0]) if groups else ()
     repeated = [chunk for chunk in chunks if _is_all_indices(chunk) and _is_of(chunk, read)]
     size = 0.0
     if repeated:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
@@ -35,13 +36,7 @@ def for_sparse_copy(footer: bytes, file_bytes: int) -> bytes:
 
     DataFusion refuses an empty page index, and would trust an empty Bloom filter.
     """
-    metadata = parsed(footer)
-    groups = map(metadata.row_group, range(metadata.num_row_groups))
-    sizes = (
-        group.column(at).total_compressed_size
-        for group in groups
-        for at in range(group.num_columns)
-    )
+    sizes = (chunk.total_compressed_size for chunk in all_chunks(parsed(footer)))
     if len(MAGIC) + sum(sizes) + len(footer) == file_bytes:
         return footer
     return with_trailer(thrift.without_indexes(footer[:-TRAILER_BYTES]))
@@ -50,6 +45,26 @@ def for_sparse_copy(footer: bytes, file_bytes: int) -> bytes:
 def parsed(footer: bytes) -> Any:
     """Arrow's ``FileMetaData``. Raises ``pyarrow.ArrowInvalid`` or ``OSError``."""
     return pq.read_metadata(pa.BufferReader(footer))
+
+
+def read_metadata(name: str) -> Any:
+    """The ``FileMetaData`` of the file at a path or URI."""
+    return parsed(footer_of(InputFile(name, needs_tail=True)))
+
+
+def groups_of(metadata: Any) -> Iterator[Any]:
+    """The row groups of a ``FileMetaData``."""
+    return map(metadata.row_group, range(metadata.num_row_groups))
+
+
+def chunks_of(group: Any) -> Iterator[Any]:
+    """The column chunks of a row group."""
+    return map(group.column, range(group.num_columns))
+
+
+def all_chunks(metadata: Any) -> Iterator[Any]:
+    """The column chunks of all row groups."""
+    return chain.from_iterable(map(chunks_of, groups_of(metadata)))
 
 
 def chunk_start(chunk: Any) -> int:
@@ -63,7 +78,7 @@ def chunk_ranges(group: Any, columns: Collection[str]) -> list[range]:
     prefixes = tuple(f"{column}." for column in columns)
     return [
         range(chunk_start(chunk), chunk_start(chunk) + chunk.total_compressed_size)
-        for chunk in map(group.column, range(group.num_columns))
+        for chunk in chunks_of(group)
         if f"{chunk.path_in_schema}.".startswith(prefixes)
     ]
 

@@ -48,12 +48,10 @@ def pages_of(file: pa.NativeFile, chunk: Any) -> Pages:
     size = int(chunk.total_uncompressed_size)
     if size <= SMALL_CHUNK_BYTES:
         return Pages(size if chunk.has_dictionary_page else 0, size)
-    return Pages(
-        page_header(file, chunk.dictionary_page_offset).size_bytes
-        if chunk.has_dictionary_page
-        else 0,
-        page_header(file, chunk.data_page_offset).size_bytes,
-    )
+    dictionary_bytes = 0
+    if chunk.has_dictionary_page:
+        dictionary_bytes = page_header(file, chunk.dictionary_page_offset).size_bytes
+    return Pages(dictionary_bytes, page_header(file, chunk.data_page_offset).size_bytes)
 
 
 class PageHeader(NamedTuple):

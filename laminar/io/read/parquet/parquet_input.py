@@ -15,9 +15,10 @@ import pyarrow.parquet as pq
 from laminar.errors import ColumnTypeError, InputError
 from laminar.io.dialects import categories, int96, logical_types, spark
 from laminar.io.dialects.pandas import range_index
-from laminar.io.nested import is_text, leaf_arrays, leaves, walk
+from laminar.io.nested import is_text, leaf_arrays, leaf_count, leaves, walk
 from laminar.io.read.parquet.batch_sizes import BatchSizes, sized_batches
 from laminar.io.read.parquet.decoding import direct_schema, short_decimals, with_stored_schema
+from laminar.io.read.parquet.footer import chunks_of, groups_of
 from laminar.io.read.parquet.pages import page_header
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
 
@@ -54,9 +55,8 @@ class ParquetInput:
     @property
     def is_standard(self) -> bool:
         """Whether the file has nothing on which readers differ, like INT96 or a legacy calendar."""
-        is_julian = any(self._calendars.values()) or spark.JULIAN in (
-            self.schema_arrow.metadata or {}
-        )
+        entries = self.schema_arrow.metadata or {}
+        is_julian = any(self._calendars.values()) or spark.JULIAN in entries
         stored = (self.metadata.metadata or {}).get(STORED_SCHEMA_KEY)
         is_odd = stored and _has_odd_dictionaries(stored)
         return not (self._int96 or is_julian or self._index or is_odd)
@@ -125,8 +125,7 @@ class ParquetInput:
 
     @cached_property
     def _first_rows(self) -> list[int]:
-        groups = map(self.metadata.row_group, range(self.metadata.num_row_groups))
-        return list(accumulate((group.num_rows for group in groups), initial=0))
+        return list(accumulate((group.num_rows for group in groups_of(self.metadata)), initial=0))
 
     @cached_property
     def _nanos(self) -> pq.ParquetFile:
@@ -162,13 +161,12 @@ class ParquetInput:
                 continue
             if not (writer.startswith("DuckDB") and pc.min(pc.binary_length(values)).as_py()):
                 sizes[name] = len(values)
-        chunks = map(self.metadata.row_group(group).column, range(self.metadata.num_columns))
-        return bool(sizes) and any(
-            page_header(self._raw, chunk.dictionary_page_offset).values
-            != sizes[chunk.path_in_schema]
-            for chunk in chunks
-            if chunk.path_in_schema in sizes and chunk.has_dictionary_page
-        )
+        for chunk in chunks_of(self.metadata.row_group(group)) if sizes else ():
+            if chunk.path_in_schema in sizes and chunk.has_dictionary_page:
+                header = page_header(self._raw, chunk.dictionary_page_offset)
+                if header.values != sizes[chunk.path_in_schema]:
+                    return True
+        return False
 
     def _scan(self, file: pq.ParquetFile, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         for group in range(self.metadata.num_row_groups):
@@ -192,10 +190,9 @@ class ParquetInput:
                     f"{problem} and values outside the years 1677 to 2262; no 64-bit timestamp "
                     "holds both: round it to microseconds, or omit it with --select"
                 ) from error
-            if all(
-                getattr(leaf.type, "unit", None) != "ns" for leaf in leaves([target.field(name)])
-            ):
-                raise ColumnTypeError(f"{problem}, which {target.field(name).type} cannot hold")
+            field = target.field(name)
+            if all(getattr(leaf.type, "unit", None) != "ns" for leaf in leaves([field])):
+                raise ColumnTypeError(f"{problem}, which {field.type} cannot hold")
             batch = batch.set_column(batch.schema.names.index(name), name, nanos[name])
         return batch
 
@@ -210,7 +207,7 @@ class ParquetInput:
                         "legacy calendar, which the output of this job cannot keep: "
                         "rewrite the file in Spark with the rebase modes set to CORRECTED"
                     )
-            first += len(list(leaves([field])))
+            first += leaf_count([field])
 
 
 def _read(file: Any, group: int, rows: int, columns: Any) -> Iterator[pa.RecordBatch]:

@@ -15,7 +15,7 @@ from laminar.io.memory_budget import PAGES_BYTES_MIN, Budget
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet.batch_sizes import BatchSizer, BatchSizes, file_batches, is_small
-from laminar.io.read.parquet.footer import chunk_ranges, footer_of, parsed, selectable
+from laminar.io.read.parquet.footer import chunk_ranges, chunks_of, footer_of, parsed, selectable
 from laminar.io.read.parquet.pages import pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.read.plan import Split
@@ -105,7 +105,7 @@ class RowGroupReader:
             return [names]
         sizes = dict.fromkeys(names, 0)
         with source.open() as raw:
-            for chunk in map(group.column, range(group.num_columns)):
+            for chunk in chunks_of(group):
                 if (column := chunk.path_in_schema.partition(".")[0]) in sizes:
                     sizes[column] += pages_of(raw, chunk).held_bytes
         bundles: list[list[str]] = [[]]
@@ -183,8 +183,9 @@ def simple_rows(
     """The rows of a file that ``Split.is_simple``, with at least the ``wanted`` columns."""
     source: Any = pa.BufferReader(data)
     file = pq.ParquetFile(source, page_checksum_verification=True, pre_buffer=False)
-    names = file.schema_arrow.names if wanted is not None else []
-    columns = [name for name in names if name in wanted] if wanted and selectable(names) else None
+    columns = None
+    if wanted and selectable(names := file.schema_arrow.names):
+        columns = [name for name in names if name in wanted]
     if not is_small(file.metadata.row_group(0), batch_bytes):
         return file_batches(source, file, columns, batch_bytes)
     return file.read(columns, use_threads=False).to_batches()

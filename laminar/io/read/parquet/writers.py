@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from itertools import chain
 from typing import Any, Final
+
+from laminar.io.read.parquet.footer import all_chunks
 
 _ORDERS_TEXT_BY_SIGNED_BYTES: Final = re.compile(
     r"parquet-mr version 1\.\d\b|parquet-cpp version 1\.[012]\b"
@@ -17,11 +19,7 @@ def columns_with_wrong_bounds(metadata: Any) -> set[str]:
     writer = metadata.created_by or ""
     if writer.startswith("fastparquet"):  # it uses the order of a pandas column's categories
         # pyarrow hides some of those bounds, so a column counts even if it seems to have none.
-        return {
-            chunk.path_in_schema
-            for chunk in _chunks(metadata)
-            if any(encoding.endswith("DICTIONARY") for encoding in chunk.encodings)
-        }
+        return {chunk.path_in_schema for chunk in all_chunks(metadata) if _has_dictionary(chunk)}
     if _ORDERS_TEXT_BY_SIGNED_BYTES.match(writer):
         columns = map(metadata.schema.column, range(metadata.num_columns))
         return {column.path for column in columns if column.physical_type.endswith("BYTE_ARRAY")}
@@ -35,10 +33,9 @@ def has_long_delta_blocks(metadata: Any) -> bool:
         return False
     if writer.startswith("DuckDB") and metadata.format_version != "1.0":
         return True  # the answer is also used for similar files, which may have other encodings
-    encodings = (encoding for chunk in _chunks(metadata) for encoding in chunk.encodings)
+    encodings = chain.from_iterable(chunk.encodings for chunk in all_chunks(metadata))
     return any(encoding.startswith("DELTA") for encoding in encodings)
 
 
-def _chunks(metadata: Any) -> Iterator[Any]:
-    for group in map(metadata.row_group, range(metadata.num_row_groups)):
-        yield from map(group.column, range(group.num_columns))
+def _has_dictionary(chunk: Any) -> bool:
+    return any(encoding.endswith("DICTIONARY") for encoding in chunk.encodings)

@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 
 from laminar.io import hive
 from laminar.io.nested import is_text
+from laminar.io.read.parquet.footer import chunks_of
 from laminar.io.read.sources import Ranges
 
 Known: TypeAlias = tuple[Ranges, hive.Keys]
@@ -41,30 +42,26 @@ def bounds_of(field: pa.Field[Any], pieces: Sequence[Known]) -> Bounds:
     name, kind = field.name, field.type
     keys = [dict(folder_values) for _, folder_values in pieces]
     if all(name in folder_values for folder_values in keys):
+        texts = [folder_values[name] for folder_values in keys]
         try:
-            known = {
-                text: hive.column(text, kind, 1)
-                for text in {folder_values[name] for folder_values in keys}
-            }
+            columns = {text: hive.column(text, kind, 1) for text in set(texts)}
         except pa.ArrowException:
             pass  # reading reports it
         else:
-            values = pa.concat_arrays([known[folder_values[name]] for folder_values in keys])
+            values = pa.concat_arrays([columns[text] for text in texts])
             return Bounds(values, values, values.is_null(), True)
+    ranges = []
+    for (statistics, _), folder_values in zip(pieces, keys, strict=True):
+        ranges.append(_UNKNOWN if name in folder_values else statistics.get(name, _UNKNOWN))
+    nulls = pa.array([may_be_null for _, _, may_be_null in ranges], pa.bool_())
     if not is_ordered(kind):
-        nulls = pa.array(
-            [statistics.get(name, _UNKNOWN)[2] or name in dict(own) for statistics, own in pieces]
-        )
         return Bounds(pa.nulls(len(pieces), kind), pa.nulls(len(pieces), kind), nulls, False)
-    ranges = [
-        _UNKNOWN if name in own else statistics.get(name, _UNKNOWN)
-        for (statistics, _), own in zip(pieces, keys, strict=True)
-    ]
-    nulls = pa.array([value_range[2] for value_range in ranges], pa.bool_())
     plain = pa.string() if is_text(kind) else kind
-    low, high = (_all_converted([value_range[n] for value_range in ranges], plain) for n in (0, 1))
-    single = pc.and_not(pc.equal(low, high), nulls).true_count
-    is_constant = single + sum(value_range is ALL_NULL for value_range in ranges) == len(pieces)
+    low = _all_converted([least for least, _, _ in ranges], plain)
+    high = _all_converted([most for _, most, _ in ranges], plain)
+    with_one_value = pc.and_not(pc.equal(low, high), nulls).true_count
+    without_value = sum(value_range is ALL_NULL for value_range in ranges)
+    is_constant = with_one_value + without_value == len(pieces)
     return Bounds(low.cast(kind), high.cast(kind), nulls, is_constant)
 
 
@@ -102,12 +99,8 @@ def ranges_of_groups(groups: Sequence[Any], columns: Collection[str]) -> list[Ra
 def holds_only(group: Any, name: str, kind: pa.DataType, value: str | None) -> bool:
     """Whether the statistics of a row group show that a column has only a folder's value."""
     if value is None:
-        chunks = map(group.column, range(group.num_columns))
-        known = [
-            chunk.statistics
-            for chunk in chunks
-            if chunk.path_in_schema == name and chunk.is_stats_set
-        ]
+        chunks = (chunk for chunk in chunks_of(group) if chunk.path_in_schema == name)
+        known = [chunk.statistics for chunk in chunks if chunk.is_stats_set]
         return any(stats.has_null_count and stats.null_count == group.num_rows for stats in known)
     low, high, nulls = ranges_of(group, [name]).get(name, _UNKNOWN)
     try:
@@ -127,14 +120,15 @@ def _bounds(known: Any, logical: Mapping[str, Any]) -> tuple[Any, Any] | None:
     if kind is not None:
         return pa.scalar(raw[0], kind), pa.scalar(raw[1], kind)
     if logical["Type"] == "Decimal":
-        unscaled = (
-            int.from_bytes(bound, signed=True) if isinstance(bound, bytes) else bound
-            for bound in raw
-        )
-        low, high = (Decimal(f"{bound}E{-logical['scale']}") for bound in unscaled)
-        return low, high
+        return decoded_decimal(raw[0], logical["scale"]), decoded_decimal(raw[1], logical["scale"])
     exact = known.physical_type in ("INT32", "INT64", "BOOLEAN")
     return (known.min, known.max) if exact and logical["Type"] in ("Int", "None") else None
+
+
+def decoded_decimal(raw: bytes | int, scale: int) -> Decimal:
+    """A raw minimum or maximum of a decimal column."""
+    unscaled = int.from_bytes(raw, signed=True) if isinstance(raw, bytes) else raw
+    return Decimal(f"{unscaled}E{-scale}")
 
 
 def _all_converted(bounds: Sequence[Any], kind: pa.DataType) -> Any:
