@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from itertools import product
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -51,8 +51,10 @@ def check_one_spelling(
     For example, ``month=03`` of a text column would leave ``month=3`` of an integer in place.
     """
     examples = {key: name for name in file_names for key in keys_of(name)}
-    sample = sorted(examples.values())[:: len(examples) // SAMPLED_FOLDERS_MAX + 1]
-    fields = {field for name in sample for field in folder_schema([out / name])}
+    step = len(examples) // SAMPLED_FOLDERS_MAX + 1
+    fields: set[pa.Field[Any]] = set()
+    for name in sorted(examples.values())[::step]:
+        fields.update(folder_schema([out / name]))
     for field, (column, text) in product(fields, replaced):
         if field.name != column:
             continue
@@ -60,8 +62,12 @@ def check_one_spelling(
             respelled = spelling(field.type, text)
         except pa.ArrowException:  # no folder of that type has the value
             continue
-        other = examples.get((column, respelled))
-        if other and (column, respelled) not in replaced and field in folder_schema([out / other]):
+        key = column, respelled
+        if (
+            key in examples
+            and key not in replaced
+            and field in folder_schema([out / examples[key]])
+        ):
             raise OutputError(
                 f"cannot replace the partition {column}={text}: {out} has it as "
                 f"{column}={respelled}, of type {field.type}: cast the column to that type"

@@ -305,12 +305,13 @@ class BucketOutput:
 
     def _is_unpublished(self, names: Collection[str]) -> bool:
         """Whether all these objects are from unfinished commits that have replaced no output."""
-        markers = {
-            PurePosixPath(name).stem.removeprefix(UNFINISHED): name
-            for name in filter(is_marker, names)
-        }
-        if not all(any(run_id and run_id in name for run_id in markers) for name in names):
-            return False
+        markers = {}
+        for marker in filter(is_marker, names):
+            markers[PurePosixPath(marker).stem.removeprefix(UNFINISHED)] = marker
+        run_ids = list(filter(None, markers))
+        for name in names:
+            if not any(run_id in name for run_id in run_ids):
+                return False
         try:
             texts = all_results(self._bucket.read, markers.values())
         except NotFoundError:  # its run has just finished

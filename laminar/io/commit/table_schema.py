@@ -35,16 +35,13 @@ def fit(schema: pa.Schema, written: Collection[str], wanted: pa.Schema, table: s
     """
     names = [name for name in schema.names if name in written]
     _check_names(names, {field.name: field for field in wanted}, "", table)
-    fields = [
-        _field(field, wanted.field(field.name), field.name, table)
-        if field.name in written
-        else field
-        for field in schema
-    ]
+    fields = list(schema)
+    for place, field in enumerate(schema):
+        if field.name in written:
+            fields[place] = _field(field, wanted.field(field.name), field.name, table)
     # Readers of a table take the schema from its log, and most know only one calendar.
-    metadata: Any = {
-        key: value for key, value in (schema.metadata or {}).items() if key != spark.SCHEMA
-    }
+    metadata: Any = dict(schema.metadata or {})
+    metadata.pop(spark.SCHEMA, None)
     return spark.with_calendar(pa.schema(fields, metadata), julian=False)
 
 
@@ -61,17 +58,15 @@ def untyped_notes(stored: pa.Schema) -> tuple[str, ...]:
 
 def _check_names(names: list[str], wanted: Mapping[str, Field], prefix: str, table: str) -> None:
     for name in names:
+        path = prefix + name
         if name not in wanted:
-            raise OutputError(
-                f"{table} has no column {prefix + name!r}: add it to the table, or omit it"
-            )
+            raise OutputError(f"{table} has no column {path!r}: add it to the table, or omit it")
         if names.count(name) > 1:
-            raise OutputError(f"column {prefix + name!r} occurs twice: rename one for {table}")
+            raise OutputError(f"column {path!r} occurs twice: rename one for {table}")
     for name, field in wanted.items():
+        path = prefix + name
         if not field.nullable and name not in names:
-            raise OutputError(
-                f"{table} requires column {prefix + name!r}, which is not in the input"
-            )
+            raise OutputError(f"{table} requires column {path!r}, which is not in the input")
 
 
 def _field(ours: Field, there: Field, path: str, table: str) -> Field:

@@ -127,11 +127,7 @@ def indexed_columns(schema: Any, folders: list[str], options: Mapping[str, str])
         for field in kind["fields"]:
             yield from visit(field["type"], (*path, field["name"]))
 
-    paths = [
-        leaf_path
-        for leaf_path in visit(json.loads(schema.to_json()), ())
-        if leaf_path[0] not in folders
-    ]
+    paths = [path for path in visit(json.loads(schema.to_json()), ()) if path[0] not in folders]
     if named := options.get("delta.dataSkippingStatsColumns"):
         prefixes = tuple(f"{name.strip()}." for name in named.lower().replace("`", "").split(","))
         return [path for path in paths if f"{'.'.join(path).lower()}.".startswith(prefixes)]
@@ -150,7 +146,8 @@ def statistics(rows: int, columns: Mapping[FieldPath, Column], paths: Iterable[F
     written = {path[0] for path in columns}
     for path in paths:
         if path not in columns:
-            _put(found, path, (None, None, rows if written and path[0] not in written else None))
+            is_absent = written and path[0] not in written
+            _put(found, path, (None, None, rows if is_absent else None))
             continue
         column = columns[path]
         kind = storage(column.field.type)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Hashable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -105,11 +106,16 @@ def _time_ordinal(text: str, transform: str) -> int:
 def partition_reader(spec: Any, target: Any, schema: Any) -> Callable[[Any], Partition]:
     """Reads from a partition record of ``spec`` what it says about the fields of ``target``."""
     wanted = {key for key, _, _ in _fields(target, schema)}
-    fields = [field for field in _fields(spec, schema) if field[0] in wanted]
-    return lambda record: frozenset(
-        (key, None if record[position] is None else convert(record[position]))
-        for key, position, convert in fields
-    )
+    fields = [(key, at, convert) for key, at, convert in _fields(spec, schema) if key in wanted]
+
+    def read(record: Any) -> Partition:
+        values = []
+        for key, position, convert in fields:
+            value = record[position]
+            values.append((key, None if value is None else convert(value)))
+        return frozenset(values)
+
+    return read
 
 
 def _fields(spec: Any, schema: Any) -> Iterator[tuple[Hashable, int, Callable[[Any], Hashable]]]:
@@ -119,18 +125,14 @@ def _fields(spec: Any, schema: Any) -> Iterator[tuple[Hashable, int, Callable[[A
         transform, kind = str(field.transform), typed.field_type
         unit = _STORED_UNITS.get(str(kind)) if transform == "identity" else _UNITS.get(transform)
         if transform != "void" and transform not in _UNITS:
-            yield (field.source_id, transform), position, _serializer(kind)
+            # The serialized form is equal for equal values, whichever Python type they have.
+            yield (field.source_id, transform), position, partial(to_bytes, kind)
         if unit is not None:
             units = ["us", *_UNITS.values()]
             for name, coarser in _UNITS.items():
                 if units.index(coarser) >= units.index(unit):
-                    yield (field.source_id, name), position, _rounding(unit, coarser)
+                    yield (field.source_id, name), position, partial(_rounded, unit, coarser)
 
 
-def _serializer(kind: Any) -> Callable[[Any], Hashable]:
-    """The serialized form is equal for equal values, whichever Python type they have."""
-    return lambda value: to_bytes(kind, value)
-
-
-def _rounding(unit: Any, coarser: str) -> Callable[[Any], Hashable]:
-    return lambda value: int(np.datetime64(value, unit).astype(f"M8[{coarser}]").view(np.int64))
+def _rounded(unit: Any, coarser: str, value: Any) -> int:
+    return int(np.datetime64(value, unit).astype(f"M8[{coarser}]").view(np.int64))

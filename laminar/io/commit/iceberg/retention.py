@@ -54,15 +54,13 @@ def expire(table: Any) -> None:
     expired = expirable(table.metadata, time.time() * 1000)
     if len(expired) < EXPIRED_AT_ONCE:
         return
-    manifests = {
-        manifest_file.manifest_path: manifest_file
-        for snapshot in expired
-        for manifest_file in snapshot.manifests(table.io)
-    }
-    table.maintenance.expire_snapshots().by_ids(
-        [old_snapshot.snapshot_id for old_snapshot in expired]
-    ).commit()
-    oldest = min(manifest_file.sequence_number or 0 for manifest_file in manifests.values())
+    manifests = {}
+    for snapshot in expired:
+        for manifest in snapshot.manifests(table.io):
+            manifests[manifest.manifest_path] = manifest
+    expired_ids = [snapshot.snapshot_id for snapshot in expired]
+    table.maintenance.expire_snapshots().by_ids(expired_ids).commit()
+    oldest = min(manifest.sequence_number or 0 for manifest in manifests.values())
     remaining = {snapshot.snapshot_id for snapshot in table.snapshots()}
     for snapshot in table.snapshots():
         # A stream's snapshot has no older manifest that its parent lacks.
@@ -71,7 +69,7 @@ def expire(table: Any) -> None:
             continue
         for manifest in snapshot.manifests(table.io):
             manifests.pop(manifest.manifest_path, None)
-    for path in (*manifests, *(old_snapshot.manifest_list for old_snapshot in expired)):
+    for path in (*manifests, *(snapshot.manifest_list for snapshot in expired)):
         table.io.delete(path)
 
 

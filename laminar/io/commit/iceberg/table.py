@@ -84,20 +84,15 @@ class IcebergTable:
     def _partitioned(self, writing: OutputOptions, name: str) -> OutputOptions:
         """``writing`` with a folder for each field of the partition spec."""
         paths = {number: path for path, number in self._ids().items()}
-        hidden = [
-            iceberg_transforms.column(
-                str(field.transform), paths[field.source_id], folder_name(field)
-            )
-            for field in _effective(self._table.spec())
-        ]
+        fields, hidden = _effective(self._table.spec()), []
+        for field in fields:
+            transform, source = str(field.transform), paths[field.source_id]
+            hidden.append(iceberg_transforms.column(transform, source, folder_name(field)))
         names = tuple(column.name for column in hidden)
-        implied = {
-            *names,
-            *(derived.source for derived in hidden if derived.function == "iceberg:identity"),
-        }
+        identities = {column.source for column in hidden if column.function == "iceberg:identity"}
+        implied = identities.union(names)
         if not set(writing.partition_by) <= implied or not set(writing.derived) <= set(hidden):
             raise OutputError(f"{name} is partitioned by its own spec: omit --partition-by")
-        fields = _effective(self._table.spec())
         named = named_folders(writing.named_partition, fields, self._table.schema())
         return replace(writing, partition_by=names, derived=tuple(hidden), named_partition=named)
 
@@ -156,27 +151,23 @@ class IcebergTable:
 
     def accepts(self, files: Sequence[File]) -> bool:
         """See :meth:`..tables.Table.accepts`. Only a table that was recreated does not."""
-        specs = [
-            [field.field_id for field in _effective(spec)] for spec in self._table.specs().values()
-        ]
-        schemas = (walk(schema.as_arrow()) for schema in self._table.schemas().values())
-        known = {(path, tag(field, FIELD_ID)) for fields in schemas for path, field in fields}
-        return all(
-            list(_folders(file)) in specs
-            and all(
-                (path, tag(column.field, FIELD_ID)) in known for path, column in columns.items()
-            )
-            for file, columns in zip(files, read_statistics(self.folder, files), strict=True)
-        )
+        specs = list(map(_field_ids, self._table.specs().values()))
+        known: set[tuple[FieldPath, bytes | None]] = set()
+        for schema in self._table.schemas().values():
+            known.update((path, tag(field, FIELD_ID)) for path, field in walk(schema.as_arrow()))
+        for file, columns in zip(files, read_statistics(self.folder, files), strict=True):
+            own = {(path, tag(column.field, FIELD_ID)) for path, column in columns.items()}
+            if list(_folders(file)) not in specs or not own <= known:
+                return False
+        return True
 
     def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
         """See :meth:`..tables.Table.add_once`."""
         if self.has(writer, version):
             return True
         properties = iceberg_retention.missing_properties(self._table.properties)
-        if not self._commit(
-            self.folder, files, properties | {writer: str(version)}, iceberg_retention.MARK
-        ):
+        properties[writer] = str(version)
+        if not self._commit(self.folder, files, properties, iceberg_retention.MARK):
             return False
         try:
             iceberg_retention.expire(self._table)
@@ -186,9 +177,8 @@ class IcebergTable:
             _log.warning(
                 "cannot expire snapshots of %s: %s", self._identifier, library_reason(error)
             )
-        if not self._has_warned_of_growth and (
-            text := iceberg_retention.growth_warning(self._table)
-        ):
+        text = None if self._has_warned_of_growth else iceberg_retention.growth_warning(self._table)
+        if text:
             self._has_warned_of_growth = True
             _log.warning("the Iceberg table %s grows: %s", self._identifier, text)
         return True
@@ -285,7 +275,7 @@ class IcebergTable:
 
     def _spec_of(self, file: File) -> Any:
         for spec in (self._table.spec(), *self._table.specs().values()):
-            if [field.field_id for field in _effective(spec)] == list(_folders(file)):
+            if _field_ids(spec) == list(_folders(file)):
                 return spec
         raise OutputError(f"the table no longer has the partition spec of {file.name}")
 
@@ -324,6 +314,10 @@ def _effective(spec: Any) -> list[Any]:
     return [field for field in spec.fields if str(field.transform) != "void"]
 
 
+def _field_ids(spec: Any) -> list[int]:
+    return [field.field_id for field in _effective(spec)]
+
+
 def _folders(file: File) -> dict[int, str | None]:
     return {int(name.rpartition("_")[2]): text for name, text in keys_of(file.name)}
 
@@ -338,10 +332,8 @@ def _metrics(columns: Mapping[int, Column], plan: Mapping[int, Any]) -> dict[str
         if mode.type != MetricModeTypes.NONE:
             values += [column.values, column.nulls, column.nans]
         if mode.type in (MetricModeTypes.TRUNCATE, MetricModeTypes.FULL):
-            values += [
-                None if bound is None else to_bytes(kind, bound)
-                for bound in column.bounds(mode.length)
-            ]
+            bounds = column.bounds(mode.length)
+            values += [None if bound is None else to_bytes(kind, bound) for bound in bounds]
         for section, value in zip(metrics.values(), values, strict=False):
             if value is not None:
                 section[number] = value

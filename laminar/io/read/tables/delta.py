@@ -37,11 +37,9 @@ class DeltaVersion:
         self._name, self._options = table, options
         self._table: Any = deltalake.DeltaTable(**options)
         self.id, self.number = str(self._table.metadata().id), int(self._table.version())
-        place = local_path(table)
-        self.identity: Hashable = (
-            self.id,
-            os.path.realpath(place) if place else options["table_uri"],
-        )
+        local = local_path(table)
+        place = os.path.realpath(local) if local else options["table_uri"]
+        self.identity: Hashable = self.id, place
         self.order: tuple[int, ...] = (self.number,)
         self.label = f"version {self.number}"
         self._latest = self._columns()
@@ -107,15 +105,16 @@ class DeltaVersion:
         """
         latest, latest_fields = self._latest
         if not latest_fields:
-            fits = not fields and all(
-                field.name in latest.names and _holds(latest.field(field.name).type, field.type)
-                for field in schema
-            )
+            fits = not fields and all(_holds(latest, field) for field in schema)
             return {name: name for name in schema.names} if fits else {}
         stored = {field.name: field.stored_names[0] for field in fields}
         by_stored = {field.stored_names[0]: field.name for field in latest_fields}
-        found = {name: by_stored.get(stored.get(name, name)) for name in schema.names}
-        return {name: now for name, now in found.items() if now is not None}
+        found = {}
+        for name in schema.names:
+            stored_name = stored.get(name, name)
+            if stored_name in by_stored:
+                found[name] = by_stored[stored_name]
+        return found
 
     def _renew_credentials(self) -> None:
         """``deltalake`` keeps the token that it was given, and a stream can outlast that."""
@@ -130,8 +129,12 @@ class DeltaVersion:
         return arrow_schema(schema), fields
 
 
-def _holds(latest: pa.DataType, earlier: pa.DataType) -> bool:
-    return bool(wider(latest, earlier) == latest)
+def _holds(latest: pa.Schema, earlier: pa.Field[Any]) -> bool:
+    """Whether the latest schema has a column that holds all values of an earlier one."""
+    if earlier.name not in latest.names:
+        return False
+    kind = latest.field(earlier.name).type
+    return bool(wider(kind, earlier.type) == kind)
 
 
 def file_name(table: str, path: str, *, is_plain: bool = False) -> str:
@@ -146,11 +149,12 @@ def _deletion_vectors(table: Any) -> dict[str, bytes]:
     if "deletionVectors" not in (table.protocol().reader_features or ()):
         return {}
     batches: Any = pa.RecordBatchReader.from_stream(table.deletion_vectors())
-    return {
-        plain_name(unquote(uri.as_py())): pack_deleted(~kept.values.to_numpy(zero_copy_only=False))
-        for batch in batches
-        for uri, kept in zip(batch["filepath"], batch["selection_vector"], strict=True)
-    }
+    vectors = {}
+    for batch in batches:
+        for uri, kept in zip(batch["filepath"], batch["selection_vector"], strict=True):
+            deleted = ~kept.values.to_numpy(zero_copy_only=False)
+            vectors[plain_name(unquote(uri.as_py()))] = pack_deleted(deleted)
+    return vectors
 
 
 def _identities(kind: Any, mode: str) -> tuple[FieldIdentity, ...]:
@@ -160,12 +164,10 @@ def _identities(kind: Any, mode: str) -> tuple[FieldIdentity, ...]:
     if kind["type"] != "struct":
         items = (key for key in ("elementType", "keyType", "valueType") if key in kind)
         return tuple(FieldIdentity(key, None, (), _identities(kind[key], mode)) for key in items)
-    return tuple(
-        FieldIdentity(
-            field["name"],
-            field["metadata"]["delta.columnMapping.id"] if mode == "id" else None,
-            (field["metadata"]["delta.columnMapping.physicalName"],),
-            _identities(field["type"], mode),
-        )
-        for field in kind["fields"]
-    )
+    identities = []
+    for field in kind["fields"]:
+        number = field["metadata"]["delta.columnMapping.id"] if mode == "id" else None
+        stored_names = (field["metadata"]["delta.columnMapping.physicalName"],)
+        children = _identities(field["type"], mode)
+        identities.append(FieldIdentity(field["name"], number, stored_names, children))
+    return tuple(identities)

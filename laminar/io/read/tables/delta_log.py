@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import os
 import zlib
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from functools import partial
 from typing import Any
 
@@ -58,9 +58,7 @@ class DeltaLog:
             if actions is None:
                 break
             if not any("remove" in action for action in actions):
-                orders |= {
-                    self._name(action["add"]): (number,) for action in actions if "add" in action
-                }
+                orders |= dict.fromkeys(self._added(actions), (number,))
         return orders
 
     def commits(self, after: Version) -> list[Commit]:
@@ -74,7 +72,7 @@ class DeltaLog:
         for number in range(self.latest[1], -1, -1) if names else ():
             if (actions := self._actions(number)) is None:  # so a checkpoint has the files
                 return [self.latest[0], number] if self._has_checkpoint(number) else self.latest
-            if any(self._name(action["add"]) in names for action in actions if "add" in action):
+            if any(name in names for name in self._added(actions)):
                 return [self.latest[0], number]
         return self.latest
 
@@ -97,12 +95,15 @@ class DeltaLog:
                 self._same_columns_since = max(self._same_columns_since, number)
             operation = action.get("commitInfo", {}).get("operation") or operation
             file = action.get("add") or action.get("remove")
-            if file and file.get("dataChange", True) and self._is_in_part(self._name(file)):
+            if not (file and file.get("dataChange", True)):
+                continue
+            name = file_name(self._table, file["path"])
+            if self._is_in_part(name):
                 is_change |= "remove" in action
-                added.update([file["path"]] if "add" in action else [])
-        names = {file_name(self._table, path) for path in added}
+                if "add" in action:
+                    added.add(name)
         label = f"version {number} ({operation})" if operation else f"version {number}"
-        commit = Commit([self.latest[0], number], (number,), partial(self._files, number, names))
+        commit = Commit([self.latest[0], number], (number,), partial(self._files, number, added))
         if is_change:
             return commit._replace(change=label)
         return commit._replace(restore=label) if operation == "RESTORE" and added else commit
@@ -141,8 +142,9 @@ class DeltaLog:
             return None
         return [json.loads(line) for line in file.last(file.size).splitlines() if line.strip()]
 
-    def _name(self, file: dict[str, Any]) -> str:
-        return file_name(self._table, file["path"])
+    def _added(self, actions: list[dict[str, Any]]) -> Iterator[str]:
+        paths = (action["add"]["path"] for action in actions if "add" in action)
+        return map(partial(file_name, self._table), paths)
 
     def _commit_file(self, number: int) -> InputFile | None:
         try:

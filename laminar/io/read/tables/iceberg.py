@@ -122,16 +122,17 @@ class IcebergVersion:
         """The data files of some manifests, with the deletes that apply to them."""
         paths, specs, schema = set(paths), self.table.specs(), self.table.schema()
         data = [manifest for manifest in self._data if manifest.manifest_path in paths]
-        deletes = [
-            manifest
-            for manifest in self._known.manifests
-            if manifest.content != ManifestContent.DATA
-            if len(data) == len(self._data)
-            or any(
-                may_apply(manifest, to, specs[manifest.partition_spec_id], schema) for to in data
-            )
-        ]
-        return self.files_of(self._known.entries_in([*data, *deletes], self.table.io))
+
+        def is_needed(deletes: Any) -> bool:
+            if len(data) == len(self._data):
+                return True
+            spec = specs[deletes.partition_spec_id]
+            return any(may_apply(deletes, manifest, spec, schema) for manifest in data)
+
+        manifests = self._known.manifests
+        deletes = (manifest for manifest in manifests if manifest.content != ManifestContent.DATA)
+        needed = [*data, *filter(is_needed, deletes)]
+        return self.files_of(self._known.entries_in(needed, self.table.io))
 
     @cached_property
     def _delete_files(self) -> DeleteFiles:
@@ -140,18 +141,13 @@ class IcebergVersion:
     def files_of(self, entries: Sequence[Any]) -> list[SourceFile]:
         """The data files among the entries of manifests, with the deletes among them."""
         mapping, specs = self.table.name_mapping(), self.table.specs()
-        fields = _identities(
-            self.table.schema(), dict(_mapped_names(mapping.root if mapping else ()))
-        )
+        mapped_names = dict(_mapped_names(mapping.root if mapping else ()))
+        fields = _identities(self.table.schema(), mapped_names)
         names = {field.field_id: name for name, field in self._columns.items()}
         defaults = {name: field.initial_default for name, field in self._columns.items()}
         index, reader = _DeleteIndex(entries, specs), self._delete_files
         files = []
-        for entry in (
-            candidate
-            for candidate in entries
-            if candidate.data_file.content == DataFileContent.DATA
-        ):
+        for entry in filter(is_data, entries):
             file, deletes = entry.data_file, index.of(entry)
             if file.file_format.name != "PARQUET":
                 raise InputError(
@@ -162,6 +158,8 @@ class IcebergVersion:
                 for place, part in enumerate(specs[file.spec_id].fields)
                 if isinstance(part.transform, IdentityTransform) and part.source_id in names
             }
+            values = defaults | identities
+            fills = tuple((name, value) for name, value in values.items() if value is not None)
             paths = tuple(sorted(delete_file.file_path for delete_file in deletes))
             load = partial(reader.deleted, file, deletes)
             files.append(
@@ -172,9 +170,7 @@ class IcebergVersion:
                     keys=(),
                     schema=self._schema,
                     fields=fields,
-                    fills=tuple(
-                        fill for fill in (defaults | identities).items() if fill[1] is not None
-                    ),
+                    fills=fills,
                     deletes=Deletes(paths, load) if deletes else None,
                     statistics=partial(self._ranges, file, identities),
                 )
@@ -183,15 +179,15 @@ class IcebergVersion:
 
     def _all_columns(self) -> dict[int, pa.Field[Any]]:
         """A delete file may name a column that was dropped since."""
-        schemas = (*self.table.schemas().values(), self.table.schema())
-        fields = {field.field_id: field for schema in schemas for field in schema.fields}
-        return {
-            number: pa.field(
-                field.name, schema_to_pyarrow(field.field_type, include_field_ids=False)
-            )
-            for number, field in fields.items()
-            if field.field_type.is_primitive
-        }
+        fields = {}
+        for schema in (*self.table.schemas().values(), self.table.schema()):
+            fields.update({field.field_id: field for field in schema.fields})
+        columns = {}
+        for number, field in fields.items():
+            if field.field_type.is_primitive:
+                kind = schema_to_pyarrow(field.field_type, include_field_ids=False)
+                columns[number] = pa.field(field.name, kind)
+        return columns
 
     def _ranges(self, file: Any, identities: Mapping[str, Any], columns: Collection[str]) -> Ranges:
         found = {}
@@ -242,16 +238,14 @@ class _DeleteIndex:
 
     def of(self, entry: Any) -> list[Any]:
         file, number = entry.data_file, entry.sequence_number or 0
-        places = (None, (file.spec_id, file.partition)) if self._equalities else ()
-        candidates = chain.from_iterable(self._equalities.get(place, ()) for place in places)
-        return [
-            *self._positions.for_data_file(number, file, file.partition),
-            *(
-                candidate.data_file
-                for candidate in candidates
-                if candidate.sequence_number > number
-            ),
-        ]
+        deletes = list(self._positions.for_data_file(number, file, file.partition))
+        if self._equalities:
+            for place in (None, (file.spec_id, file.partition)):
+                candidates = self._equalities.get(place, ())
+                deletes += [
+                    later.data_file for later in candidates if later.sequence_number > number
+                ]
+        return deletes
 
 
 @dataclass(slots=True)
@@ -280,6 +274,11 @@ def entries_of(manifests: Iterable[Any], io: Any, *, with_removed: bool = False)
         lambda manifest: manifest.fetch_manifest_entry(io, not with_removed), manifests
     )
     return list(chain.from_iterable(read))
+
+
+def is_data(entry: Any) -> bool:
+    """Whether a manifest entry is that of a data file, not of a delete file."""
+    return bool(entry.data_file.content == DataFileContent.DATA)
 
 
 def _open(name: str) -> Any:

@@ -26,7 +26,7 @@ from laminar.io.dialects.metadata import FIELD_ID
 from laminar.io.nested import storage, tag
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
-from laminar.io.read.sources import SourceFile, plain_name, reason, with_access_of
+from laminar.io.read.sources import FieldIdentity, SourceFile, plain_name, reason, with_access_of
 from laminar.io.read.tables.scan import pack_deleted
 from laminar.storage.cloud.request_threads import all_results
 
@@ -94,9 +94,8 @@ class DeleteFiles:
         for file in deletes:
             places = self._places[file.file_path]
             if file.content == DataFileContent.EQUALITY_DELETES:
-                keys.setdefault(tuple(file.equality_ids), []).append(
-                    self._spool.read(places[_KEYS])
-                )
+                rows = self._spool.read(places[_KEYS])
+                keys.setdefault(tuple(file.equality_ids), []).append(rows)
             elif data.file_path in places:
                 deleted[self._spool.read(places[data.file_path])[0].to_numpy()] = True
         for ids, tables in keys.items():
@@ -144,34 +143,34 @@ class DeleteFiles:
     def _keys(
         self, file: InputFile, ids: Sequence[int], data: SourceFile | None
     ) -> Iterator[pa.Table]:
-        """The columns ``ids``, which are named by those numbers, in the table's types."""
+        """The columns ``ids``, named by those numbers, of a ``data`` file or else a delete file."""
         kinds = {str(field_id): storage(self._columns[field_id].type) for field_id in ids}
         yield pa.schema(kinds).empty_table()
         with pq.ParquetFile(file.open(), page_checksum_verification=True, pre_buffer=False) as rows:
-            mapped = {
-                name: str(field.id)
-                for field in (data.fields if data else ())
-                for name in field.stored_names
-            }
-            numbers = {
-                (tag(field, FIELD_ID) or b"").decode() or mapped.get(field.name): field.name
-                for field in rows.schema_arrow
-            }
-            stored = {number: numbers[number] for number in kinds if number in numbers}
+            names = _names_by_id(rows.schema_arrow, data.fields if data else ())
+            stored = [names[number] for number in kinds if number in names]
             if data is None and len(stored) < len(kinds):
                 raise InputError(f"{file.name} lacks a column by which it deletes rows")
             fills = dict(data.fills if data else ())
-            for batch in rows.iter_batches(KEY_ROWS, columns=[*stored.values()], use_threads=False):
-                yield pa.table(
-                    {
-                        number: cast(batch[stored[number]], kind)
-                        if number in stored
-                        else pa.repeat(
-                            pa.scalar(fills.get(self._columns[int(number)].name), kind), len(batch)
-                        )
-                        for number, kind in kinds.items()
-                    }
-                )
+            for batch in rows.iter_batches(KEY_ROWS, columns=stored, use_threads=False):
+                columns = {}
+                for number, kind in kinds.items():
+                    if number in names:
+                        columns[number] = cast(batch[names[number]], kind)
+                    else:
+                        fill = fills.get(self._columns[int(number)].name)
+                        columns[number] = pa.repeat(pa.scalar(fill, kind), len(batch))
+                yield pa.table(columns)
+
+
+def _names_by_id(stored: pa.Schema, fields: Sequence[FieldIdentity]) -> dict[str | None, str]:
+    """The names of a file's columns by field id; the table's ``fields`` supply missing ids."""
+    mapped_ids = {name: str(field.id) for field in fields for name in field.stored_names}
+    names = {}
+    for column in stored:
+        own_id = (tag(column, FIELD_ID) or b"").decode()
+        names[own_id or mapped_ids.get(column.name)] = column.name
+    return names
 
 
 def _positions(name: str, kind: str, content: bytes) -> dict[str, Any]:

@@ -12,11 +12,11 @@ from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Any
 
-from pyiceberg.manifest import DataFileContent, ManifestEntryStatus
+from pyiceberg.manifest import ManifestEntryStatus
 
 from laminar.io.naming import natural_key
 from laminar.io.read.sources import SourceFile, canonical_name, plain_name, with_access_of
-from laminar.io.read.tables.iceberg import IcebergVersion, entries_of
+from laminar.io.read.tables.iceberg import IcebergVersion, entries_of, is_data
 from laminar.io.read.tables.iceberg_transactions import judged_by_transaction
 from laminar.io.read.tables.versions import Commit, HistoryError, Version
 
@@ -52,27 +52,21 @@ class IcebergLog:
 
     def append_orders(self, version: Version) -> dict[str, tuple[int, ...]]:
         """See ``TableLog``."""
-        appends = {
-            snapshot_id: (snapshot.sequence_number or 0, snapshot.timestamp_ms)
-            for snapshot_id, snapshot in self._snapshots.items()
-            if snapshot.summary and snapshot.summary.operation.value == "append"
-        }
         snapshot = self._snapshots.get(version[1])
-        return {
-            with_access_of(self._name, plain_name(entry.data_file.file_path)): appends[
-                entry.snapshot_id
-            ]
-            for entry in (self._entries(snapshot) if snapshot else ())
-            if entry.snapshot_id in appends
-        }
+        orders = {}
+        for entry in self._entries(snapshot) if snapshot else ():
+            adding = self._snapshots.get(entry.snapshot_id)
+            if adding and _operation(adding) == "append":
+                name = with_access_of(self._name, plain_name(entry.data_file.file_path))
+                orders[name] = _order(adding)
+        return orders
 
     def commits(self, after: Version) -> list[Commit]:
         """See ``TableLog``."""
         self._check(after)
         commits, snapshots = [], self._following(after)
         for snapshot in snapshots:
-            version = self._version(snapshot)
-            order = snapshot.sequence_number or 0, snapshot.timestamp_ms
+            version, order = self._version(snapshot), _order(snapshot)
             if self._is_next(after, snapshot) or self._is_first(after, snapshot):
                 commits.append(Commit(version, order, *self._effect(snapshot)))
             else:
@@ -122,11 +116,8 @@ class IcebergLog:
     def _before(self, snapshot: Any, version: Version) -> Any:
         """The likely ancestor of a snapshot whose parent has expired; its files confirm that."""
         numbers = range(version[2], snapshot.sequence_number or 0)
-        earlier = (
-            candidate
-            for candidate in self._snapshots.values()
-            if (candidate.sequence_number or 0) in numbers
-        )
+        snapshots = self._snapshots.values()
+        earlier = (known for known in snapshots if (known.sequence_number or 0) in numbers)
         return max(earlier, key=lambda candidate: candidate.sequence_number, default=None)
 
     def _is_next(self, version: Version, snapshot: Any) -> bool:
@@ -154,30 +145,30 @@ class IcebergLog:
         for entry in self._entries(snapshot):
             is_old = version[1] is not None and _sequence_number(entry) <= version[2]
             (old if is_old else new).append(entry)
-        rows = sum(old_entry.data_file.record_count for old_entry in old if _is_data(old_entry))
-        is_known = version[1] is None or bool(version[2])
-        if not (
-            is_known and rows == version[3] and (version[1] is None or all(map(_is_data, new)))
-        ):
+        rows = sum(entry.data_file.record_count for entry in filter(is_data, old))
+        is_append = version[1] is None or (bool(version[2]) and all(map(is_data, new)))
+        if not is_append or rows != version[3]:
             raise HistoryError("snapshots that were not read yet have expired")
         if not _descends_from(version, old):
             raise HistoryError(_ROLLED_BACK)
         return old, new
 
     def _effect(self, snapshot: Any) -> tuple[Any, str]:
-        summary = snapshot.summary
-        operation = summary.operation.value if summary else "overwrite"
+        """The ``added`` and ``change`` of a snapshot's :class:`Commit`."""
+        operation = _operation(snapshot)
         if operation == "replace":
             return tuple, ""
-        is_change = operation != "append" and (
-            any(int((summary and summary[counter]) or 0) for counter in _REMOVALS)
-            or not all(
-                entry.status == ManifestEntryStatus.ADDED and _is_data(entry)
-                for entry in self._own(snapshot)
-            )
-        )
-        change = f"snapshot {snapshot.snapshot_id} ({operation})" * is_change
+        change = ""
+        if operation != "append" and self._removes_rows(snapshot):
+            change = f"snapshot {snapshot.snapshot_id} ({operation})"
         return lambda: self._files(self._own(snapshot)), change
+
+    def _removes_rows(self, snapshot: Any) -> bool:
+        summary = snapshot.summary
+        if summary and any(int(summary[counter] or 0) for counter in _REMOVALS):
+            return True
+        added = ManifestEntryStatus.ADDED
+        return not all(entry.status == added and is_data(entry) for entry in self._own(snapshot))
 
     def _entries(self, snapshot: Any) -> list[Any]:
         return entries_of(snapshot.manifests(self._table.io), self._table.io)
@@ -198,16 +189,10 @@ class IcebergLog:
         ]
 
     def _files(self, entries: Iterable[Any]) -> list[SourceFile]:
-        ordered = sorted(
-            entries,
-            key=lambda entry: (entry.sequence_number or 0, natural_key(entry.data_file.file_path)),
-        )
-        files = self._opened.files_of(ordered)
-        return [
-            file
-            for file in files
-            if not self._part or canonical_name(file.name).startswith(self._part)
-        ]
+        files = self._opened.files_of(sorted(entries, key=_entry_order))
+        if not self._part:
+            return files
+        return [file for file in files if canonical_name(file.name).startswith(self._part)]
 
 
 def _descends_from(version: Version, entries: Iterable[Any]) -> bool:
@@ -223,5 +208,13 @@ def _sequence_number(entry: Any) -> int:
     return int(entry.file_sequence_number or entry.sequence_number or 0)
 
 
-def _is_data(entry: Any) -> bool:
-    return bool(entry.data_file.content == DataFileContent.DATA)
+def _operation(snapshot: Any) -> str:
+    return str(snapshot.summary.operation.value) if snapshot.summary else "overwrite"
+
+
+def _order(snapshot: Any) -> tuple[int, ...]:
+    return snapshot.sequence_number or 0, snapshot.timestamp_ms
+
+
+def _entry_order(entry: Any) -> tuple[Any, ...]:
+    return entry.sequence_number or 0, natural_key(entry.data_file.file_path)

@@ -34,11 +34,11 @@ def current(
     it has every committed delete. Raises :class:`~laminar.errors.InputError` if it is unknown.
     """
     hint = hint and hint.strip()
-    versions = sorted(
-        (int(match[1]), match[0]) for match in map(_VERSION.fullmatch, names) if match
-    )
+    matches = filter(None, map(_VERSION.fullmatch, names))
+    versions = sorted((int(match[1]), match[0]) for match in matches)
     newest = versions[-1][1]
-    forms = (hint, *(f"{v}{hint}{gz}.metadata.json" for v in ("v", "") for gz in ("", ".gz")))
+    stems = (f"v{hint}", f"v{hint}.gz", hint, f"{hint}.gz")
+    forms = (hint, *(f"{stem}.metadata.json" for stem in stems))
     hinted = next((name for name in forms if name and name in names), None)
     if hinted == newest:
         return newest, None

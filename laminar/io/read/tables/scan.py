@@ -12,6 +12,7 @@ import pyarrow as pa
 from laminar.errors import InputError
 from laminar.io import hive
 from laminar.io.nested import Field, FieldPath, children, map_children, walk
+from laminar.io.read.parquet.footer import groups_of
 from laminar.io.read.plan import TableScan
 from laminar.io.read.sources import FieldIdentity, SourceFile
 from laminar.partition.gather import filter_rows
@@ -27,15 +28,15 @@ def pack_deleted(deleted: Any) -> bytes:
 
 def scan_of(source: SourceFile, stored: pa.Schema) -> TableScan | None:
     """What a reader must apply to a file with the schema ``stored``; None if nothing."""
-    renames = dict(_renames(source.name, stored, source.fields, "")) if source.fields else {}
-    if source.schema is not None and not source.fields and source.rules.since_0_3:
+    renames = {}
+    if source.fields:
+        renames = dict(_renames(source.name, stored, source.fields, ""))
+    elif source.schema is not None and source.rules.since_0_3 and stored != source.schema:
         # Delta matches names in any letter case; a converted table's files may differ in it.
-        own = spellings_of(stored) if stored != source.schema else {}
-        spellings = {
-            path: min(names)
-            for path, names in (spellings_of(source.schema) if own else {}).items()
-            if len(names) == 1 == len(own.get(path, ()))
-        }
+        in_file, spellings = spellings_of(stored), {}
+        for path, names in spellings_of(source.schema).items():
+            if len(names) == len(in_file.get(path, ())) == 1:
+                spellings[path] = min(names)
         renames = dict(respellings(stored, spellings))
     present = {renames.get(name, name) for name in stored.names}
     table: Any = source.schema
@@ -49,7 +50,8 @@ def scan_of(source: SourceFile, stored: pa.Schema) -> TableScan | None:
 
 def stored_names(scan: TableScan | None, stored: pa.Schema) -> dict[str, str]:
     """The names of a file's columns, by their names in the table."""
-    return {scan.renames.get(name, name) if scan else name: name for name in stored.names}
+    renames = scan.renames if scan else {}
+    return {renames.get(name, name): name for name in stored.names}
 
 
 def _renames(
@@ -125,18 +127,17 @@ def spellings_of(fields: Iterable[Any]) -> dict[FieldPath, set[str]]:
 def renamed_field(field: Field, renames: Mapping[str, str], prefix: str = "") -> Field:
     """A column of a file with the names that it has in the table, at every depth."""
     path = prefix + field.name
-    return field.with_type(_renamed(field.type, renames, path)).with_name(
-        renames.get(path, field.name)
-    )
+    kind = _renamed(field.type, renames, path)
+    return field.with_type(kind).with_name(renames.get(path, field.name))
 
 
 def renamed_batch(batch: pa.RecordBatch, renames: Mapping[str, str]) -> dict[str, Any]:
     """The columns of a batch, by the names that they have in the table."""
-    fields = (renamed_field(field, renames) for field in batch.schema)
-    return {
-        field.name: column if field.type == column.type else column.view(field.type)
-        for field, column in zip(fields, batch.columns, strict=True)
-    }
+    columns = {}
+    for stored, column in zip(batch.schema, batch.columns, strict=True):
+        field = renamed_field(stored, renames)
+        columns[field.name] = column if field.type == column.type else column.view(field.type)
+    return columns
 
 
 def _renamed(kind: Any, renames: Mapping[str, str], path: str) -> Any:
@@ -157,7 +158,7 @@ class Scanner:
     def __init__(self, scan: TableScan, metadata: Any) -> None:
         self._scan = scan
         self._bits = np.frombuffer(scan.deleted and zlib.decompress(scan.deleted), np.uint8)
-        counts = [metadata.row_group(index).num_rows for index in range(metadata.num_row_groups)]
+        counts = [group.num_rows for group in groups_of(metadata)]
         self._starts = np.cumsum([0, *counts])
 
     def live_rows(self, group: int) -> int:
@@ -175,9 +176,8 @@ class Scanner:
             columns: dict[str, Any] = {_SEPARATOR: live}  # keeps the length if no column is read
             columns |= renamed_batch(batch, renames)
             for name in self._scan.fills.keys() & schema.names:
-                columns[name] = hive.column(
-                    self._scan.fills[name], schema.field(name).type, len(live)
-                )
+                kind = schema.field(name).type
+                columns[name] = hive.column(self._scan.fills[name], kind, len(live))
             rows = pa.record_batch(columns)
             yield filter_rows(rows, live) if self._scan.deleted else rows
 
