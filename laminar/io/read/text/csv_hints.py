@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import islice
+from itertools import chain, islice
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.io.location import display_name, is_uri
+from laminar.io.location import shown_name
 from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, Types, fitting
 
 SAMPLE_ROWS: Final = 1_000
@@ -47,19 +47,18 @@ def options_for(
     batch: pa.RecordBatch, types: Sequence[Types | None], file: str, lines: Iterable[int]
 ) -> dict[str, Hint]:
     """By column name, the options that would convert text columns to another type."""
-    columns = zip(batch.schema.names, batch.columns, types, strict=True)
-    found = [
-        (name, option, text, start + _example_row(text[start:]))
-        for name, text, kinds in columns
-        if kinds and kinds[0] == pa.string()
-        for start in [_first_untyped(text)]
-        if (option := _option_for(name, text[start:], kinds))
-    ]
-    starts = list(islice(lines, max((row + 1 for _, _, _, row in found), default=0)))
-    file = display_name(file) if is_uri(file) else file
+    found = []
+    for name, text, kinds in zip(batch.schema.names, batch.columns, types, strict=True):
+        if kinds and kinds[0] == pa.string():
+            start = _first_untyped(text)
+            if option := _option_for(name, text[start:], kinds):
+                row = start + _example_row(text[start:])
+                found.append((row, name, option, text[row].as_py()[:40]))
+    last_row = max((row for row, *_ in found), default=-1)
+    line_of_row = list(islice(lines, last_row + 1))
     return {
-        name: Hint(option, f"{file}: line {starts[row]:,} has {text[row].as_py()[:40]!r}")
-        for name, option, text, row in found
+        name: Hint(option, f"{shown_name(file)}: line {line_of_row[row]:,} has {value!r}")
+        for row, name, option, value in found
     }
 
 
@@ -134,15 +133,16 @@ def hints(found: Iterable[Mapping[str, Hint]], schema: pa.Schema) -> tuple[str, 
     ``schema`` is that of all files together.
     """
     columns: dict[str, list[str]] = {}
-    known = {name: hint for file_hints in found for name, hint in file_hints.items()}
+    known = dict(chain.from_iterable(file_hints.items() for file_hints in found))
     for name in schema.names:
         if name in known and schema.field(name).type == pa.string():
             columns.setdefault(known[name].option, []).append(name)
-    notes = [
-        f"{', '.join(map(repr, names[:COLUMNS_MAX]))}{', …' if len(names) > COLUMNS_MAX else ''} "
-        f"stayed text: convert with {option} ({known[names[0]].example})"
-        for option, names in columns.items()
-    ]
+    notes = []
+    for option, names in columns.items():
+        listed = ", ".join(map(repr, names[:COLUMNS_MAX]))
+        if len(names) > COLUMNS_MAX:
+            listed += ", …"
+        notes.append(f"{listed} stayed text: convert with {option} ({known[names[0]].example})")
     if "" in schema.names:
         notes.append("a column has no name, possibly a pandas index: omit it with --select")
     return tuple(notes)

@@ -48,7 +48,10 @@ def lines_before(file: TextFile, offset: int) -> int:
     lines, last = 0, b""
     with file.raw() as raw:
         while data := raw.read(min(file.block_bytes, offset - raw.tell())):
-            lines, last = lines + count_lines(data) - (last + data[:1] == b"\r\n"), data[-1:]
+            lines += count_lines(data)
+            if last + data[:1] == b"\r\n":  # one line end, which both blocks have counted
+                lines -= 1
+            last = data[-1:]
     return lines
 
 
@@ -71,9 +74,7 @@ def _likely_start(window: bytes, first: int, syntax: Syntax, columns: int) -> in
     start = first
     for _ in range(SAMPLED_LINES_MAX):
         rest = window[start:]
-        records = [
-            record.text for record in islice(syntax.records(Record(1, rest)), SAMPLED_RECORDS)
-        ]
+        records = [text for _, text in islice(syntax.records(Record(1, rest)), SAMPLED_RECORDS)]
         widths = {syntax.width(record) for record in records if columns == 1 or record.strip()}
         is_whole = len(records) == SAMPLED_RECORDS
         if widths == {columns} and (is_whole or syntax.is_unfinished(rest, sum(map(len, records)))):

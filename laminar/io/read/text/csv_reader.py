@@ -55,7 +55,9 @@ class CsvReader:
         self._delimiter = options.delimiter or ("\t" if _TABS.search(path) else ",")
         self._dialect = partial(Syntax, self._delimiter, options, lenient=file.rules.legacy)
         self._syntax = self._dialect(trim=bool(options.trim))
-        self._nulls = [*options.nulls, *([""] if options.strict_nulls or not options.nulls else [])]
+        self._nulls = list(options.nulls)
+        if options.strict_nulls or not options.nulls:
+            self._nulls.append("")
         self._skip_lines = options.skip_lines
         self._block = Record(1, b"")
         self._rejected: set[int] = set()
@@ -120,7 +122,10 @@ class CsvReader:
             what = "fields" if padded else "column names"
             self.notes = (f"spaces around CSV {what} were removed (--no-csv-trim keeps them)",)
         unique = _numbered(names) if file.rules.since_0_3 else names
-        if changes := [f"{a!r} to {b!r}" for a, b in zip(names, unique, strict=True) if a != b]:
+        changes = [
+            f"{old!r} to {new!r}" for old, new in zip(names, unique, strict=True) if old != new
+        ]
+        if changes:
             listed = ", ".join(changes[:8]) + (", …" if len(changes) > 8 else "")
             self.notes += (f"repeated CSV column names are renamed: {listed}",)
         return unique
@@ -135,9 +140,10 @@ class CsvReader:
             raise error(
                 f"'sep={mark}' is not a header: use --csv-skip {header.line} {_option(mark)}"
             )
-        other = next((mark for mark in OTHER_DELIMITERS if mark in names[0]), None)
-        if len(names) == 1 and other and self._options.delimiter is None:
-            raise error(f"its only column would be {names[0][:200]!r}: use {_option(other)}")
+        if len(names) == 1 and self._options.delimiter is None:
+            for mark in OTHER_DELIMITERS:
+                if mark in names[0]:
+                    raise error(f"its only column would be {names[0][:200]!r}: use {_option(mark)}")
         # Two names may be "id," with a trailing comma.
         if any(names[1:]) or len(names) == 2 or self._file.rules.legacy:
             return
@@ -163,7 +169,8 @@ class CsvReader:
     ) -> Iterator[Record]:
         """Runs of valid records. After a quoting fault, reading continues on the next line."""
         held, line, ended, after_return = b"", 1, False, False
-        skip_lines, left = self._skip_lines * has_header, sys.maxsize if part is None else len(part)
+        skip_lines = self._skip_lines if has_header else 0
+        left = sys.maxsize if part is None else len(part)
         with file.open(self._options.encoding) if part is None else file.raw() as stream:
             if part is not None:
                 stream.seek(part.start)
@@ -180,7 +187,8 @@ class CsvReader:
                 while start < len(held):
                     end = syntax.valid_end(held, start) if start else syntax.valid_bytes(held)
                     if end > start:
-                        yield Record(line, text := held[start:end])
+                        text = held[start:end]
+                        yield Record(line, text)
                         start, line = end, line + count_lines(text)
                     bad = self._bad_line(file, syntax, Record(line, held), start, ended=ended)
                     if not bad:
@@ -244,12 +252,10 @@ class CsvReader:
                 quoted_strings_can_be_null=not self._options.strict_nulls,
             ),
         )
-        arrays = [
-            self.types.declared(
-                name, column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
-            )
-            for name, column in zip(table.column_names, table.columns, strict=True)
-        ]
+        arrays = []
+        for name, column in zip(table.column_names, table.columns, strict=True):
+            array = column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+            arrays.append(self.types.declared(name, array))
         return pa.RecordBatch.from_arrays(arrays, names=table.column_names)
 
     def _is_row(self, record: Record) -> bool:

@@ -221,11 +221,10 @@ def fitting(text: Any, among: Types | None = None, rules: Rules = Rules.CURRENT)
     if text.null_count == len(text) or among == (pa.string(),):
         return among
     if among is None:
-        longest = pc.max(pc.binary_length(text)).as_py()
-        typeable = longest <= TYPED_BYTES_MAX
-        among = (*INFERRED, *_decimals(text)) if typeable else ()
-        last = (ANY_NUMBER, pa.string()) if rules.since_0_4 else (pa.string(), ANY_NUMBER)
-        among = (*among, *last, *DATE_ORDERS.values()) if typeable else (pa.string(),)
+        among = (pa.string(),)
+        if pc.max(pc.binary_length(text)).as_py() <= TYPED_BYTES_MAX:
+            last = (ANY_NUMBER, pa.string()) if rules.since_0_4 else (pa.string(), ANY_NUMBER)
+            among = (*INFERRED, *_decimals(text), *last, *DATE_ORDERS.values())
     first = text.drop_null().slice(0, 1)  # Arrow takes microseconds to refuse each of many values
     start = first[0].as_py()[:TYPED_BYTES_MAX]
     among = tuple(kind for kind in among if _may_start(kind, start))
@@ -250,12 +249,9 @@ def typed(text: Any, kind: pa.DataType, rules: Rules = Rules.CURRENT) -> Any | N
     if kind == ANY_NUMBER:
         return _any_number(text) if rules.since_0_4 else _float(text)
     if kind in DATE_ORDERS.values():
-        return (
-            _kept(_iso_dates(text, kind.field(0).name), pa.date32()) if not rules.legacy else None
-        )
-    if (values := usual_values(text, kind)) is not None and (
-        rules.since_0_3 or not pa.types.is_timestamp(kind)
-    ):
+        return None if rules.legacy else _kept(_iso_dates(text, kind.field(0).name), pa.date32())
+    values = usual_values(text, kind)
+    if values is not None and (rules.since_0_3 or not pa.types.is_timestamp(kind)):
         return values
     values = _kept(text, kind)
     if values is None and rules.since_0_3 and pa.types.is_temporal(kind):
@@ -388,9 +384,8 @@ def counterparts(kind: Any, rules: Rules = Rules.CURRENT) -> Types | None:
     if pa.types.is_null(kind):
         return None
     if pa.types.is_integer(kind) and kind != pa.uint64():
-        return (
-            (pa.int64(), ANY_NUMBER, pa.string()) if rules.since_0_4 else (pa.int64(), pa.string())
-        )
+        floats = (ANY_NUMBER,) if rules.since_0_4 else ()
+        return (pa.int64(), *floats, pa.string())
     if pa.types.is_floating(kind):
         return (ANY_NUMBER, pa.float64())
     elif pa.types.is_timestamp(kind):

@@ -107,12 +107,8 @@ def decimal_types(
     notes = []
     for path, (loss, number) in precision.lost.items():
         name, digits = ".".join(path), precision.digits.get(path)
-        if (
-            loss is Loss.DIGITS
-            and digits
-            and sum(digits) <= DECIMAL_DIGITS
-            and path not in excluded
-        ):
+        needs_decimal = loss is Loss.DIGITS and path not in excluded
+        if needs_decimal and digits and sum(digits) <= DECIMAL_DIGITS:
             kinds[path] = pa.decimal128(DECIMAL_DIGITS, int(digits.places))
             notes.append(f"column {name!r} is {kinds[path]}: a double would round {number:.60}")
         else:
@@ -268,9 +264,8 @@ def _changed_long_numbers(text: bytes, codes: Any) -> Iterator[int]:
         numbers = compute.if_else(compute.match_substring_regex(numbers, _NUMBER), numbers, None)
         doubles = numbers.cast(pa.float64())
     differing = compute.indices_nonzero(compute.not_equal(doubles.cast(numbers.type), numbers))
-    for index, number in zip(
-        differing.to_pylist(), numbers.take(differing).to_pylist(), strict=True
-    ):
+    suspects = numbers.take(differing).to_pylist()
+    for index, number in zip(differing.to_pylist(), suspects, strict=True):
         if f"{float(number):.17g}" != number and _loss(number):
             yield int(starts[index])
 

@@ -96,11 +96,8 @@ def parse_with_arrow(text: bytes, schema: pa.Schema | None, unexpected: Unexpect
 
 def _column(values: list[Any], kind: Any, path: str, unexpected: Unexpected) -> Any:
     """The values of one field as an array of type ``kind``, which is inferred if None."""
-    found = [
-        _KINDS[python_type]
-        for python_type in dict.fromkeys(map(type, values))
-        if python_type in _KINDS
-    ]
+    python_types = dict.fromkeys(map(type, values))
+    found = [_KINDS[python_type] for python_type in python_types if python_type in _KINDS]
     if kind is not None and pa.types.is_decimal(kind) and found == ["number"]:
         return pa.array(values, pa.string()).cast(kind)  # Arrow refuses integers past 64 bits
     if kind is not None and not _json_kind(kind):
@@ -111,8 +108,11 @@ def _column(values: list[Any], kind: Any, path: str, unexpected: Unexpected) -> 
     if not found:
         return pa.nulls(len(values), kind)
     expected = found[0] if kind is None else _json_kind(kind)
-    if other := next((json_kind for json_kind in found if json_kind != expected), None):
-        raise ValueError(f"JSON parse error: Column({path}) changed from {expected} to {other}")
+    for actual in found:
+        if actual != expected:
+            raise ValueError(
+                f"JSON parse error: Column({path}) changed from {expected} to {actual}"
+            )
     if expected == "object":
         return _struct(values, kind, path, unexpected)
     if expected == "array":
@@ -138,8 +138,8 @@ def _json_kind(kind: Any) -> str | None:
 
 
 def _struct(objects: list[Any], kind: Any, path: str, unexpected: Unexpected) -> Any:
-    known = {field.name: field.type for field in kind or ()}
-    columns: dict[str, dict[int, Any]] = {name: {} for name in known}
+    declared = {field.name: field for field in kind or ()}
+    columns: dict[str, dict[int, Any]] = {name: {} for name in declared}
     for row, pairs in enumerate(objects):
         for name, value in pairs or ():
             if name not in columns:
@@ -152,19 +152,14 @@ def _struct(objects: list[Any], kind: Any, path: str, unexpected: Unexpected) ->
                 raise ValueError(f"JSON parse error: Column({path}/{name}) was specified twice")
             columns[name][row] = value
     if not columns:
-        return pa.array(
-            [None if json_object is None else {} for json_object in objects], pa.struct([])
-        )
-    rows = range(len(objects))
-    arrays = [
-        _column(list(map(values.get, rows)), known.get(name), f"{path}/{name}", unexpected)
-        for name, values in columns.items()
-    ]
-    declared = {field.name: field for field in kind or ()}
-    fields = [
-        declared.get(name, pa.field(name, array.type)).with_type(array.type)
-        for name, array in zip(columns, arrays, strict=True)
-    ]
+        return pa.array([None if pairs is None else {} for pairs in objects], pa.struct([]))
+    arrays, fields = [], []
+    for name, by_row in columns.items():
+        values = list(map(by_row.get, range(len(objects))))
+        known_type = declared[name].type if name in declared else None
+        array = _column(values, known_type, f"{path}/{name}", unexpected)
+        arrays.append(array)
+        fields.append(declared.get(name, pa.field(name, array.type)).with_type(array.type))
     return pa.StructArray.from_arrays(arrays, fields=fields, mask=_nulls(objects))
 
 
@@ -182,9 +177,8 @@ def encoded(value: Any) -> str:
     """A decoded value as JSON text, with each :class:`Number` as it was written."""
     value = tuple(value.items()) if isinstance(value, dict) else value
     if isinstance(value, tuple):
-        return (
-            "{" + ",".join(f"{json.dumps(name)}:{encoded(member)}" for name, member in value) + "}"
-        )
+        members = (f"{json.dumps(name)}:{encoded(member)}" for name, member in value)
+        return "{" + ",".join(members) + "}"
     if isinstance(value, list):
         return "[" + ",".join(map(encoded, value)) + "]"
     return value if isinstance(value, Number) else json.dumps(value)

@@ -95,7 +95,7 @@ class JsonReader:
                 runs = self._parsed(block, parse, _rows, pa.struct(read), self._reject_type)
             except _InexactError as error:
                 raise self._inexact(block, *error.args) from None
-            if tables := [table for run in runs for table in run]:
+            if tables := list(chain.from_iterable(runs)):
                 yield from pa.concat_tables(tables).combine_chunks().to_batches()
 
     def _parsed(
@@ -260,8 +260,8 @@ class JsonReader:
 
     def _inexact(self, block: Block, path: FieldPath, number: str) -> InputError:
         digits = re.compile(rb'[:,\[]\s*%b(?![\d."])' % re.escape(number.encode()))
-        line = next(record.line for record in block.records() if digits.search(record.text))
-        line += lines_before(self._file, self._piece)
+        record = next(record for record in block.records() if digits.search(record.text))
+        line = self._line_in_file(record)
         problem = f"would round {number:.60}"  # the next attempt keeps it, or has a note
         if json_numbers.is_integer(number):
             problem = (
@@ -273,20 +273,22 @@ class JsonReader:
             + problem
         )
 
+    def _line_in_file(self, record: Record) -> int:
+        return lines_before(self._file, self._piece) + record.line
+
     def _reject(self, record: Record, cause: str) -> None:
-        self._file.reject(
-            Record(lines_before(self._file, self._piece) + record.line, record.text), cause
-        )
+        self._file.reject(Record(self._line_in_file(record), record.text), cause)
 
     def _reject_kind(self, record: Record, cause: str) -> None:
         self._reject(record, cause)
         if self._file.rules.since_0_4:
-            votes = json_types.votes_in_text(record.text).items()
-            self.votes.update({vote: count for vote, count in votes if self._is_wanted(vote[0][0])})
+            for (path, kind), count in json_types.votes_in_text(record.text).items():
+                if self._is_wanted(path[0]):
+                    self.votes[path, kind] += count
 
     def _reject_type(self, record: Record, cause: str) -> None:
         if self._file.on_bad_row is None:
-            line = lines_before(self._file, self._piece) + record.line
+            line = self._line_in_file(record)
             raise ColumnTypeError(
                 f"{self._file.name}: line {line:,} does not match the first lines: {cause}"
             )

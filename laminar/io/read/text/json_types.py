@@ -95,14 +95,17 @@ def votes_in_text(line: bytes) -> Votes:
     def visit(path: FieldPath, value: Any) -> Iterator[tuple[FieldPath, str]]:
         if path and value is not None:
             yield path, _KINDS[type(value)]
-        for name, item in value.items() if isinstance(value, dict) else ():
-            yield from visit((*path, name), item)
-        for item in value if isinstance(value, list) else ():
-            yield from visit((*path, "element"), item)
+        if isinstance(value, dict):
+            for name, item in value.items():
+                yield from visit((*path, name), item)
+        elif isinstance(value, list):
+            for item in value:
+                yield from visit((*path, "element"), item)
 
-    return Counter(
-        vote for row, _ in objects_in(line.decode(), VERBATIM) for vote in visit((), row)
-    )
+    votes: Votes = Counter()
+    for row, _ in objects_in(line.decode(), VERBATIM):
+        votes.update(visit((), row))
+    return votes
 
 
 def majorities(files: Iterable[Votes]) -> dict[FieldPath, str]:
@@ -110,26 +113,20 @@ def majorities(files: Iterable[Votes]) -> dict[FieldPath, str]:
     total: Votes = Counter()
     for votes in files:
         total.update(votes)
-    kinds: dict[FieldPath, list[str]] = {}
-    for kind in _KINDS.values():
-        for path in (
-            path for (path, voted_kind), count in total.items() if count and voted_kind == kind
-        ):
-            kinds.setdefault(path, []).append(kind)
-    return {
-        path: max(found, key=lambda kind: total[path, kind])
-        for path, found in kinds.items()
-        if len(found) > 1
-    }
+    counts: dict[FieldPath, Counter[str]] = {}
+    for kind in _KINDS.values():  # of equal counts, the first one wins
+        for (path, voted_kind), count in total.items():
+            if count and voted_kind == kind:
+                counts.setdefault(path, Counter())[kind] = count
+    return {path: kinds.most_common(1)[0][0] for path, kinds in counts.items() if len(kinds) > 1}
 
 
 def nested_kinds(stored: Mapping[str, pa.DataType]) -> dict[FieldPath, str]:
     """The JSON kinds of the columns that are structs or lists at the rows' destination."""
-    return {
-        (name,): "array" if is_list(kind) else "object"
-        for name, kind in stored.items()
-        if is_list(kind) or pa.types.is_struct(kind)
+    nested = {
+        name: kind for name, kind in stored.items() if is_list(kind) or pa.types.is_struct(kind)
     }
+    return {(name,): "array" if is_list(kind) else "object" for name, kind in nested.items()}
 
 
 def odd_field(schema: pa.Schema, kinds: Mapping[FieldPath, str]) -> str | None:
@@ -145,4 +142,6 @@ def _kind_of(kind: pa.DataType) -> str | None:
         return None
     if pa.types.is_nested(kind):
         return "object" if pa.types.is_struct(kind) else "array"
-    return "number" if exact.is_number(kind) else "boolean" if kind == pa.bool_() else "string"
+    if exact.is_number(kind):
+        return "number"
+    return "boolean" if kind == pa.bool_() else "string"

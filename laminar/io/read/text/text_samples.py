@@ -74,8 +74,9 @@ def inspect_csv(
     reader = CsvReader(file, options, exact=given)
     names, counted = reader.names, file.on_bad_row is not None
     scan = _CsvScan([reader.types.fitting(name, pa.nulls(0, pa.string())) for name in names])
-    pieces = (Piece(csv_pieces.WHOLE, None, source.size_bytes),)
-    divided = _pieces(source, csv_pieces.PIECE_BYTES, 1) * csv_pieces.is_divisible(file, options)
+    divided: tuple[Piece, ...] = ()
+    if csv_pieces.is_divisible(file, options):
+        divided = _pieces(source, csv_pieces.PIECE_BYTES, 1)
     for batch in reader.batches():
         scan.add(batch, reader.types)
         if not options.all_text:
@@ -87,14 +88,12 @@ def inspect_csv(
             divided = ()
         if scan.rows and not counted and (not whole or scan.is_final):
             break
-    best = [kinds[0] if kinds else pa.string() for kinds in scan.types]
-    schema = pa.schema(
-        zip(names, [pa.float64() if kind == ANY_NUMBER else kind for kind in best], strict=True)
-    )
+    schema = pa.schema(zip(names, map(_first_choice, scan.types), strict=True))
+    one_piece = Piece(csv_pieces.WHOLE, scan.rows if counted else None, source.size_bytes)
     return FileFacts(
         source,
         schema,
-        (replace(pieces[0], rows=scan.rows),) if counted else divided or pieces,
+        divided if divided and not counted else (one_piece,),
         scan.size_bytes / scan.rows if scan.rows else row_bytes_of(schema),
         fitting=tuple(scan.types),
         options=scan.hints,
@@ -103,6 +102,11 @@ def inspect_csv(
         inspected_rows=scan.rows,
         exact=tuple(name for name in names if name in given),
     )
+
+
+def _first_choice(types: Types | None) -> pa.DataType:
+    kind = types[0] if types else pa.string()
+    return pa.float64() if kind == ANY_NUMBER else kind
 
 
 def _exact_in_csv(
@@ -120,9 +124,8 @@ def _exact_in_csv(
         if batch := next(reader.batches(), None):
             for name in [column for column in reader.names if given.get(column) == pa.date32()]:
                 types = reader.types.fitting(name, batch[name]) or ()
-                if pa.date32() not in types and any(
-                    date_type in types for date_type in DATE_ORDERS.values()
-                ):
+                has_order = any(order in types for order in DATE_ORDERS.values())
+                if has_order and pa.date32() not in types:
                     del given[name]
     return given
 
@@ -141,8 +144,9 @@ def _types_of_pieces(
         reader, scan = CsvReader(file, options, exact=given), _CsvScan(sample.types)
         if scan.is_final:
             reader.check(piece.index)
-        for batch in () if scan.is_final else reader.batches(piece=piece.index):
-            scan.add(batch, reader.types)
+        else:
+            for batch in reader.batches(piece=piece.index):
+                scan.add(batch, reader.types)
         return scan.types
 
     with ThreadPoolExecutor(min(SCAN_THREADS_MAX, os.cpu_count() or 1)) as threads:
@@ -150,10 +154,10 @@ def _types_of_pieces(
             found = list(threads.map(scanned, pieces))
         except InputError:
             return None
-    common = candidates(
-        (str(at), column_types) for types in found for at, column_types in enumerate(types)
-    )
-    return list(common.values())
+    columns: list[tuple[str, Types | None]] = []
+    for piece_types in found:  # by position, as names may repeat
+        columns += [(str(position), types) for position, types in enumerate(piece_types)]
+    return list(candidates(columns).values())
 
 
 def inspect_json(
@@ -171,11 +175,12 @@ def inspect_json(
 
     With ``measure``, the digits of all numbers are counted. Rows with other ``kinds`` are bad.
     """
-    given = {
-        name: pa.string() if is_text(kind) else kind
-        for name, kind in stored.items()
-        if exact.is_parsed(kind) or is_text(kind)
-    }
+    given = {}
+    for name, kind in stored.items():
+        if is_text(kind):
+            given[name] = pa.string()
+        elif exact.is_parsed(kind):
+            given[name] = kind
     given |= {name: type_named(kind, "--json-types") for name, kind in declared.items()}
     given = {name: kind for name, kind in given.items() if wanted is None or name in wanted}
     reader = JsonReader(file, None, wanted, pa.schema([]), given)
@@ -191,7 +196,8 @@ def inspect_json(
     found = pa.schema(
         column.with_type(given.get(column.name, column.type)) for column in reader.schema
     )
-    if not (schema := found).names and wanted is None:
+    schema = found
+    if not schema.names and wanted is None:
         raise InputError(
             f"{source.name}: its JSON objects have no fields: remove it from the input"
         )

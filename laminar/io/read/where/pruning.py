@@ -28,9 +28,9 @@ class Pruner:
         self._known: dict[str, Any] = {}
         for field in schema:
             low, high, nulls, is_constant = bounds_of(field, pieces)
-            parts = {"nulls": nulls} | (
-                {"low": low, "high": high} if is_ordered(field.type) else {}
-            )
+            parts = {"nulls": nulls}
+            if is_ordered(field.type):
+                parts |= {"low": low, "high": high}
             if is_constant:
                 self._partitions.add(field.name)
             elif is_ordered(field.type):
@@ -89,7 +89,8 @@ class Pruner:
 
 
 def _joined(parts: list[str], *, every: bool) -> str:
-    return f"({(' AND ' if every else ' OR ').join(parts)})"
+    operator = " AND " if every else " OR "
+    return f"({operator.join(parts)})"
 
 
 def _same_type(constants: Sequence[Node]) -> bool:

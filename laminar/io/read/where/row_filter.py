@@ -117,9 +117,8 @@ class RowFilter:
         if found != pa.bool_():
             raise SqlError(f"expected a boolean condition, got {found}")
         # DuckDB converts a string literal only when it meets a row.
-        if literals := [
-            engine.render(node) for node in descendants(tree) if self._parses_text(node)
-        ]:
+        literals = list(map(engine.render, filter(self._parses_text, descendants(tree))))
+        if literals:
             nulls = pa.table({field.name: pa.nulls(1, field.type) for field in self._schema})
             engine.evaluate(f"[{', '.join(literals)}]", nulls)
         return engine, tree
@@ -177,11 +176,8 @@ def columns_in(where: str | None) -> tuple[str, ...]:
 
 def _check_pure(where: str, tree: Node, engine: Engine) -> None:
     nodes = list(descendants(tree))
-    impure = (
-        engine.impure_functions()
-        if any("function_name" in tree_node for tree_node in nodes)
-        else set()
-    )
+    has_call = any("function_name" in node for node in nodes)
+    impure = engine.impure_functions() if has_call else set()
     for node in nodes:
         function = node.get("function_name", "").lower()
         name = _IMPURE_SYNTAX.get(node["class"]) or function or column_name(node) or ""
@@ -213,7 +209,8 @@ def _clamp(node: Node, narrow: set[str]) -> int:
             clamped += 1
             if node["class"] != "BETWEEN":  # the extreme timestamps equal the infinities
                 holds = (("LESS" in node["type"]) == (column is node["left"])) == late
-                node["type"] = node["type"].removesuffix("OREQUALTO") + "OREQUALTO" * holds
+                strict = node["type"].removesuffix("OREQUALTO")
+                node["type"] = f"{strict}OREQUALTO" if holds else strict
     return clamped
 
 

@@ -102,7 +102,7 @@ class TextSearch:
         own = [self._names(peer) for peer in peers]
         typed_like = [self._names(peer, is_for_type=True) for peer in peers]
         places = [place for place, columns in enumerate(typed_like) if columns]
-        pairs = (product(own[one], typed_like[other]) for one, other in permutations(places, 2))
+        pairs = (product(own[left], typed_like[right]) for left, right in permutations(places, 2))
         uses = TextUses(pairs=frozenset(chain(*pairs)))
         for peer in peers:
             values = self._values(peer, is_for_type=True)
@@ -141,11 +141,11 @@ class TextSearch:
             return [[[value], terms] for value, terms in columns]
         if _is_list_search(node):
             items, value = _operands(node)
-            return [[[peer] for peer in (value, *_operands(items))]]
+            return [_as_peers([value, *_operands(items)])]
         if _EQUALITIES.fullmatch(node["type"]):
             by_field = zip(*map(_fields, _operands(node)), strict=False)
-            return [[[peer] for peer in peers] for peers in by_field]
-        return [[[choice] for choice in _choices(node)]]
+            return list(map(_as_peers, by_field))
+        return [_as_peers(_choices(node))]
 
     def _names(self, terms: Iterable[Term], *, is_for_type: bool = False) -> frozenset[str]:
         values = self._values(terms, is_for_type=is_for_type)
@@ -176,6 +176,11 @@ class TextSearch:
         if node["class"] in ("COLUMN_REF", "STAR") or node.get("subquery_type") == "SCALAR":
             return list(chain(*self._resolve(node)))
         return _choices(node)
+
+
+def _as_peers(nodes: Iterable[Node]) -> Sequence[Sequence[Term]]:
+    """A group in which each value has a single term."""
+    return [[node] for node in nodes]
 
 
 def _choices(node: Node) -> list[Node]:
