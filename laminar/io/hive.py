@@ -90,10 +90,10 @@ def columns_of(files: Sequence[tuple[str, Keys]], rules: Rules = Rules.CURRENT) 
                 f"{first_name} and {name} have different partition columns: "
                 f"{_format_keys(first)} in the first, {_format_keys(keys)} in the second"
             )
-    values = [[keys[i][1] for _, keys in files] for i in range(len(wanted))]
-    fields = [
-        pa.field(name, _type_of(column, rules)) for name, column in zip(wanted, values, strict=True)
-    ]
+    fields = []
+    for position, name in enumerate(wanted):
+        values = [keys[position][1] for _, keys in files]
+        fields.append(pa.field(name, _type_of(values, rules)))
     return pa.schema(fields)
 
 
@@ -197,13 +197,13 @@ def file_schema(schema: pa.Schema, names: Sequence[str]) -> pa.Schema:
     """The schema of the files below the folders ``names``, with a record of those columns."""
     if not names:
         return schema
-    # One folder does not know the order of all categories.
-    kinds: list[Any] = [schema.field(name).type for name in names]
-    kinds = [
-        pa.dictionary(wide_index(kind), kind.value_type) if pa.types.is_dictionary(kind) else kind
-        for kind in kinds
-    ]
-    record = pack_schema(pa.schema(zip(names, kinds, strict=True))).encode()
+    fields = []
+    for name in names:
+        kind: Any = schema.field(name).type
+        if pa.types.is_dictionary(kind):  # one folder does not know the order of all categories
+            kind = pa.dictionary(wide_index(kind), kind.value_type)
+        fields.append((name, kind))
+    record = pack_schema(pa.schema(fields)).encode()
     return without(schema, names).with_metadata({**(schema.metadata or {}), TYPES_KEY: record})
 
 
@@ -223,7 +223,9 @@ def _type_of(values: Sequence[str | None], rules: Rules) -> pa.DataType:
     if not rules.legacy and len(numbers) < len(known):  # 01 and 1
         return pa.string()
     bits = max(*numbers, ~min(numbers)).bit_length()
-    return pa.int32() if bits < 32 else pa.int64() if bits < 64 else pa.string()
+    if bits < 32:
+        return pa.int32()
+    return pa.int64() if bits < 64 else pa.string()
 
 
 def _is_day(value: str) -> bool:

@@ -70,7 +70,7 @@ class CsvOptions:
             raise ConfigError(f"--csv-date-order must be dmy or mdy, got {self.date_order!r}")
         if self.skip_lines < 0:
             raise ConfigError(f"--csv-skip must be a number of lines, got {self.skip_lines}")
-        if len(set(self.names)) < len(self.names) or not all(self.names or ("x",)):
+        if len(set(self.names)) < len(self.names) or not all(self.names):
             raise ConfigError("--csv-names must give every column a unique name")
         try:
             codecs.lookup(self.encoding)

@@ -46,6 +46,14 @@ class Derived:
         return cls(function.lower(), source, name)
 
 
+def _check_columns(option: str, columns: list[str]) -> None:
+    for column in columns:
+        if columns.count(column) > 1:
+            raise ConfigError(f"{option} names column {column!r} twice")
+    if not all(columns):
+        raise ConfigError(f"{option} must name one or more columns, separated by commas")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutputOptions:
     """The layout of output files. Invalid values raise :class:`~laminar.errors.ConfigError`."""
@@ -77,19 +85,15 @@ class OutputOptions:
     """Columns to compute. ``date(ts) as day`` in ``partition_by`` adds one and leaves ``day``."""
 
     def __post_init__(self) -> None:
-        calls = {text: call for text in self.partition_by if (call := Derived.parse(text))}
-        names = tuple(calls[text].name if text in calls else text for text in self.partition_by)
-        object.__setattr__(self, "partition_by", names)
+        names, calls = [], {}
+        for text in self.partition_by:
+            if call := Derived.parse(text):
+                calls[text] = call
+            names.append(call.name if call else text)
+        object.__setattr__(self, "partition_by", tuple(names))
         object.__setattr__(self, "derived", (*self.derived, *calls.values()))
-        for option, columns in (
-            ("--sort-by", [key.column for key in self.order]),
-            ("--partition-by", list(self.partition_by)),
-        ):
-            twice = next((column for column in columns if columns.count(column) > 1), None)
-            if twice is not None:
-                raise ConfigError(f"{option} names column {twice!r} twice")
-            if not all(columns):
-                raise ConfigError(f"{option} must name one or more columns, separated by commas")
+        _check_columns("--sort-by", [key.column for key in self.order])
+        _check_columns("--partition-by", names)
         if self.row_group_rows is not None and self.row_group_rows < 1:
             raise ConfigError(f"--row-group-rows must be at least 1, got {self.row_group_rows:,}")
         if self.file_bytes is not None and self.file_bytes < 1:

@@ -122,12 +122,12 @@ def arranged(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     names = batch.schema.names
     if names == schema.names:
         return batch
-    columns = [
-        batch.column(names.index(field.name))
-        if field.name in names
-        else pa.nulls(batch.num_rows, field.type)
-        for field in schema
-    ]
+    columns = []
+    for field in schema:
+        if field.name in names:
+            columns.append(batch.column(names.index(field.name)))
+        else:
+            columns.append(pa.nulls(batch.num_rows, field.type))
     return pa.RecordBatch.from_arrays(columns, names=schema.names)
 
 
@@ -153,9 +153,12 @@ def changed_fields(wanted: pa.Schema, written: pa.Schema) -> Mapping[str, str]:
     """Fields that a file format could not keep: name to a description of the change."""
     changed = {}
     for before, after in zip(wanted, written, strict=True):
-        lost = {*map(name_of, leaves([before]))} - {None, *map(name_of, leaves([after]))}
-        if lost or before.type != after.type:
-            changed[before.name] = f"{min(map(str, lost or [before.type]))} becomes {after.type}"
+        kept = set(map(name_of, leaves([after])))
+        lost = [name for name in map(name_of, leaves([before])) if name and name not in kept]
+        if lost:
+            changed[before.name] = f"{min(lost)} becomes {after.type}"
+        elif before.type != after.type:
+            changed[before.name] = f"{before.type} becomes {after.type}"
     return changed
 
 

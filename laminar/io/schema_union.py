@@ -17,6 +17,7 @@ from laminar.io.nested import (
     Field,
     FieldPath,
     children,
+    decoded_type,
     is_bytes,
     is_list,
     is_text,
@@ -69,13 +70,10 @@ def common_schema(schemas: Sequence[Named], *, union_by_name: bool = False) -> p
             _check_names(distinct[0], (name, schema))
         for field in schema:
             found[field.name] = _merged(found.get(field.name), (name, field))
-    fields = [
-        field.with_nullable(
-            field.nullable
-            or any(field.name not in file_schema.names for _, file_schema in distinct)
-        )
-        for _, field in found.values()
-    ]
+    in_all_files = set(first.names).intersection(*(schema.names for _, schema in distinct))
+    fields = []
+    for _, field in found.values():
+        fields.append(field.with_nullable(field.nullable or field.name not in in_all_files))
     return pa.schema(fields).with_metadata(first.metadata)
 
 
@@ -86,19 +84,15 @@ def differences(schemas: Sequence[Named], common: pa.Schema) -> tuple[str, ...]:
         return ()
     found = list(_notes(schemas, distinct, common))
     more = len(found) - NOTES_MAX
-    return (
-        *found[:NOTES_MAX],
-        *([f"{more} more column differences are not shown"] if more > 0 else []),
-    )
+    if more > 0:
+        return (*found[:NOTES_MAX], f"{more} more column differences are not shown")
+    return tuple(found)
 
 
 def _notes(schemas: Sequence[Named], distinct: Sequence[Named], common: pa.Schema) -> Iterator[str]:
     for field in common:
-        kinds = [
-            file_schema.field(field.name).type
-            for _, file_schema in distinct
-            if field.name in file_schema.names
-        ]
+        having = [schema for _, schema in distinct if field.name in schema.names]
+        kinds = [schema.field(field.name).type for schema in having]
         others = {str(kind) for kind in kinds if not (kind == field.type or pa.types.is_null(kind))}
         if len(kinds) < len(distinct):
             lacking = sum(field.name not in schema.names for _, schema in schemas)
@@ -119,16 +113,15 @@ def _distinct(schemas: Sequence[Named]) -> list[Named]:
     return found
 
 
-def _check_names(one: Named, other: Named) -> None:
-    names, others = one[1].names, other[1].names
-    for extra, which in (
-        (next((name for name in names if name not in others), None), "first"),
-        (next((name for name in others if name not in names), None), "second"),
-    ):
-        if extra is not None:
+def _check_names(first: Named, second: Named) -> None:
+    first_names, second_names = first[1].names, second[1].names
+    unmatched = set(first_names).symmetric_difference(second_names)
+    for name in (*first_names, *second_names):
+        if name in unmatched:
+            which = "first" if name in first_names else "second"
             raise InputError(
-                f"{one[0]} and {other[0]} have different schemas: column {extra!r} is only in the "
-                f"{which} (with --union-by-name it is null in the other)"
+                f"{first[0]} and {second[0]} have different schemas: column {name!r} is only in "
+                f"the {which} (with --union-by-name it is null in the other)"
             )
 
 
@@ -137,15 +130,15 @@ def _merged(
 ) -> tuple[str, pa.Field[Any]]:
     if before is None:
         return now
-    (first, prior), (second, other) = before, now
-    kind = wider(prior.type, other.type)
+    (first, prior), (second, added) = before, now
+    kind = wider(prior.type, added.type)
     if kind is None:
-        hint = CSV_HINT if any(".csv" in file.lower() for file in (first, second)) else ""
+        hint = CSV_HINT if ".csv" in first.lower() or ".csv" in second.lower() else ""
         raise InputError(
             f"{first} and {second} have different schemas: column {prior.name!r} is {prior.type} "
-            f"in the first, {other.type} in the second{hint}"
+            f"in the first, {added.type} in the second{hint}"
         )
-    field = prior.with_type(kind).with_nullable(prior.nullable or other.nullable)
+    field = prior.with_type(kind).with_nullable(prior.nullable or added.nullable)
     return (first if kind == prior.type else second), field
 
 
@@ -181,66 +174,68 @@ def in_any_order(common: pa.Schema, schemas: Iterable[pa.Schema]) -> pa.Schema:
     return map_fields(common, settle)
 
 
-def wider(one: Any, other: Any) -> Any | None:
+def wider(left: Any, right: Any) -> Any | None:
     """The type that holds the values of both unchanged; None if there is none.
 
     64-bit integers are promoted to floats, since pandas writes nullable integers as floats. The
     reader checks that no value is too large for that.
     """
-    if one == other or pa.types.is_null(other):
-        return one
-    if pa.types.is_null(one):
-        return other
-    if pa.types.is_dictionary(one) or pa.types.is_dictionary(other):
-        return wider(
-            *(kind.value_type if pa.types.is_dictionary(kind) else kind for kind in (one, other))
-        )
-    if isinstance(one, pa.JsonType) or isinstance(other, pa.JsonType):
-        return wider(
-            *(kind.storage_type if isinstance(kind, pa.JsonType) else kind for kind in (one, other))
-        )
-    family = _family(one)
-    if family is None or family != _family(other):
+    if left == right or pa.types.is_null(right):
+        return left
+    if pa.types.is_null(left):
+        return right
+    if pa.types.is_dictionary(left) or pa.types.is_dictionary(right):
+        return wider(decoded_type(left), decoded_type(right))
+    if isinstance(left, pa.JsonType) or isinstance(right, pa.JsonType):
+        return wider(_json_as_text(left), _json_as_text(right))
+    family = _family(left)
+    if family is None or family != _family(right):
         return None
     if family in ("text", "binary"):
-        return pa.binary() if pa.types.is_fixed_size_binary(one) else one
-    if family == "timestamp" and one.tz and other.tz and one.tz != other.tz:
-        return wider(pa.timestamp(one.unit, "UTC"), pa.timestamp(other.unit, "UTC"))
+        return pa.binary() if pa.types.is_fixed_size_binary(left) else left
+    if family == "timestamp" and left.tz and right.tz and left.tz != right.tz:
+        return wider(pa.timestamp(left.unit, "UTC"), pa.timestamp(right.unit, "UTC"))
     if family in ("list", "map"):
-        return _wider_container(one, other)
+        return _wider_container(left, right)
     if family == "struct":
-        return _wider_struct(one, other)
-    pair = [pa.schema([("", one)]), pa.schema([("", other)])]
+        return _wider_struct(left, right)
+    pair = [pa.schema([("", left)]), pa.schema([("", right)])]
     try:
         return pa.unify_schemas(pair, promote_options="permissive").field(0).type
     except pa.ArrowException:  # for example, timestamps with and without a time zone
         return None
 
 
-def _wider_container(one: Any, other: Any) -> Any | None:
+def _json_as_text(kind: Any) -> Any:
+    return kind.storage_type if isinstance(kind, pa.JsonType) else kind
+
+
+def _wider_container(left: Any, right: Any) -> Any | None:
     fields = {}
-    for name, field in children(one).items():
-        peer = children(other)[name]
+    for name, field in children(left).items():
+        peer = children(right)[name]
         kind = wider(field.type, peer.type)
         if kind is None:
             return None
         fields[name] = field.with_type(kind).with_nullable(field.nullable or peer.nullable)
-    if pa.types.is_map(one):
+    if pa.types.is_map(left):
         arrow: Any = pa
-        return arrow.map_(*fields.values(), keys_sorted=one.keys_sorted and other.keys_sorted)
-    layouts = {(list_type.id, getattr(list_type, "list_size", None)) for list_type in (one, other)}
-    if len(layouts) > 1 and not pa.types.is_large_list(one):
+        return arrow.map_(*fields.values(), keys_sorted=left.keys_sorted and right.keys_sorted)
+    layouts = {(list_type.id, getattr(list_type, "list_size", None)) for list_type in (left, right)}
+    if len(layouts) > 1 and not pa.types.is_large_list(left):
         return pa.list_(fields["element"])
-    return map_children(one, lambda name, _: fields[name])
+    return map_children(left, lambda name, _: fields[name])
 
 
-def _wider_struct(one: Any, other: Any) -> Any | None:
+def _wider_struct(left: Any, right: Any) -> Any | None:
     """The union of two structs' fields; a field that only one has is nullable, as in JSON."""
-    if any(len({field.name for field in struct}) < struct.num_fields for struct in (one, other)):
+    if any(len(set(struct.names)) < struct.num_fields for struct in (left, right)):
         return None
     fields = []
-    for name in dict.fromkeys(field.name for field in (*one, *other)):
-        found = [struct.field(name) for struct in (one, other) if struct.get_field_index(name) >= 0]
+    for name in dict.fromkeys(left.names + right.names):
+        found = [
+            struct.field(name) for struct in (left, right) if struct.get_field_index(name) >= 0
+        ]
         kind = wider(found[0].type, found[-1].type)
         if kind is None:
             return None
@@ -250,6 +245,7 @@ def _wider_struct(one: Any, other: Any) -> Any | None:
 
 
 def _family(kind: Any) -> str | None:
-    return next(
-        (name for name, tests in _FAMILIES.items() if any(test(kind) for test in tests)), None
-    )
+    for name, tests in _FAMILIES.items():
+        if any(test(kind) for test in tests):
+            return name
+    return None

@@ -39,4 +39,5 @@ class SortKey(NamedTuple):
 
     def __str__(self) -> str:
         direction = "desc" if self.descending else "asc"
-        return f"{self.column} {direction} nulls {'first' if self.nulls_first else 'last'}"
+        nulls = "first" if self.nulls_first else "last"
+        return f"{self.column} {direction} nulls {nulls}"

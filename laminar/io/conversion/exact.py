@@ -16,6 +16,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.io.nested import is_text
+
 FLOAT_INTEGER_MAX: Final = 2**53
 SAFE_DIGITS: Final = 15
 """A double keeps every number of so many digits."""
@@ -53,7 +55,7 @@ def is_parsed(kind: pa.DataType) -> bool:
 
 def may_fit(ours: pa.DataType, wanted: pa.DataType) -> bool:
     """Whether values decide if a conversion is exact. JSON has dates and decimals only as text."""
-    if ours in (pa.string(), pa.large_string(), pa.string_view()):
+    if is_text(ours):
         return is_moment(wanted) or pa.types.is_decimal(wanted)
     return is_number(ours) and is_number(wanted) and pa.float16() not in (ours, wanted)
 
@@ -167,9 +169,13 @@ def plain_digits(text: Any) -> Digits | None:
     if text.null_count:
         starts, ends = starts[ends > starts], ends[ends > starts]
     longest, first = int((ends - starts).max()), codes.take(starts, mode="clip")
-    if negatives := int(np.count_nonzero(signs := first == ord("-"))):
-        first = codes.take(starts := starts + signs, mode="clip")
-    if (lowest := first.min()) < ord("0"):
+    signs = first == ord("-")
+    negatives = int(np.count_nonzero(signs))
+    if negatives:
+        starts = starts + signs
+        first = codes.take(starts, mode="clip")
+    lowest = first.min()
+    if lowest < ord("0"):
         return None
     if lowest == ord("0"):
         padded = (first == ord("0")) & (ends - starts > 1)

@@ -69,9 +69,8 @@ def collect(batches: Iterable[pa.RecordBatch]) -> Categories:
     def visit(path: FieldPath, field: Field, array: Any) -> None:
         if is_open(field):
             found[path] = _union([found.get(path, array.dictionary), array.dictionary], field.type)
-        for (name, child), values in zip(
-            children(field.type).items(), child_arrays(array), strict=False
-        ):
+        fields = children(field.type).items()
+        for (name, child), values in zip(fields, child_arrays(array), strict=False):
             visit((*path, name), child, values)
 
     for batch in batches:
@@ -86,19 +85,13 @@ def common_type(name: str, kinds: Sequence[Any], files: Mapping[str, Any]) -> An
     Raises :class:`~laminar.errors.InputError` if they order the same categories differently.
     """
     kind = max(kinds, key=_capacity)
-    arrays = {
-        file: categories.cast(kind.value_type)
-        for file, categories in files.items()
-        if len(categories)
-    }
+    arrays = {file: values.cast(kind.value_type) for file, values in files.items() if len(values)}
     ordered = all(file_type.ordered for file_type in kinds)
     if not arrays:
         return kind
     first = next(iter(arrays))
-    other = next(
-        (file for file, categories in arrays.items() if not categories.equals(arrays[first])), None
-    )
-    if ordered and other is not None:
+    differing = next((file for file in arrays if not arrays[file].equals(arrays[first])), None)
+    if ordered and differing is not None:
         order: TopologicalSorter[Any] = TopologicalSorter()
         for array in arrays.values():
             for lower, higher in pairwise(array.to_pylist()):
@@ -107,13 +100,13 @@ def common_type(name: str, kinds: Sequence[Any], files: Mapping[str, Any]) -> An
             order.prepare()
         except CycleError as error:
             raise InputError(
-                f"column {name!r} has other categories in {other} than in {first}, and the inputs "
-                f"disagree on the order of {error.args[1][0]!r} and {error.args[1][1]!r}: give all "
-                "files the same categories, or omit the column with --select"
+                f"column {name!r} has other categories in {differing} than in {first}, and the "
+                f"inputs disagree on the order of {error.args[1][0]!r} and {error.args[1][1]!r}: "
+                "give all files the same categories, or omit the column with --select"
             ) from None
     fits = len(_union(list(arrays.values()), kind)) <= _capacity(kind)
     index = kind.index_type if fits else wide_index(kind)
-    return pa.dictionary(index, kind.value_type, ordered and other is None)
+    return pa.dictionary(index, kind.value_type, ordered and differing is None)
 
 
 def _union(arrays: Sequence[Any], kind: Any) -> Any:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
@@ -66,15 +67,13 @@ def merged(
     """
     distinct: dict[bytes, tuple[str, pa.Schema]] = {}
     for name, file_schema in inputs:
-        distinct.setdefault(
-            file_schema.remove_metadata().serialize().to_pybytes(), (name, file_schema)
-        )
+        key = file_schema.remove_metadata().serialize().to_pybytes()
+        distinct.setdefault(key, (name, file_schema))
     notes: list[str] = []
     if len(distinct) > 1:
         schema = _merge_fields(schema, dict(distinct.values()), notes)
-    schema = _merge_entries(
-        schema, {name: file_schema.metadata or {} for name, file_schema in inputs}, notes
-    )
+    entries = {name: file_schema.metadata or {} for name, file_schema in inputs}
+    schema = _merge_entries(schema, entries, notes)
     return schema, tuple(dict.fromkeys(notes))
 
 
@@ -148,14 +147,15 @@ def _merge_fields(schema: pa.Schema, files: Mapping[str, pa.Schema], notes: list
 
     def merge(path: FieldPath, field: Field) -> Field:
         fields = by_path[path]
+        if not fields:
+            return field
         kept: Any = {}
-        for key in dict.fromkeys(
-            key for file_field in fields.values() for key in file_field.metadata or ()
-        ):
+        keys = chain.from_iterable(stated.metadata or () for stated in fields.values())
+        for key in dict.fromkeys(keys):
             values = {tag(file_field, key): name for name, file_field in fields.items()}
             if len(values) == 1:
                 (kept[key],) = values
-            elif key in _MEANINGS and (key != POLARS_ENUM or _is_dictionary(field)):
+            elif key in _MEANINGS and (key != POLARS_ENUM or pa.types.is_dictionary(field.type)):
                 first, second, *_ = values.values()
                 raise InputError(
                     f"column {'.'.join(path)!r} has different {_MEANINGS[key]} in {first} and "
@@ -163,22 +163,16 @@ def _merge_fields(schema: pa.Schema, files: Mapping[str, pa.Schema], notes: list
                 )
             elif key != int96.KEY:
                 dropped.add(key)
-        if not fields:
-            return field
         return field.with_metadata(kept) if kept else field.remove_metadata()
 
     schema = map_fields(schema, merge)
-    ids = [number for _, field in walk(schema) if (number := tag(field, FIELD_ID))]
+    ids = list(filter(None, (tag(field, FIELD_ID) for _, field in walk(schema))))
     if FIELD_ID in dropped or len(set(ids)) < len(ids):
         dropped.add(FIELD_ID)
         schema = map_fields(schema, lambda _, field: with_tag(field, FIELD_ID, None))
     if dropped:
         notes.append(f"dropped column metadata that differs between inputs: {_listed([*dropped])}")
     return schema
-
-
-def _is_dictionary(field: Field) -> bool:
-    return pa.types.is_dictionary(field.type)
 
 
 def _listed(keys: Sequence[bytes]) -> str:

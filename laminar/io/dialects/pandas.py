@@ -67,29 +67,22 @@ def describe(schema: pa.Schema, stated: Mapping[str, Any], notes: list[str]) -> 
     for file, file_entry in stated.items():
         for entry in file_entry["columns"]:
             entries.setdefault(entry.get("field_name", entry["name"]), entry)
-        if index := tuple(level for level in file_entry["index_columns"] if str(level) in fields):
+        index = tuple(level for level in file_entry["index_columns"] if str(level) in fields)
+        if index:
             indexes.setdefault(index, file)
         if any(isinstance(level, dict) for level in file_entry["index_columns"]):
             notes.append("pandas' RangeIndex is dropped: name the index to keep it with its rows")
     if len(indexes) > 1:
-        (index, file), (other, other_file), *_ = indexes.items()
+        (index, file), (second, second_file), *_ = indexes.items()
         raise InputError(
-            f"the pandas index is {list(index)} in {file}, but {list(other)} in {other_file}: "
+            f"the pandas index is {list(index)} in {file}, but {list(second)} in {second_file}: "
             "write all files with the same index, or with none"
         )
     first = next(iter(stated.values()))
-    merged = first | {
-        "index_columns": list(next(iter(indexes), ())),
-        "columns": [
-            _entry(column_entry, fields[name])
-            for name, column_entry in entries.items()
-            if name in fields
-        ],
-    }
-    if any(
-        file_entry.get("attributes", {}) != first.get("attributes", {})
-        for file_entry in stated.values()
-    ):
+    columns = [_entry(entry, fields[name]) for name, entry in entries.items() if name in fields]
+    merged = first | {"index_columns": list(next(iter(indexes), ())), "columns": columns}
+    attributes = first.get("attributes", {})
+    if any(file_entry.get("attributes", {}) != attributes for file_entry in stated.values()):
         merged["attributes"] = {}
         notes.append("pandas' attrs differ between the inputs and are dropped")
     if fields.keys() - entries.keys():  # an added name may not parse as a label of that type
@@ -107,7 +100,8 @@ def _entry(entry: Any, field: Field) -> Any:
         if not (pa.types.is_integer(kind) or pa.types.is_floating(kind)):
             return entry if pa.types.is_null(kind) else inferred
         family = "float" if pa.types.is_floating(kind) else str(kind).rstrip("0123456789")
-        dtype = f"{_MASKED[family] if dtype[0].isupper() else family}{kind.bit_width}"
+        prefix = _MASKED[family] if dtype[0].isupper() else family
+        dtype = f"{prefix}{kind.bit_width}"
         return entry | {"pandas_type": dtype.lower(), "numpy_type": dtype}
     if dtype in ("str", "string", "string[pyarrow]"):
         return entry if is_text(kind) else inferred

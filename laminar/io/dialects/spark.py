@@ -68,9 +68,9 @@ def _struct(fields: Iterable[Field], stated: Mapping[str, Any]) -> Any:
         metadata = _parts(members, "metadata")
         _agreed(field, {file: entries.get("__COLLATIONS") for file, entries in metadata.items()})
         first, *others = list(metadata.values()) or [{}]
-        shared = {
-            key: value for key, value in first.items() if all(o.get(key) == value for o in others)
-        }
+        shared = dict(first)
+        for entries in others:
+            shared = {key: value for key, value in shared.items() if entries.get(key) == value}
         kind = _type(field, _parts(members, "type"))
         if isinstance(kind, str) and kind != "string":
             shared.pop("__COLLATIONS", None)
@@ -101,9 +101,8 @@ def _type(field: Field, stated: Mapping[str, Any]) -> Any:
         element = _type(parts["element"], _parts(stated, "elementType"))
         return {"type": "array", "elementType": element, "containsNull": parts["element"].nullable}
     plain = _primitive(field)
-    if any(
-        str(spark_type).startswith(_REFINEMENTS.get(plain, ())) for spark_type in stated.values()
-    ):
+    refinements = _REFINEMENTS.get(plain, ())
+    if any(str(spark_type).startswith(refinements) for spark_type in stated.values()):
         return _agreed(field, stated)
     return plain
 
@@ -154,9 +153,11 @@ def is_julian(metadata: Mapping[bytes, bytes], *, int96: bool = False) -> bool:
 def calendars(schema: pa.Schema, int96: frozenset[int]) -> dict[int, bool]:
     """For each leaf of a file that depends on the calendar, whether it uses the hybrid one."""
     metadata = schema.metadata or {}
+    if VERSION not in metadata:
+        return {}
     return {
         number: is_julian(metadata, int96=number in int96)
-        for number, field in enumerate(leaves(schema) if VERSION in metadata else ())
+        for number, field in enumerate(leaves(schema))
         if number in int96 or pa.types.is_date(field.type) or getattr(field.type, "tz", None)
     }
 

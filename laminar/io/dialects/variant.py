@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
-from itertools import accumulate, pairwise
+from itertools import accumulate, chain, pairwise, repeat
 from typing import Any, Final
 
 import pyarrow as pa
 
 from laminar.io.dialects.logical_types import is_variant
-from laminar.io.nested import children, is_bytes, is_list, is_text, map_fields
+from laminar.io.nested import Field, FieldPath, children, is_bytes, is_list, is_text, map_fields
 
 _NULL: Final = b"\0"
 _OBJECT, _ARRAY = 2, 3
@@ -48,20 +48,18 @@ def plain_type(kind: Any) -> Any:
 
 def unshredded(schema: pa.Schema) -> pa.Schema:
     """``schema`` with every variant unshredded, for files that cannot be compared in advance."""
-    return map_fields(
-        schema,
-        lambda _, field: (
-            field.with_type(plain_type(field.type)) if is_variant(field.type) else field
-        ),
-    )
+
+    def plain(_: FieldPath, field: Field) -> Field:
+        return field.with_type(plain_type(field.type)) if is_variant(field.type) else field
+
+    return map_fields(schema, plain)
 
 
 def unshred(array: Any) -> Any:
     """A struct array of only ``metadata`` and ``value`` for a shredded one."""
     metadata = array.field("metadata")
-    values = pa.array(
-        [encoded or _NULL for encoded in _encode(array, metadata.to_pylist())], pa.binary()
-    )
+    rows = _encode(array, metadata.to_pylist())
+    values = pa.array([encoded or _NULL for encoded in rows], pa.binary())
     names = ["metadata", "value"]
     return pa.StructArray.from_arrays([metadata, values], names, mask=array.is_null())
 
@@ -91,12 +89,12 @@ def _primitives(array: Any) -> Iterable[bytes]:
         array = array.storage
     kind = array.type
     if pa.types.is_boolean(kind):
-        return [bytes([(_TRUE if value else _FALSE) << 2]) for value in array.to_pylist()]
+        true, false = bytes([_TRUE << 2]), bytes([_FALSE << 2])
+        return [true if value else false for value in array.to_pylist()]
     if is_text(kind) or is_bytes(kind):
         header = bytes([(_STRING if is_text(kind) else _BINARY) << 2])
-        return [
-            header + _pack([len(value)], 4) + value for value in array.cast(pa.binary()).to_pylist()
-        ]
+        values = array.cast(pa.binary()).to_pylist()
+        return [header + _pack([len(value)], 4) + value for value in values]
     if pa.types.is_decimal(kind) and kind.precision <= 38:
         _, number, size = next(encoding for encoding in _DECIMALS if kind.precision <= encoding[0])
         header = bytes([number << 2, kind.scale])
@@ -109,11 +107,7 @@ def _primitives(array: Any) -> Iterable[bytes]:
 
 def _arrays(array: Any, metadata: Sequence[bytes]) -> Iterable[bytes]:
     lengths = array.value_lengths().to_pylist()
-    repeated = [
-        row_metadata
-        for row_metadata, length in zip(metadata, lengths, strict=True)
-        for _ in range(length)
-    ]
+    repeated = list(chain.from_iterable(map(repeat, metadata, lengths)))
     elements = [encoded or _NULL for encoded in _encode(array.flatten(), repeated)]
     for start, stop in pairwise(accumulate(lengths, initial=0)):
         yield _container(elements[start:stop], None)
@@ -125,10 +119,12 @@ def _objects(array: Any, metadata: Sequence[bytes], rest: Sequence[Any]) -> Iter
     for dictionary, others, *values in zip(metadata, rest, *columns, strict=True):
         try:
             names, ids = _dictionary(dictionary)
-            fields = {names[number]: value for number, value in _fields(others)} if others else {}
-            fields |= {
-                name: encoded for name, encoded in zip(shredded, values, strict=True) if encoded
-            }
+            fields = {}
+            if others:
+                fields = {names[number]: value for number, value in _fields(others)}
+            for name, encoded in zip(shredded, values, strict=True):
+                if encoded:
+                    fields[name] = encoded
             order = sorted(fields)
             yield _container([fields[name] for name in order], [ids[name] for name in order])
         except LookupError as error:

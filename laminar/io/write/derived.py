@@ -56,10 +56,8 @@ def _evaluate(column: Derived, source: Any) -> Any:
             ) from error
     takes_dates = column.function != "hour"
     if not (pa.types.is_timestamp(source.type) or (takes_dates and pa.types.is_date(source.type))):
-        raise InputError(
-            f"{column} requires a timestamp{' or a date' if takes_dates else ''}, "
-            f"but {column.source!r} is {source.type}"
-        )
+        required = "a timestamp or a date" if takes_dates else "a timestamp"
+        raise InputError(f"{column} requires {required}, but {column.source!r} is {source.type}")
     try:
         check_years(column.source, source)
         if column.function == "date":

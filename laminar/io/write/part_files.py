@@ -117,14 +117,11 @@ class FolderFiles:
                 receipts[name] = self._synced.pop(name).result()
             except OSError as error:
                 raise OutputError(f"cannot write {self._folder / name}: {reason(error)}") from error
-        parents = {name.rpartition("/")[0] for name in receipts}
-        folders = {
-            self._folder / ancestor
-            for name in parents
-            for ancestor in (Path(name), *Path(name).parents)
-        }
+        folders: set[Path] = set()
+        for parent in {name.rpartition("/")[0] for name in receipts}:
+            folders.update((Path(parent), *Path(parent).parents))
         for folder in folders:
-            sync_folder(folder)
+            sync_folder(self._folder / folder)
         return receipts
 
     def lost(self, files: Sequence[File]) -> list[File]:

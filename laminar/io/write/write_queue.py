@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from threading import Lock
 from typing import Final, TypeAlias, TypeVar
 
@@ -12,7 +13,6 @@ import anyio
 import anyio.to_thread
 from anyio import CapacityLimiter
 from anyio.abc import TaskGroup
-from anyio.streams.memory import MemoryObjectReceiveStream
 
 from laminar.arrow.buffer.row_buffer import Run
 from laminar.io.write.partition_output import PartitionOutput, Written
@@ -53,7 +53,7 @@ class Flusher:
 
     def start(self, tasks: TaskGroup) -> None:
         """Run the writer in ``tasks`` until they are cancelled; a write error fails the group."""
-        tasks.start_soon(self._run, self._receive)
+        tasks.start_soon(self._run)
 
     async def write(
         self, row_groups: dict[int, list[Run]], *, last: bool = False, close: bool = False
@@ -93,16 +93,14 @@ class Flusher:
         await self._consume(list(outputs), close)
         return files
 
-    async def _run(self, generations: MemoryObjectReceiveStream[Generation]) -> None:
-        async with generations, self._send:
-            async for row_groups, last, close in generations:
+    async def _run(self) -> None:
+        async with self._receive, self._send:
+            async for row_groups, last, close in self._receive:
                 self.busy = True
                 for partition in row_groups.keys() - self._outputs.keys():
                     self._outputs[partition] = self._open_output(partition)
                 pending = bundles(row_groups)
-                closing = (
-                    [number for bundle in pending for number in reversed(bundle)] if close else []
-                )
+                closing = chain.from_iterable(map(reversed, pending)) if close else ()
                 prefetch = _prefetcher([self._outputs[partition] for partition in closing])
                 await self._consume(pending, partial(self._write, last, close, prefetch))
                 self.busy = False
