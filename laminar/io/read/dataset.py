@@ -54,7 +54,7 @@ def unify(
 
 
 def _without_mixed_numbers(fact: FileFacts, names: Collection[str]) -> FileFacts:
-    fitting = []
+    fitting: list[Types | None] = []
     for name, types in zip(fact.schema.names, fact.fitting, strict=False):
         if types and name in names:
             fitting.append(tuple(kind for kind in types if kind != ANY_NUMBER))

@@ -105,7 +105,8 @@ def _chosen_type(
     notes: list[str],
 ) -> pa.DataType:
     """The first type that fits: the output's, the ``written`` one, the files', the inferred one."""
-    name, kind = inferred.name, inferred.type
+    name = inferred.name
+    kind: pa.DataType = inferred.type
     if written is not None:
         if kind == pa.string() and not is_text(storage(written)):
             notes.append(f"folder column {name!r} is {written} as it was written, not text")
@@ -114,7 +115,7 @@ def _chosen_type(
         in_files = _stored_type(facts, name)
         if in_files is not None and not _mismatch(values, in_files):
             kind = in_files
-    wanted = stored.field(name).type if name in stored.names else kind
+    wanted: pa.DataType = stored.field(name).type if name in stored.names else kind
     if wanted != kind and not _mismatch(values, wanted):
         notes.append(f"folder column {name!r} is {wanted} as in the output, not {kind}")
         return wanted
@@ -147,9 +148,7 @@ def _partition_keys(
     if sources[0].rules.since_0_3:
         found = _in_case_of_columns(facts, found, named)
     outer = [set(source.outer_keys if source.keys is None else ()) for source in sources]
-    columns = [
-        set(fact.schema.names) if keys else () for fact, keys in zip(facts, found, strict=True)
-    ]
+    columns = {number: set(facts[number].schema.names) for number, keys in enumerate(found) if keys}
     notes, agreeing = [], []
     for name in sorted(set().union(*found)):
         having = [number for number, keys in enumerate(found) if name in keys]

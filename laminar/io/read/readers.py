@@ -141,17 +141,17 @@ class Reader:
         return file.last(file.size)
 
     def _rows(self, split: Split, ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
-        read: Callable[[Split, ReadAhead], Any] = {
+        readers: dict[str, Callable[[Split, ReadAhead], Any]] = {
             "parquet": partial(self._groups.batches, row_bytes=self._row_bytes),
             "arrow": self._arrow,
             "csv": self._csv,
             "json": self._json,
-        }[split.format]
+        }
         rows, guard = 0, long_record_guard(self._long_records, self._budget.batch_bytes)
         rows_max = max(1, self._slice_bytes // self._least_row_bytes)
         with reading(split), guard as self._before_growing:
             if (content := self._content(split, ahead)) is None:
-                batches = read(split, ahead)
+                batches = readers[split.format](split, ahead)
             else:
                 batches = simple_rows(content, self._projection, self._budget.batch_bytes)
             for batch in batches:

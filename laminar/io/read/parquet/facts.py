@@ -23,7 +23,6 @@ from laminar.io.read.parquet.footer import (
 from laminar.io.read.parquet.pages import HEADER_BYTES, page_header, pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.read.parquet.writers import columns_with_wrong_bounds, has_long_delta_blocks
-from laminar.io.read.plan import TableScan
 from laminar.io.read.sources import Ranges, SourceFile
 from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
 from laminar.io.read.where.bounds import holds_only, ranges_of_groups
@@ -63,10 +62,11 @@ def inspect_parquet(
         scan = scan_of(source, schema)
         stored = stored_names(scan, schema)
         wrong_bounds = frozenset(columns_with_wrong_bounds(metadata))
-        ranges = _ranges(metadata, stored, compared, wrong_bounds)
-        pieces = _parquet_pieces(metadata, source.size_bytes, ranges, scan)
-        step = max(1, metadata.num_row_groups // SAMPLED_ROW_GROUPS)
-        groups = [metadata.row_group(i) for i in range(0, metadata.num_row_groups, step)]
+        all_groups = list(groups_of(metadata))
+        ranges = _ranges(all_groups, stored, compared, wrong_bounds)
+        scanner = scan and Scanner(scan, metadata)
+        pieces = _parquet_pieces(all_groups, source.size_bytes, ranges, scanner)
+        groups = all_groups[:: max(1, len(all_groups) // SAMPLED_ROW_GROUPS)]
         read = set(schema.names)
         if wanted is not None and selectable(schema.names):
             lower = {name.lower() for name in wanted}  # files may differ in letter case
@@ -103,20 +103,18 @@ def group_ranges(facts: FileFacts, columns: Collection[str]) -> list[Ranges]:
     metadata = metadata_of(facts)
     stored = stored_names(facts.scan, metadata.schema.to_arrow_schema())
     logged = source.statistics(columns) if source.statistics else {}
-    return [{**logged, **own} for own in _ranges(metadata, stored, columns, facts.wrong_bounds)]
+    in_file = _ranges(list(groups_of(metadata)), stored, columns, facts.wrong_bounds)
+    return [{**logged, **ranges} for ranges in in_file]
 
 
 def _ranges(
-    metadata: Any,
-    stored: Mapping[str, str],
-    columns: Collection[str],
-    wrong_bounds: Collection[str],
+    groups: list[Any], stored: Mapping[str, str], columns: Collection[str], ignored: Collection[str]
 ) -> list[Ranges]:
     """The usable statistics of each row group. ``stored`` has the file's name for each column."""
     names = {stored[name]: name for name in columns if name in stored}
-    names = {column: name for column, name in names.items() if column not in wrong_bounds}
+    names = {column: name for column, name in names.items() if column not in ignored}
     renamed: list[Ranges] = []
-    for ranges in ranges_of_groups(list(groups_of(metadata)), names):
+    for ranges in ranges_of_groups(groups, names):
         renamed.append({names[column]: known for column, known in ranges.items()})
     return renamed
 
@@ -156,11 +154,9 @@ def _is_of(chunk: Any, columns: Collection[str]) -> bool:
 
 
 def _parquet_pieces(
-    metadata: Any, file_bytes: int, ranges: Sequence[Ranges], scan: TableScan | None
+    groups: list[Any], file_bytes: int, ranges: Sequence[Ranges], scanner: Scanner | None
 ) -> tuple[Piece, ...]:
-    groups = list(groups_of(metadata))
     total = sum(group.total_byte_size for group in groups) or 1
-    scanner = scan and Scanner(scan, metadata)
     pieces = []
     for index, group in enumerate(groups):
         if group.num_rows > 0:

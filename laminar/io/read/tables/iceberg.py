@@ -185,7 +185,7 @@ class IcebergVersion:
         columns = {}
         for number, field in fields.items():
             if field.field_type.is_primitive:
-                kind = schema_to_pyarrow(field.field_type, include_field_ids=False)
+                kind: Any = schema_to_pyarrow(field.field_type, include_field_ids=False)
                 columns[number] = pa.field(field.name, kind)
         return columns
 

@@ -143,7 +143,7 @@ class DeleteFiles:
     def _keys(
         self, file: InputFile, ids: Sequence[int], data: SourceFile | None
     ) -> Iterator[pa.Table]:
-        """The columns ``ids``, named by those numbers, of a ``data`` file or else a delete file."""
+        """The columns ``ids``, which are named by those numbers, in the table's types."""
         kinds = {str(field_id): storage(self._columns[field_id].type) for field_id in ids}
         yield pa.schema(kinds).empty_table()
         with pq.ParquetFile(file.open(), page_checksum_verification=True, pre_buffer=False) as rows:

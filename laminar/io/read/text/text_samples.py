@@ -175,7 +175,7 @@ def inspect_json(
 
     With ``measure``, the digits of all numbers are counted. Rows with other ``kinds`` are bad.
     """
-    given = {}
+    given: dict[str, pa.DataType] = {}
     for name, kind in stored.items():
         if is_text(kind):
             given[name] = pa.string()
