@@ -123,8 +123,10 @@ def check_years(name: str, column: Any, years: range = YEARS) -> None:
     if not (pa.types.is_date(kind) or pa.types.is_timestamp(kind)):
         return
     unit: Any = getattr(kind, "unit", "D" if pa.types.is_date32(kind) else "ms")
+    if column.null_count == len(column):
+        return
     extremes: Any = pc.min_max(column)
-    for extreme in extremes.values() if column.null_count < len(column) else ():
+    for extreme in extremes.values():
         year = 1970 + int(np.datetime64(extreme.value, unit).astype("datetime64[Y]").view(np.int64))
         if year not in years:
             raise pa.ArrowInvalid(

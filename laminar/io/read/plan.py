@@ -190,7 +190,8 @@ def without_inode(stored: str) -> str:
 
 def estimated_bytes(splits: Iterable[Split], layout: Layout) -> float:
     """The size of these splits in memory, before any filter."""
-    return sum(
-        split.size_bytes * EXPANSION if split.rows is None else split.rows * layout.row_bytes
-        for split in splits
-    )
+
+    def size_of(split: Split) -> float:
+        return split.size_bytes * EXPANSION if split.rows is None else split.rows * layout.row_bytes
+
+    return sum(map(size_of, splits))

@@ -57,14 +57,16 @@ class ParquetWriter:
     def write(self, rows: pa.Table) -> None:
         """Append one row group."""
         self._writer.write_table(in_pages(rows), row_group_size=max(1, rows.num_rows))
-        for batch in rows.to_batches() if self._setup.has_open_categories else ():
-            fields, arrays = leaves(self._setup.logical), leaf_arrays(batch.columns)
-            self._has_overflowed |= any(map(categories.overflows, fields, arrays))
-        for batch in rows.to_batches() if self._setup.table_columns else ():
-            for number, array in enumerate(leaf_arrays(batch.columns)):
-                if pa.types.is_floating(array.type):
-                    self._nans[number] += pc.is_nan(array).true_count
-                _check_length(self._setup.table_columns[number], array)
+        if self._setup.has_open_categories:
+            for batch in rows.to_batches():
+                fields, arrays = leaves(self._setup.logical), leaf_arrays(batch.columns)
+                self._has_overflowed |= any(map(categories.overflows, fields, arrays))
+        if self._setup.table_columns:
+            for batch in rows.to_batches():
+                for number, array in enumerate(leaf_arrays(batch.columns)):
+                    if pa.types.is_floating(array.type):
+                        self._nans[number] += pc.is_nan(array).true_count
+                    _check_length(self._setup.table_columns[number], array)
 
     def close(self) -> None:
         """Write the footer."""

@@ -249,7 +249,7 @@ class BucketFile:
         self._upload: Future[Upload] | None = None
         self._parts: list[Future[str]] = []
         self._part: IO[bytes] | None = None
-        self._free_slots = 0
+        self._free_bytes = 0
         """Bytes left in the current part."""
         self._size = 0
 
@@ -270,7 +270,7 @@ class BucketFile:
         while left:
             if self._part is None:
                 self._part = self._begin_part()
-            some, left = left[: self._free_slots], left[self._free_slots :]
+            some, left = left[: self._free_bytes], left[self._free_bytes :]
             try:
                 self._part.write(some)
             except OSError as error:
@@ -278,8 +278,8 @@ class BucketFile:
                     f"cannot buffer the upload of {self} in {gettempdir()}: {reason(error)}: "
                     "set TMPDIR to a larger disk"
                 ) from error
-            self._free_slots -= len(some)
-            if not self._free_slots:
+            self._free_bytes -= len(some)
+            if not self._free_bytes:
                 self._send()
         self._size += len(data)
         return len(data)
@@ -302,7 +302,7 @@ class BucketFile:
         return receipt_of(self._upload.result(), [part.result() for part in self._parts])
 
     def _begin_part(self) -> IO[bytes]:
-        self._free_slots = next(self._sizes)
+        self._free_bytes = next(self._sizes)
         return TemporaryFile()
 
     def _send(self) -> None:

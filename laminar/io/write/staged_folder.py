@@ -81,9 +81,12 @@ class StagedFolder:
 
     def sync(self, names: Iterable[str], *, content: bool) -> None:
         """Make the names of files durable, and optionally their ``content``."""
-        paths = list(map(Path, names)) if self.is_local else []
-        for path in paths if content else ():
-            sync_file(self._root / path)
+        if not self.is_local:
+            return
+        paths = list(map(Path, names))
+        if content:
+            for path in paths:
+                sync_file(self._root / path)
         for parent in {parent for path in paths for parent in path.parents}:
             with suppress(FileNotFoundError):  # a consumer took the partition away
                 sync_folder(self._root / parent)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sized
 from contextlib import ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
@@ -69,16 +70,13 @@ def _read(reader: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
 def _write(reader: pa.RecordBatchReader, folder: Path) -> None:
     schema = physical_schema(reader.schema, ()).with_metadata(reader.schema.metadata)
     batches = (part for batch in _read(reader) for part in bounded_slices(batch, BATCH_BYTES))
-    written = files = 0
-    more = True
-    while more:
-        most = max(FILE_BYTES_MIN, written // FILES_MAX)
-        begun = written
-        with pa.ipc.new_stream(str(folder / f"{files:06}.arrow"), schema) as writer:
-            while more and written - begun < most:
+    written = 0
+    for number in count():
+        file_end = written + max(FILE_BYTES_MIN, written // FILES_MAX)
+        with pa.ipc.new_stream(str(folder / f"{number:06}.arrow"), schema) as writer:
+            while written < file_end:
                 batch = next(batches, None)
-                more = batch is not None
-                if batch is not None:
-                    writer.write_batch(conform(batch, schema))
-                    written += batch.nbytes
-        files += 1
+                if batch is None:
+                    return
+                writer.write_batch(conform(batch, schema))
+                written += batch.nbytes

@@ -65,8 +65,10 @@ class DeltaVersion:
         """All files, or those of these names, each with the time at which it was written."""
         self._renew_credentials()
         opened, table = self._table, self._name
-        (schema, fields), metadata = self._columns(), opened.metadata()
-        keys_now, renamed = metadata.partition_columns, self._latest_names(schema, fields)
+        schema, fields = self._columns()
+        metadata = opened.metadata()
+        keys_now = metadata.partition_columns
+        renamed = self._latest_names(schema, fields)
         if renamed and renamed.keys() >= set(keys_now):
             schema, fields = self._latest
             keys_now = [renamed[column] for column in keys_now]

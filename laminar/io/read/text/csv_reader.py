@@ -179,7 +179,9 @@ class CsvReader:
                 ended, left = not data, left - len(data)
                 if after_return and not held:  # the previous block ended within a CRLF
                     data = data.removeprefix(b"\n")
-                held += b"\n" if ended and held and held[-1] not in b"\r\n" else data
+                if ended and held and held[-1] not in b"\r\n":  # the last line has no end
+                    data = b"\n"
+                held += data
                 after_return, start = held.endswith(b"\r"), 0
                 while line <= skip_lines and (skipped := LINE_END.search(held, start)):
                     start, line = skipped.end(), line + 1

@@ -165,7 +165,8 @@ def _struct(objects: list[Any], kind: Any, path: str, unexpected: Unexpected) ->
 
 def _list(lists: list[Any], kind: Any, path: str, unexpected: Unexpected) -> Any:
     flat = [item for items in lists for item in items or ()]
-    values = _column(flat, None if kind is None else kind.value_type, f"{path}/[]", unexpected)
+    item_type = None if kind is None else kind.value_type
+    values = _column(flat, item_type, f"{path}/[]", unexpected)
     offsets = [0, *accumulate(len(items or ()) for items in lists)]
     large = kind is not None and pa.types.is_large_list(kind)
     build: Any = pa.LargeListArray if large else pa.ListArray

@@ -50,10 +50,11 @@ def formatted_as_text(function: str, template: str) -> set[int]:
     """The positions of the arguments that ``format`` or ``printf`` inserts as text."""
     placeholder, text_format = _PLACEHOLDERS[function]
     matches = [match for match in placeholder.finditer(template) if match[2] is not None]
+    shift = 1 if function == "format" else 0  # format counts from 0, and printf from 1
     positions = set()
     for position, match in enumerate(matches, 1):
-        if text_format.fullmatch(match[2]):  # format counts from 0, and printf from 1
-            positions.add(int(match[1]) + (function == "format") if match[1] else position)
+        if text_format.fullmatch(match[2]):
+            positions.add(int(match[1]) + shift if match[1] else position)
     return positions
 
 
