@@ -64,7 +64,7 @@ def inspect_parquet(
         wrong_bounds = frozenset(columns_with_wrong_bounds(metadata))
         all_groups = list(groups_of(metadata))
         ranges = _ranges(all_groups, stored, compared, wrong_bounds)
-        scanner = scan and Scanner(scan, metadata)
+        scanner = Scanner(scan, metadata) if scan else None
         pieces = _parquet_pieces(all_groups, source.size_bytes, ranges, scanner)
         groups = all_groups[:: max(1, len(all_groups) // SAMPLED_ROW_GROUPS)]
         read = set(schema.names)
