@@ -138,13 +138,29 @@ def map_leaves(schema: pa.Schema, change: Callable[[int, Field], Field]) -> pa.S
 
 
 def child_arrays(array: Any) -> Sequence[Any]:
-    """The values of each of :func:`children`. Fields of a null struct are null."""
+    """The values of each of :func:`children`. Fields of a null struct are null, if they can be."""
     if pa.types.is_map(array.type):
         start, stop = array.offsets[0].as_py(), array.offsets[-1].as_py()
         return list(array.values[start:stop].flatten())
     if is_list(array.type):
         return [array.flatten()]
-    return list(array.flatten()) if pa.types.is_struct(array.type) else []
+    if not pa.types.is_struct(array.type):
+        return []
+    if array.null_count and not all(_has_bitmap(field.type) for field in array.type):
+        return [_masked_field(array, index) for index in range(array.type.num_fields)]
+    return list(array.flatten())
+
+
+def _has_bitmap(kind: pa.DataType) -> bool:
+    """Pyarrow aborts if it passes the nulls of a struct on to a field that has no bitmap."""
+    return not isinstance(storage(kind), pa.UnionType | pa.RunEndEncodedType)
+
+
+def _masked_field(struct: Any, index: int) -> Any:
+    values = struct.field(index)
+    if not _has_bitmap(values.type):
+        return values
+    return pa.StructArray.from_arrays([values], ["values"], mask=struct.is_null()).flatten()[0]
 
 
 def leaf_arrays(arrays: Iterable[Any]) -> Iterator[Any]:

@@ -167,18 +167,9 @@ def _valueless_paths(path: FieldPath, array: Any) -> Iterator[FieldPath]:
     if array.null_count == len(array):
         for own_path, _ in walk([pa.field(path[-1], array.type)]):
             yield (*path[:-1], *own_path)
-    elif array.type.num_fields and _can_flatten(array):
+    elif array.type.num_fields:
         for name, child in zip(children(array.type), child_arrays(array), strict=False):
             yield from _valueless_paths((*path, name), child)
-
-
-def _can_flatten(array: Any) -> bool:
-    """Pyarrow aborts if it passes the nulls of a struct on to a field that has no bitmap."""
-    if not (array.null_count and pa.types.is_struct(array.type)):
-        return True
-    return not any(
-        isinstance(field.type, pa.UnionType | pa.RunEndEncodedType) for field in array.type
-    )
 
 
 def retyped(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
