@@ -32,8 +32,8 @@ from laminar.io.write.writers import (
     SAMPLE_ROWS,
     Encoding,
     WriterBudget,
-    cannot_write,
     dictionary_columns,
+    write_errors,
 )
 
 
@@ -94,13 +94,10 @@ class RewriteWork:
 
 
 def _row_groups(path: Path, encoding: Encoding) -> Iterator[pa.Table]:
-    try:
-        with pa.OSFile(str(path), "rb") as file:
-            for batches in _stored_row_groups(file, encoding):
-                converted = [retyped(batch, encoding.physical) for batch in batches]
-                yield pa.Table.from_batches(converted, encoding.physical)
-    except (pa.ArrowException, OSError) as error:
-        raise cannot_write(path, error) from error
+    with write_errors(path), pa.OSFile(str(path), "rb") as file:
+        for batches in _stored_row_groups(file, encoding):
+            converted = [retyped(batch, encoding.physical) for batch in batches]
+            yield pa.Table.from_batches(converted, encoding.physical)
 
 
 def _stored_row_groups(file: pa.NativeFile, encoding: Encoding) -> Iterator[list[pa.RecordBatch]]:

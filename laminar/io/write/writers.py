@@ -148,20 +148,16 @@ def open_partition(
     return ParquetFile(file, encoding, budget, scratch)
 
 
-def cannot_write(file: object, error: BaseException) -> OutputError:
-    """The one-line error for a file that cannot be written."""
-    if isinstance(error, MemoryError):
-        return OutputError(f"cannot write {file}: {OUT_OF_MEMORY}: {reason(error)}")
-    return OutputError(f"cannot write {file}: {reason(error)}")
-
-
 @contextmanager
 def write_errors(file: object) -> Iterator[None]:
-    """Raise the errors of Arrow and of the system with :func:`cannot_write`."""
+    """Raise the errors of Arrow and of the system as a one-line ``OutputError`` about ``file``."""
     try:
         yield
     except (pa.ArrowException, OSError) as error:
-        raise cannot_write(file, error) from error
+        cause = reason(error)
+        if isinstance(error, MemoryError):
+            cause = f"{OUT_OF_MEMORY}: {cause}"
+        raise OutputError(f"cannot write {file}: {cause}") from error
 
 
 class ParquetFile:
