@@ -102,8 +102,9 @@ def _is_users_module(value: object) -> bool:
 
 def _parts_of_function(function: FunctionType) -> Iterator[object]:
     yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
-    codes, names = [function.__code__], list[str]()
-    for code in codes:  # grows
+    codes = [function.__code__]
+    names: list[str] = []
+    for code in codes:  # grows by the code of nested functions
         codes += (inner for inner in code.co_consts if isinstance(inner, CodeType))
         names += code.co_names
     values = [function.__globals__.get(name, sys.modules.get(name)) for name in names]

@@ -90,9 +90,9 @@ def _inspect_in_threads(
     def inspect_part(part: Sequence[SourceFile]) -> list[_Found]:
         return [_inspected(source, inspect) for source in part]
 
-    is_local = all(local_path(source.name) for source in files)
     if len(files) < 2:
         return inspect_part(files)
+    is_local = all(local_path(source.name) for source in files)
     threads = INSPECTION_THREADS if is_local else REMOTE_THREADS
     step = max(1, len(files) // (threads * 4))
     parts = (files[start : start + step] for start in range(0, len(files), step))

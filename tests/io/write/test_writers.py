@@ -242,3 +242,9 @@ def test_the_fields_of_a_struct_count_as_columns_for_the_size_of_row_groups(tmp_
         file.close()
         written = pq.read_metadata(tmp_path / name)
         assert (written.num_rows, written.num_row_groups) == (500, 1), name
+
+
+@pytest.mark.parametrize("nest", [pa.list_, lambda kind: pa.struct([("field", kind)])])
+def test_arrow_output_accepts_a_nested_run_end_encoded_type(nest):
+    schema = pa.schema([("nested", nest(pa.run_end_encoded(pa.int32(), pa.string())))])
+    assert not check_writable(schema, [], "arrow", "none")

@@ -36,10 +36,10 @@ def short_decimals(schema: pa.Schema, metadata: Any) -> frozenset[str]:
     if not names:
         return frozenset()
     columns = (column for column in metadata.schema if column.path == column.name)
-    return frozenset(names).intersection(column.name for column in columns if _has_64_bits(column))
+    return frozenset(names).intersection(column.name for column in columns if _fits_64_bits(column))
 
 
-def _has_64_bits(column: Any) -> bool:
+def _fits_64_bits(column: Any) -> bool:
     is_short_array = column.physical_type == "FIXED_LEN_BYTE_ARRAY" and column.length <= 8
     return bool(is_short_array or column.physical_type == "INT64")
 

@@ -161,7 +161,9 @@ class ParquetInput:
                 continue
             if not (writer.startswith("DuckDB") and pc.min(pc.binary_length(values)).as_py()):
                 sizes[name] = len(values)
-        for chunk in chunks_of(self.metadata.row_group(group)) if sizes else ():
+        if not sizes:
+            return False
+        for chunk in chunks_of(self.metadata.row_group(group)):
             if chunk.path_in_schema in sizes and chunk.has_dictionary_page:
                 header = page_header(self._raw, chunk.dictionary_page_offset)
                 if header.values != sizes[chunk.path_in_schema]:
