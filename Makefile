@@ -178,10 +178,17 @@ demo: $(VENV)/demo/.ready $(DEMO_DIR)/lineitem.parquet
 # Test durations vary widely, so idle workers steal tests.
 PYTEST := python -m pytest -n logical --dist worksteal
 
-test: $(VENV)/dev/.ready
+# Compiles the tests and their imports in one process; otherwise each of pytest's workers would.
+# The tests themselves report any error of the collection.
+$(VENV)/dev/.compiled: $(VENV)/dev/.ready
+	@echo "Compiling the tests"
+	@$(DEV)/python -m pytest --collect-only >/dev/null || true
+	@touch $@
+
+test: $(VENV)/dev/.compiled
 	$(DEV)/$(PYTEST) -m "not (slow or nightly or interop or tpc)" $(PYTEST_ARGS)
 
-test-slow: $(VENV)/dev/.ready
+test-slow: $(VENV)/dev/.compiled
 	$(DEV)/$(PYTEST) -m "slow and not (nightly or interop or tpc)" $(PYTEST_ARGS)
 
 # The tests and what they run are copied away first: beside the source tree they would import that.
@@ -246,7 +253,14 @@ test-newest-python: $(VENV)/dev/.ready
 	    $(FABRIC_TESTS) $(PYTEST_ARGS)
 
 # Not pinned either: what a fresh installation gets today.
-test-latest: $(VENV)/dev/.ready
+test-la# Compiles the tests and their imports in one process; otherwise each of pytest's workers would.
+# The tests themselves report any error of the collection.
+$(VENV)/dev/.compiled: $(VENV)/dev/.ready
+	@echo "Compiling the tests"
+	@$(DEV)/python -m pytest --collect-only >/dev/null || true
+	@touch $@
+
+test: $(VENV)/dev/.compiled
 	$(DEV)/python -m venv --clear --without-pip $(VENV)/latest
 	$(DEV)/uv pip install --quiet --python $(VENV)/latest/bin/python --upgrade \
 	    --editable ".[testing]" --requirements requirements/dev.in

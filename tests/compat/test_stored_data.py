@@ -173,6 +173,7 @@ async def test_a_metadata_backup_is_restored(tmp_path, commit):
         await continue_metadata(node, **last(tmp_path))
 
 
+@pytest.mark.slow
 @etcd_server.missing
 async def test_the_etcd_layout_is_continued(tmp_path, unpack):
     items = json.loads((unpack("etcd", tmp_path) / "keys.json").read_text())

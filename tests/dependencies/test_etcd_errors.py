@@ -22,6 +22,7 @@ def etcd(request, tmp_path):
     server.kill()
 
 
+@pytest.mark.slow
 async def test_a_client_outlasts_enabling_authentication_and_losing_its_token(etcd):
     config = EtcdConfig(endpoints=(etcd.endpoint,), username="root", password="secret")
     user = {"name": "root", "password": "secret"}

@@ -288,6 +288,7 @@ def test_an_interrupted_job_publishes_nothing_and_stops_its_workers(run, make_er
     assert not [thread for thread in started if thread.is_alive()]
 
 
+@pytest.mark.slow
 def test_the_callbacks_of_a_stream_run_in_the_calling_thread(source, tmp_path):
     database = sqlite3.connect(":memory:")  # which other threads may not use
     database.execute("create table calls (kind)")

@@ -65,6 +65,7 @@ def test_a_batch_job_shows_output_and_logs(rows, noisy_function, capsys):
     assert capsys.readouterr() == ("", "".join(f"[worker 0] {line}\n" for line in LINES))
 
 
+@pytest.mark.slow
 def test_a_streaming_job_shows_output_and_logs(rows, noisy_function, tmp_path, capsys):
     job = flow.read(flow.files(rows)).map(noisy_function).write(flow.parquet(tmp_path / "out"))
     flow.run(job, workers=1, store=tmp_path / "state")

@@ -179,6 +179,7 @@ def test_names_with_several_addresses_and_a_range_of_ports(stack, lan):
     check_exact([start(stack, lan, it, listen=f"{it}.multi:{PORT}-8000", **shared) for it in "ab"])
 
 
+@pytest.mark.slow
 def test_a_name_that_resolves_to_loopback_is_reported(stack, lan):
     lan.add_name("node-b", "127.0.1.1")
     b = start(stack, lan, "b", listen=f"node-b:{PORT}")

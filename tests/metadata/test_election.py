@@ -50,6 +50,7 @@ async def test_leadership_is_exclusive_with_increasing_terms_in_kubernetes(tmp_p
         await check_turns(kubernetes=config)
 
 
+@pytest.mark.slow
 @etcd_server.missing
 async def test_leadership_is_exclusive_with_increasing_terms_in_etcd(etcd):
     await check_turns(etcd=EtcdConfig((etcd.endpoint,)))

@@ -91,6 +91,7 @@ async def test_a_watch_resumes_after_an_etcd_restart(server):
         assert update == Update(revision, {"k": Item(b"2", revision)})
 
 
+@pytest.mark.slow
 async def test_a_watch_resynchronises_after_etcd_loses_its_data(server):
     async with store(server) as metadata, metadata.watch("k") as updates:
         assert (await anext(updates)).complete

@@ -303,6 +303,7 @@ def test_a_query_that_needs_no_correction_is_not_changed(text, tables):
     assert (outcome.faults, outcome.notes) == (None, ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [
@@ -362,6 +363,7 @@ def test_a_construct_that_the_corrections_lack_runs_with_a_note(tables):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "values"),
     [

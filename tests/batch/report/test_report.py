@@ -224,6 +224,7 @@ def test_a_report_holds_no_secret(numbers, report, monkeypatch):
     assert "hunter2" not in report.read_text()
 
 
+@pytest.mark.slow
 @browser.missing
 @in_asyncio
 async def test_the_page_shows_text_as_text_and_only_the_panels_that_have_data(

@@ -123,6 +123,7 @@ anyio.run(main)
 """
 
 
+@pytest.mark.slow
 @limited
 async def test_keys_of_a_killed_process_expire_with_its_lease(config):
     command = [sys.executable, "-c", HOLDER, config.endpoints[0], config.prefix]
@@ -135,6 +136,7 @@ async def test_keys_of_a_killed_process_expire_with_its_lease(config):
         assert await b.scan() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "stop"])
 @limited
 async def test_watch_resumes_after_an_etcd_restart(server, how):
@@ -157,6 +159,7 @@ async def test_watch_resumes_after_an_etcd_restart(server, how):
         assert a.statistics().leases_lost == 0
 
 
+@pytest.mark.slow
 @limited
 @pytest.mark.parametrize("compacted", [True, False])
 async def test_changes_missed_by_a_watch_are_delivered(server, compacted):
@@ -301,6 +304,7 @@ async def test_calls_time_out_while_etcd_is_down(server):
             pass
 
 
+@pytest.mark.slow
 @limited
 async def test_frozen_etcd_is_detected(server):
     config = settings(server, request_timeout_s=2, watch_idle_s=0.1)
@@ -417,6 +421,7 @@ async def test_an_error_of_the_user_is_not_wrapped(config):
             raise KeyError("mine")
 
 
+@pytest.mark.slow
 def test_blocked_event_loop_keeps_its_keys_until_the_busy_timeout(config):
     config = replace(config, lease_s=1)
     with start_blocking_portal() as portal, ExitStack() as stack:

@@ -38,6 +38,7 @@ def test_azure_endpoint_suffix(uri, suffix, monkeypatch):
     assert iceberg_properties(uri)["adls.blob-storage-authority"] == ".blob.core.chinacloudapi.cn"
 
 
+@pytest.mark.slow
 @azurite.missing
 def test_checkpoints_use_the_azure_connection_string(monkeypatch):
     with azurite.Azurite() as service:

@@ -138,6 +138,7 @@ def printed(value):
     return {str(value), str(value).lower()} if isinstance(value, bool) else {str(value)}
 
 
+@pytest.mark.slow
 @given(st.lists(texts | st.none(), min_size=1, max_size=5))
 @example(["1e15", "0.00001"])
 def test_typed_values_round_trip_to_their_text(values):
