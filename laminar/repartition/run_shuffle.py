@@ -29,6 +29,7 @@ from laminar.batch.request.options import (
     check_all_taken,
     column_names,
     pop_options,
+    python_value,
 )
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
@@ -146,6 +147,7 @@ def run_shuffle(
             data = sources = stack.enter_context(
                 staged_blocks(data, STREAM, out=out, staging=staging, on=on, scheduler=scheduler)
             )
+        partitions = python_value(partitions)
         open_files = partitions if seed is None else 1
         sizing = placing.sizing(open_files)
         host = None if dry_run else open_cluster(placing, sizing, is_elastic=False)
@@ -172,7 +174,7 @@ def run_shuffle(
             sizing=sizing,
             **(host.size if host else sizing.on_this_machine())._asdict(),
             resume=resume,
-            save_every_s=save_every_s,
+            save_every_s=python_value(save_every_s),
             process=placing.process,
         )
         if isinstance(data, ArrowStream):

@@ -7,6 +7,7 @@ import os
 import re
 
 import duckdb
+import numpy as np
 import pandas as pd
 import polars as pl
 import pyarrow as pa
@@ -203,3 +204,14 @@ def test_invalid_calls_are_refused_before_anything_is_written(orders, tmp_path, 
         laminar.run_shuffle(orders, by="id", **given)
     monkeypatch.undo()
     assert os.listdir(tmp_path) == ["tmp"]
+
+
+@pytest.mark.slow
+def test_options_may_be_numpy_scalars(orders, tmp_path):
+    numbers = {"workers": 1, "threads": 1, "memory_limit_bytes": 1 << 28, "partitions": 3}
+    numbers |= {"row_group_rows": 100, "file_bytes": 1 << 24}
+    options = {name: np.int64(number) for name, number in numbers.items()}
+    options |= {"save_every_s": np.float64(0.01), "overwrite": np.True_}
+    summary = laminar.run_shuffle(orders, by="id", out=tmp_path / "out", **options)
+    assert (summary.rows, summary.partitions) == (len(orders), 3)
+    assert pq.read_table(tmp_path / "out").sort_by("id") == orders.sort_by("id")

@@ -189,7 +189,13 @@ def column_names(columns: Columns) -> tuple[str, ...]:
 def pop_options(group: type[T], options: dict[str, Any]) -> T:
     """Build an option ``group`` from its entries in ``options``, and remove those entries."""
     names = inspect.signature(group).parameters.keys() & options.keys()
-    return group(**{name: options.pop(name) for name in names})
+    return group(**{name: python_value(options.pop(name)) for name in names})
+
+
+def python_value(value: T) -> T:
+    """Convert a numpy scalar, which messages and manifests cannot encode, to Python's own type."""
+    is_numpy_scalar = type(value).__module__ == "numpy" and getattr(value, "ndim", None) == 0
+    return value.item() if is_numpy_scalar else value  # type: ignore[attr-defined]
 
 
 def split_options(
