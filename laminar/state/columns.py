@@ -93,7 +93,7 @@ def view_type(kind: Any) -> pa.DataType | None:
 def cast_columns(
     columns: Sequence[pa.Array[Any]], kinds: Sequence[pa.DataType]
 ) -> list[pa.Array[Any]]:
-    """``columns`` with the first of the types ``kinds``."""
+    """Cast each column to the type at its position. ``kinds`` may have further types."""
     pairs = zip(columns, kinds, strict=False)
     return [column if column.type == kind else column.cast(kind) for column, kind in pairs]
 

@@ -242,8 +242,9 @@ def _compare_inputs(before: Json, now: Json) -> None:
             what = f"{first} changed" if first in now else f"{first} is missing from the inputs"
         else:
             what = f"{first} is new"
-        if first not in before and "folder" not in now.values() and not what.startswith("option "):
-            advice = f". To read new files in each run, use flow.folder and {AVAILABLE_NOW_OPTION}"
+            if "folder" not in now.values() and not what.startswith("option "):
+                remedy = f"use flow.folder and {AVAILABLE_NOW_OPTION}"
+                advice = f". To read new files in each run, {remedy}"
     raise InputError(
         f"the input changed since the last checkpoint: {what}. Restore it, or {START_OVER}{advice}"
     )

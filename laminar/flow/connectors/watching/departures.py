@@ -172,8 +172,10 @@ class Departures:
             if lane_of(name) in self._lanes or not read:
                 continue
             version = self._present_version(name)
+            if not version:
+                continue
             for earlier in read:
-                if version and self._has_rows_of(name, version, self._own_version(earlier)):
+                if self._has_rows_of(name, version, self._own_version(earlier)):
                     yield earlier, name
                     break
 
