@@ -17,10 +17,11 @@ from pathlib import Path
 MESSAGE_BYTES_MAX = 1 << 17
 
 PRELOADED = {
-    # Not polars and DuckDB, which start threads. A job's functions import the module of their test.
+    # Not polars and DuckDB, which start threads. Not pyiceberg's catalog, which reads the
+    # environment. A job's functions import the module of their test, and so pytest.
     "laminar.flow": [
         *("laminar.flow.runtime.worker", "pyarrow.acero", "pandas"),
-        *("pyiceberg.catalog.sql", "pyiceberg.io.pyarrow", "pytest", "hypothesis"),
+        *("sqlalchemy.orm", "pyiceberg.io.pyarrow", "pytest", "hypothesis"),
     ],
     "laminar.cli": ["laminar.cli.main", "laminar.cli.commands.node", "laminar.admin.client"],
 }
