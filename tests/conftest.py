@@ -2,6 +2,7 @@
 
 import gc
 import logging
+import math
 import os
 import re
 import signal
@@ -59,6 +60,24 @@ def pytest_addoption(parser):
     parser.addoption(
         "--every-loop", action="store_true", help="run every asynchronous test on each event loop"
     )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem():
+    """Leave a fixed third of the slow cases of a ``sampled`` test to CI; the rest are nightly."""
+    collected = yield
+    if not isinstance(collected, list):
+        return collected
+    cases = defaultdict(list)
+    for item in collected:
+        marks = {mark.name for mark in item.iter_markers()}
+        if {"sampled", "slow"} <= marks and "nightly" not in marks:
+            cases[LOOP_ID.sub("", item.name)].append(item)
+    names = sorted(cases, key=lambda name: crc32(name.encode()))
+    for name in names[math.ceil(len(names) / 3) :]:
+        for item in cases[name]:
+            item.add_marker(pytest.mark.nightly)
+    return collected
 
 
 @pytest.hookimpl(trylast=True)  # choose among the selected tests only

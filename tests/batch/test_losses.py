@@ -72,6 +72,7 @@ def flat(values):
     return leaves
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("query", [RANDOM_KEYS, ANY_HALF], ids=["random keys", "random filter"])
 @pytest.mark.slow

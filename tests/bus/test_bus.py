@@ -286,6 +286,7 @@ class Traffic:
                     last_event[event.peer] = now
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.slow
 def test_at_most_once_and_in_order_whatever_the_network_does(seed):

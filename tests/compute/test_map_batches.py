@@ -70,6 +70,7 @@ class Model:
         return batch
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed",
     [

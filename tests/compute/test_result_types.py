@@ -45,6 +45,7 @@ def looked_up(rows, batch):
     return pa.Table.from_pylist([rows[number] for number in ids])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed",
     [

@@ -17,6 +17,7 @@ def test_invariants_hold_on_the_seeds_that_find_planted_bugs(seed):
     assert run_seed(seed) == run_seed(seed)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("first", range(0, 500, 50))
 @pytest.mark.slow
 def test_invariants_hold_under_faults(first):

@@ -119,6 +119,7 @@ def finds(seed):
     return False
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("hint", "places"), BUGS.values(), ids=BUGS.keys())
 @pytest.mark.slow
 def test_a_planted_bug_is_found(monkeypatch, hint, places):

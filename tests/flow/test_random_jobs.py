@@ -35,6 +35,7 @@ def run_in_process(case):
     return test
 
 
+@pytest.mark.sampled
 @seeds(18, 450)
 @pytest.mark.slow
 def test_random_jobs_match_duckdb_in_one_process(seed, monkeypatch):
@@ -47,6 +48,7 @@ def test_random_jobs_match_duckdb_in_one_process(seed, monkeypatch):
     assert run_in_process(case).state_rows == 0 or case.shape in ("running", "unique", "asof")
 
 
+@pytest.mark.sampled
 @seeds(39, 1300)
 @pytest.mark.slow
 def test_rows_in_order_give_the_output_of_the_row_model(seed):

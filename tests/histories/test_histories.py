@@ -25,6 +25,7 @@ MAP = BatchJob("map", "overwrite", resume=True)
 LOAD_NEW_FILE = Change("add_file"), Start(StreamJob())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed",
     [

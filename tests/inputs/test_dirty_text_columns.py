@@ -180,6 +180,7 @@ def context():
         yield opened
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "condition", "value"),

@@ -67,6 +67,7 @@ def delete_by_id(table, folder, number, partition=(), manifest=ManifestContent.D
         add_file(table, path, keys, partition, content=content, equality_ids=[1])
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @seeds(10, 100)
 def test_pruning_manifests_changes_no_row(read, request, tmp_path, seed):

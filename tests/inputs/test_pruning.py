@@ -92,6 +92,7 @@ def write(layout, files, request):
     return str(root), None
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @seeds(1, 80)
 @pytest.mark.parametrize("layout", LAYOUTS)

@@ -60,6 +60,7 @@ def in_months_without_text(read, reader, root, column):
     return read(reader, root, " or ".join(f"month = {month}" for month in months or (1, 2, 3)))
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @seeds(2, 40)
 @pytest.mark.parametrize("kind", VALUES)

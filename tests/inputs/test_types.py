@@ -31,6 +31,7 @@ NUMBERS = ["7", "-3", "0", "120", "9.5", "2.50", "2.75", "-0.001", "1e5", "1.5E-
 CODES = ["00123", "12E3", "0.12345678901234567890123", "9007199254740993.5"]
 
 
+@pytest.mark.sampled
 @seeds(6, 200)
 @pytest.mark.slow
 def test_numbers_are_numbers_where_duckdb_and_polars_agree(read, tmp_path, seed):

@@ -66,6 +66,7 @@ def is_found(seed):
     return False
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("place", "seed"), BUGS.values(), ids=BUGS.keys())
 @pytest.mark.slow
 def test_a_planted_bug_is_found(monkeypatch, place, seed):

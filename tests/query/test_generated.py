@@ -10,6 +10,7 @@ SEEDS = range(20)
 SEEDS_PER_TEST = 10
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("start", SEEDS[::SEEDS_PER_TEST])
 @pytest.mark.slow
 def test_generated_queries_equal_duckdb(start, typed_tables):

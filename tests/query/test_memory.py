@@ -43,6 +43,7 @@ def check(name, folder, limit_bytes, workers, threads):
     assert query.is_answer(result, keys_for(10 * limit_bytes))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "name",
     [name if name in QUICK else pytest.param(name, marks=pytest.mark.nightly) for name in QUERIES],

@@ -98,6 +98,7 @@ def test_a_query_in_one_task_reports_the_spills_of_its_operators(rows, spills, h
     assert (summary.bytes_spilled > 0) == spills
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("memory_mib", "threads", "windows"), [(1024, 1, 1), (128, 1, 3), (256, 1, 3), (512, 2, 2)]

@@ -45,6 +45,7 @@ def test_abandoned(seed):
     abandoned.run_seed(seed)
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(len(outages.FEATURES)), 73])
 def test_outages(seed):

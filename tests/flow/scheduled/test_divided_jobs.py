@@ -31,6 +31,7 @@ class IcebergInput:
         self._table.append(pa.table([numbers], schema=NUMBERS))
 
 
+@pytest.mark.sampled
 @seeds(2, 40)
 def test_folders(seed, tmp_path):
     check_divided_jobs(seed, tmp_path, lambda name, _: FolderInput(tmp_path / name))

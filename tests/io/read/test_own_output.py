@@ -48,6 +48,7 @@ def columns(schema):
     return dict(zip(schema.names, schema.types, strict=True))
 
 
+@pytest.mark.sampled
 @seeds(len(KEYS), 10 * len(KEYS))
 @pytest.mark.slow
 def test_partition_columns_round_trip(tmp_path, seed):

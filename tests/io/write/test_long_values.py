@@ -11,6 +11,7 @@ from laminar.io.write.writers import Encoding, WriterBudget, open_partition
 from tests.arrow_memory import reachable_bytes
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("nested", [False, True])
 @pytest.mark.slow

@@ -89,6 +89,7 @@ def skipped(outcome):
     return [line for stage in outcome.sizes for line in stage.skipped]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("path", ["constants", *PATHS, *BOUNDED_PATHS])
 def test_only_the_three_needed_days_are_read(path, stored):
     inputs, days, unit = stored

@@ -116,6 +116,7 @@ def folder(tmp_path_factory):
     shutil.rmtree(path)
 
 
+@pytest.mark.sampled
 @pytest.mark.fresh_processes
 @pytest.mark.parametrize(
     "name",

@@ -73,6 +73,7 @@ def numbers(tmp_path_factory):
     return {"t": write(table, tmp_path_factory.mktemp("numbers") / "t")}
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(8, 600))
 def test_totals_and_ranks_equal_duckdb(seed, tmp_path, monkeypatch):

@@ -96,6 +96,7 @@ def spec(tmp_path):
 MATCHING = range(0, 3000, 3)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed",
     [

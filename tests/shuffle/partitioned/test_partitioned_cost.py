@@ -17,6 +17,7 @@ def table(columns):
     return pa.table({f"c{n}": np.arange(4 * MIB // 8 // columns) + n for n in range(columns)})
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("limit", [0, "1GiB"])
 @pytest.mark.parametrize(
     ("columns", "partitions", "batches"), [(8, 4, 1), (8, 4096, 300), (200, 1000, 30)]

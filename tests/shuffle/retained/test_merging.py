@@ -39,6 +39,7 @@ def nodes(started):
         assert node.statistics().retained.outputs == 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.slow
 def test_a_partition_has_its_rows_by_source_then_writing(nodes, monkeypatch, seed):

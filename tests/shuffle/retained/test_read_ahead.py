@@ -50,6 +50,7 @@ def answered_parts(nodes):
         yield select
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 def test_any_order_of_reads_gets_the_rows_of_each_partition(nodes, monkeypatch, seed):

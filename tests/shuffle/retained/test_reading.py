@@ -54,6 +54,7 @@ def random_batches(rng, first, partitions):
     return batches, [0 if rng.random() < hot else rng.randrange(partitions) for _ in rows]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.slow
 def test_any_subset_has_its_rows_by_handle_then_partition_then_writing(monkeypatch, seed):

@@ -43,6 +43,7 @@ def pool():
 POOLS = []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.slow
 def test_keys_that_are_data_are_refused(tmp_path, pool, shape):
@@ -69,6 +70,7 @@ def plan(folder, limit_mib):
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("files", [1, 3])
 @pytest.mark.slow
 def test_the_memory_limit_that_the_error_names_is_the_least_that_is_accepted(tmp_path, files):
@@ -90,6 +92,7 @@ def without_nulls(value):
     return list(map(without_nulls, value)) if isinstance(value, list) else value
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("form", ["lines", "array", "after the sample", "selected", "bad row"])
 @pytest.mark.parametrize("in_list", [False, True])
 @pytest.mark.slow
@@ -131,6 +134,7 @@ def test_wide_rows_are_read(tmp_path):
     assert read_as_job(tmp_path)[1] == rows
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.fresh_processes
 @pytest.mark.parametrize("job", ["shuffle", "map", "sql"])
