@@ -85,7 +85,8 @@ def _directive(name: str) -> str:
     if module and getattr(laminar, short_name, None) is value:  # also exported by `laminar`
         options.append(":no-index:")
     if kind == "class" and _has_internal_base(value):
-        options.append(":inherited-members:")
+        foreign = [base for base in value.__mro__ if not base.__module__.startswith("laminar.")]
+        options.append(f":inherited-members: {', '.join(base.__name__ for base in foreign)}")
     return "\n   ".join([f".. auto{kind}:: laminar.{name}", *options])
 
 
