@@ -253,14 +253,7 @@ test-newest-python: $(VENV)/dev/.ready
 	    $(FABRIC_TESTS) $(PYTEST_ARGS)
 
 # Not pinned either: what a fresh installation gets today.
-test-la# Compiles the tests and their imports in one process; otherwise each of pytest's workers would.
-# The tests themselves report any error of the collection.
-$(VENV)/dev/.compiled: $(VENV)/dev/.ready
-	@echo "Compiling the tests"
-	@$(DEV)/python -m pytest --collect-only >/dev/null || true
-	@touch $@
-
-test: $(VENV)/dev/.compiled
+test-latest: $(VENV)/dev/.ready
 	$(DEV)/python -m venv --clear --without-pip $(VENV)/latest
 	$(DEV)/uv pip install --quiet --python $(VENV)/latest/bin/python --upgrade \
 	    --editable ".[testing]" --requirements requirements/dev.in
