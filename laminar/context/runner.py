@@ -18,7 +18,7 @@ from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Program, run_program
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.request.options import CallOptions, Name, WriteOptions
+from laminar.batch.request.options import CallOptions, Name, WriteOptions, python_value
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.request.worker_options import WorkerOptions
@@ -87,7 +87,7 @@ class JobRunner:
         size = sizing.on_cluster([1]) if self._is_remote else sizing.on_this_machine()
         fields = write_options.spec_fields() | {"process": self._options.process}
         return JobSpec.of_named(
-            inputs, partitions, size, sizing=sizing, out=os.fspath(out), **fields
+            inputs, python_value(partitions), size, sizing=sizing, out=os.fspath(out), **fields
         )
 
     def reserve_query_workers(self, job: SqlJob) -> SqlJob:

@@ -6,6 +6,9 @@ import re
 import typing
 from pathlib import Path
 
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from mypy import api
 
@@ -15,6 +18,7 @@ FUNCTIONS = [
     *(laminar.sql, laminar.map_partitions, laminar.map_batches),
     *(laminar.Context.__init__, laminar.Context.sql, laminar.Context.map_partitions),
 ]
+ROWS = pa.table({"k": [1, 2, 3]})
 PROGRAM = """\
 import laminar
 context = laminar.Context(workers=2, where={"t": "x > 1"})
@@ -68,3 +72,18 @@ def test_mypy_reports_the_wrong_calls_alone(tmp_path, monkeypatch):
         10,
         11,
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("job", "arguments", "options"),
+    [
+        ("map_batches", (lambda batch: batch, ROWS), {"batch_rows": np.int64(2)}),
+        ("map_partitions", (lambda t: t, {"t": ROWS}), {"by": np.str_("k")}),
+        ("sql", ("select distinct k from t", {"t": ROWS}), {}),
+    ],
+)
+def test_options_may_be_numpy_scalars(job, arguments, options, tmp_path):
+    common = {"workers": np.int64(1), "partitions": np.int64(2), "sort_by": np.array(["k"])}
+    getattr(laminar, job)(*arguments, out=tmp_path / "out", **common, **options)
+    assert pq.read_table(tmp_path / "out").sort_by("k") == ROWS

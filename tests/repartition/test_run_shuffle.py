@@ -211,7 +211,8 @@ def test_options_may_be_numpy_scalars(orders, tmp_path):
     numbers = {"workers": 1, "threads": 1, "memory_limit_bytes": 1 << 28, "partitions": 3}
     numbers |= {"row_group_rows": 100, "file_bytes": 1 << 24}
     options = {name: np.int64(number) for name, number in numbers.items()}
-    options |= {"save_every_s": np.float64(0.01), "overwrite": np.True_}
-    summary = laminar.run_shuffle(orders, by="id", out=tmp_path / "out", **options)
+    options |= {"save_every_s": np.float64(0.01), "by": list(np.array(["id"]))}
+    options |= dict.fromkeys(["overwrite", "union_by_name", "split_hot_keys"], np.True_)
+    summary = laminar.run_shuffle(orders, out=tmp_path / "out", **options)
     assert (summary.rows, summary.partitions) == (len(orders), 3)
     assert pq.read_table(tmp_path / "out").sort_by("id") == orders.sort_by("id")
