@@ -36,7 +36,7 @@ class Source(NamedTuple):
 
     @property
     def keys(self) -> list[tuple[Source, int]]:
-        """Its key columns, in the form of :attr:`Column.keys`."""
+        """The key columns of this source, in the form of :attr:`Column.keys`."""
         return [(self, part) for part in range(self.width)]
 
 
