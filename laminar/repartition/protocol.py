@@ -37,16 +37,14 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import os
 from collections.abc import Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias, get_args
 
 import msgspec
 
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.request.spec import JobSpec, Location
+from laminar.batch.request.spec import JobSpec, Location, encodable
 from laminar.batch.summary import WorkerProgress
 from laminar.errors import (
     ColumnTypeError,
@@ -337,15 +335,10 @@ _FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
 
 def encode(message: AnyMessage) -> bytes:
     """Encode a message as one line, including the newline."""
-    fields = msgspec.to_builtins(message, enc_hook=_path_text)
+    fields = msgspec.to_builtins(message, enc_hook=encodable)
     body = {"is": _TAGS[type(message)]} | {_KEYS.get(name, name): fields[name] for name in fields}
     # Not msgspec.json, which rejects the surrogates that stand for non-UTF-8 bytes in file names.
     return json.dumps(body, separators=(",", ":")).encode() + b"\n"
-
-
-def _path_text(path: Path) -> str:
-    """A path as workers spell it: their file system encoding is always UTF-8."""
-    return os.fsencode(path).decode("utf-8", "surrogateescape")
 
 
 def decode(line: bytes) -> AnyMessage:

@@ -147,7 +147,6 @@ def run_shuffle(
             data = sources = stack.enter_context(
                 staged_blocks(data, STREAM, out=out, staging=staging, on=on, scheduler=scheduler)
             )
-        partitions = python_value(partitions)
         open_files = partitions if seed is None else 1
         sizing = placing.sizing(open_files)
         host = None if dry_run else open_cluster(placing, sizing, is_elastic=False)
@@ -161,20 +160,20 @@ def run_shuffle(
             reading=InputOptions(
                 select=None if select is None else column_names(select),
                 where=where,
-                union_by_name=python_value(union_by_name),
+                union_by_name=union_by_name,
                 format=input_format,
                 csv=csv,
                 folder_types=dict(folder_types or {}),
                 json_types=dict(json_types or {}),
                 bad_rows=None if bad_rows is None else os.fspath(bad_rows),
             ),
-            **writing.spec_fields(split_hot_keys=python_value(split_hot_keys)),
-            partitions=partitions,
+            **writing.spec_fields(split_hot_keys=split_hot_keys),
+            partitions=python_value(partitions),
             hash=hash,
             sizing=sizing,
             **(host.size if host else sizing.on_this_machine())._asdict(),
             resume=resume,
-            save_every_s=python_value(save_every_s),
+            save_every_s=save_every_s,
             process=placing.process,
         )
         if isinstance(data, ArrowStream):

@@ -213,6 +213,10 @@ def test_options_may_be_numpy_scalars(orders, tmp_path):
     options = {name: np.int64(number) for name, number in numbers.items()}
     options |= {"save_every_s": np.float64(0.01), "by": list(np.array(["id"]))}
     options |= dict.fromkeys(["overwrite", "union_by_name", "split_hot_keys"], np.True_)
-    summary = laminar.run_shuffle(orders, out=tmp_path / "out", **options)
+    options |= {"where": np.str_("id is not null"), "hash": np.str_("spark")}
+    options["csv"] = laminar.CsvOptions(skip_lines=np.int64(0))
+    pq.write_table(orders, tmp_path / "orders.parquet")
+    files = np.array([str(tmp_path / "orders.parquet")])
+    summary = laminar.run_shuffle(files, out=tmp_path / "out", **options)
     assert (summary.rows, summary.partitions) == (len(orders), 3)
     assert pq.read_table(tmp_path / "out").sort_by("id") == orders.sort_by("id")

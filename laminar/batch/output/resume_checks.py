@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from laminar.batch.request.spec import JobSpec
+from laminar.batch.request.spec import JobSpec, encodable
 from laminar.errors import NewerFormatError, ResumeError
 from laminar.io.read.plan import Division, Plan
 from laminar.support.redaction import without_secrets
@@ -74,7 +74,7 @@ _URI_OPTIONS: Final = ("--table", "--bad-rows")
 
 def with_checksum(stored: object) -> bytes:
     """Serialize a manifest as a checksum line, followed by JSON."""
-    body = json.dumps(msgspec.to_builtins(stored)).encode()
+    body = json.dumps(msgspec.to_builtins(stored, enc_hook=encodable)).encode()
     return _digest(body) + b"\n" + body
 
 
@@ -122,7 +122,7 @@ def stored_values(source: object, attributes: Mapping[str, str]) -> dict[str, An
     The values make a round trip through JSON, so they compare equal to the values of a manifest.
     """
     values = {key: attrgetter(path)(source) for key, path in attributes.items()}
-    text = json.dumps(msgspec.to_builtins(values))
+    text = json.dumps(msgspec.to_builtins(values, enc_hook=encodable))
     return dict(json.loads(text))
 
 

@@ -182,8 +182,8 @@ def _is_number(value: object, number_type: type) -> bool:
 def column_names(columns: Columns) -> tuple[str, ...]:
     """Convert one column name, or a sequence of names, to a tuple."""
     if isinstance(columns, str):
-        columns = [columns]
-    return tuple(map(python_value, columns))
+        return (columns,)
+    return tuple(columns)
 
 
 def pop_options(group: type[T], options: dict[str, Any]) -> T:

@@ -433,3 +433,11 @@ def _has_iceberg_buckets(writing: OutputOptions, key: tuple[str, ...]) -> bool:
         if is_bucket and is_of_whole_column and key == (column.source,):
             return True
     return False
+
+
+def encodable(value: Any) -> object:
+    """The ``enc_hook`` of msgspec for the paths and numpy scalars that a spec may hold."""
+    if type(value).__module__ == "numpy":
+        return value.item()
+    # The file system encoding of workers is always UTF-8.
+    return os.fsencode(value).decode("utf-8", "surrogateescape")
