@@ -78,7 +78,7 @@ def stream(folder, options, source=None):
 
 
 def main(kind, folder, machines, addresses, options, timeout_s, standbys):
-    def cluster_host(on, sizer, *, scheduler, advertise, options: NetworkOptions, patience=None):
+    def cluster_host(on, sizer, *, scheduler, advertise, options: NetworkOptions, **unused):
         options = replace(options, reconnect_timeout_s=timeout_s)
         return RemoteHost(LanCluster(machines, addresses), advertise, options=options)
 
