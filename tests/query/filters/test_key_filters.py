@@ -6,6 +6,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from laminar.query.distribution.joins.planner import JoinPlanner
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import properties
@@ -56,6 +57,8 @@ def test_a_filtered_join_equals_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)
     inputs = three_tables(rng, family(seed), tmp_path)
     with_filters(monkeypatch, bloom=seed % 2)
+    # Long keys in a, or few distinct keys in b, would make b the build side, which cannot filter a.
+    monkeypatch.setattr(JoinPlanner, "_runs_first", lambda *_: False)
     kind = rng.choice(["inner", "left", "semi", "anti"])
     text = JOINS[kind].format(a="a", b="b", on=condition(rng))
     assert ("Bloom filter" if seed % 2 else "key filter") in run_and_compare(
