@@ -21,6 +21,7 @@ from laminar.io.read.discovery import find_sources
 from laminar.io.read.sources import locate
 from laminar.repartition.coordinator.job import run_job
 from laminar.storage.cloud.buckets import open_bucket
+from laminar.storage.cloud.retries import PATIENCE_S
 from laminar.storage.opening import open_store
 from tests.partition.permutation_reference import reference_shards
 from tests.repartition.stopping import stop_at_first_checkpoint
@@ -291,11 +292,12 @@ def test_an_input_in_a_missing_bucket_is_not_found(lake):
 def run_command(lake):
     command = [sys.executable, "-m", "laminar.cli", "shuffle", f"{lake}/in", "--by=id"]
     command += [f"--out={lake}/out", "--partitions=1", "--workers=1", "--quiet"]
-    return subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    timeout_s = PATIENCE_S + 120
+    return subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(360)  # the pauses between attempts are up to two minutes together
+@pytest.mark.timeout(PATIENCE_S + 180)
 def test_a_permanently_throttled_output_fails_with_a_one_line_error(service, lake):
     service.refuse(inf, "PUT .*partNumber")
     done = run_command(lake)

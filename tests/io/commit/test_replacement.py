@@ -134,8 +134,8 @@ def test_a_dry_run_warns_of_rows_that_are_removed_unread(lake, source, flag, los
 def test_a_query_does_not_replace_rows_that_arrive_after_its_plan(lake, monkeypatch):
     from laminar.query import planning
 
-    def plan_and_append(job, plan_query=planning.plan_query):
-        plan = plan_query(job)
+    def plan_and_append(job, cache, plan_query=planning.plan_query):
+        plan = plan_query(job, cache)
         write_deltalake(lake, pa.table({"id": [4], "day": [1]}), mode="append")
         return plan
 
