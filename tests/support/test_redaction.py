@@ -29,7 +29,7 @@ from laminar.config import EtcdConfig
 from laminar.errors import ConfigError, InputError, KvUnavailableError, LaminarError
 from laminar.flow.control.preparation import prepared
 from laminar.io.location import display_name
-from laminar.io.naming import MANIFEST
+from laminar.io.naming import CLAIM, MANIFEST
 from laminar.io.read.plan import Rules
 from laminar.repartition.coordinator.job import run_job
 from laminar.repartition.manifest import Manifest
@@ -339,7 +339,8 @@ def test_an_interrupted_shuffle_keeps_no_secret(service, search):
     options = {"by": ("id",), "workers": 1, "partitions": 2, "save_every_s": 0.01}
     spec = JobSpec(inputs=(f"{LAKE}/in",), out=f"{LAKE}/stopped", **options)
     anyio.run(stop_at_first_checkpoint, spec)
-    assert service.objects("stopped/") == [MANIFEST]
+    without_run_ids = [name.rpartition("-")[0] for name in service.objects("stopped/")]
+    assert without_run_ids == [MANIFEST, CLAIM.removesuffix("-")]
     search()
     lake = "s3://new:rotated@lake"
     anyio.run(
