@@ -272,7 +272,7 @@ nightly: $(VENV)/dev/.ready
 	@$(MAKE) test-latest test-lowest test-tpc dist
 	@$(MAKE) test-release RELEASE_TESTS=all
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
-	@$(MAKE) test-interop PYTEST_ARGS="-m 'interop and nightly'"
+	@$(MAKE) test-interop PYTEST_ARGS="-m interop --every-loop"
 	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks compare-sql
 	@$(MAKE) simulate-histories
 

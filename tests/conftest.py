@@ -24,8 +24,11 @@ BACKENDS = {
     "trio": ("trio", {}),
 }
 
-FRESH_PROCESSES = {"fresh_processes", "nightly", "interop", "tpc"}
+FRESH_PROCESSES = {"fresh_processes", "nightly"}
 """Tests with one of these marks do not use the fork servers."""
+
+BEYOND_QUICK = {"slow", "interop", "skipif"}
+"""Only cases with one of these marks are sampled. Those on Ray and Dask have ``skipif``."""
 
 FORK_SERVERS = pytest.StashKey[fork_server.ForkServers]()
 SUITE_PACKAGES = {"tests", "benchmarks", "fuzz", "docs"}
@@ -64,14 +67,14 @@ def pytest_addoption(parser):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pycollect_makeitem():
-    """Leave a fixed third of the slow cases of a ``sampled`` test to CI; the rest are nightly."""
+    """Leave a fixed third of the cases of a ``sampled`` test to CI; the rest are nightly."""
     collected = yield
     if not isinstance(collected, list):
         return collected
     cases = defaultdict(list)
     for item in collected:
         marks = {mark.name for mark in item.iter_markers()}
-        if {"sampled", "slow"} <= marks and "nightly" not in marks:
+        if "sampled" in marks and marks & BEYOND_QUICK and "nightly" not in marks:
             cases[LOOP_ID.sub("", item.name)].append(item)
     names = sorted(cases, key=lambda name: crc32(name.encode()))
     for name in names[math.ceil(len(names) / 3) :]:

@@ -46,6 +46,7 @@ def identity(t):
     return t
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("output_format", ["arrow", "parquet"])
 def test_every_value_stays_in_file_jobs(tmp_path, output_format):

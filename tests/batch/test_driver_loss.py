@@ -51,6 +51,7 @@ def has_exited(pid):
         return True
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["sql", "map", "shuffle"])
 @pytest.mark.slow
 def test_the_workers_exit_and_nothing_is_published(kind, numbers, tmp_path):

@@ -128,6 +128,7 @@ def test_a_job_spills_to_all_usable_folders_and_leaves_nothing(numbers, tmp_path
     assert not any(map(os.listdir, folders))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "command", [["shuffle", "{t}", "--by", "id"], ["sql", "select * from t", "--input", "t={t}"]]
 )

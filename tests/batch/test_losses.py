@@ -85,6 +85,7 @@ def test_a_rerun_that_differs_never_mixes_with_the_first(query, seed, numbers, m
     assert len(set(table.columns[0].to_pylist())) == len(table)
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_finished_partitions_of_a_map_stay_finished(seed, numbers, tmp_path):

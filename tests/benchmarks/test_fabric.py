@@ -8,6 +8,7 @@ from benchmarks.fabric.rows import COLLECTIVE, RETAINED
 from benchmarks.settings import Settings
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", [COLLECTIVE, RETAINED])
 @pytest.mark.slow
 def test_rows_reach_light_peers_and_come_back(kind, tmp_path):

@@ -134,6 +134,7 @@ def test_two_busy_threads_on_one_core_wait_and_still_count_after_they_exit() -> 
         assert wait.seconds() >= with_threads > 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("system", ["laminar", "serf"])
 @pytest.mark.slow
 def test_a_fleet_runs_a_scenario_and_reports_measurements(tmp_path, system) -> None:

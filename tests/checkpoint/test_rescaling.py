@@ -47,6 +47,7 @@ def check(cluster, works, owners):
     assert [name for name in NAMES if cluster.jobs[name].vnodes] == list(owners)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("every_s", [1, 1000], ids=["saved", "never saved"])
 @pytest.mark.parametrize("steps", [["ab"], ["bc"], ["b"], ["ab", "abc"]], ids="-".join)
 @pytest.mark.slow
@@ -94,6 +95,7 @@ async def without_consumer(epoch):
         await anyio.sleep_forever()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("nodes", "work", "logged"),
     [

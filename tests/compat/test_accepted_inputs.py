@@ -33,6 +33,7 @@ JOBS = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("job", JOBS)
 @pytest.mark.slow
 def test_sparse_json_fields(job, tmp_path):

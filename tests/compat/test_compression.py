@@ -27,6 +27,7 @@ def _slow_link(monkeypatch):
     monkeypatch.setattr(CompressionRule, "choose", lambda rule, size, now: Level.ZSTD)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
 @pytest.mark.slow
@@ -45,6 +46,7 @@ async def test_a_release_is_a_peer_with_every_setting(commit):
         assert node.receiver.drops == {}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
 @pytest.mark.slow

@@ -60,6 +60,7 @@ def check_rows(events):
         assert found == list(range(found[0], found[-1] + 1))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("commit", "version", "cluster_version"),
     [

@@ -107,6 +107,7 @@ pytestmark = moto_server.missing
 everywhere = pytest.mark.parametrize("job", ["folder", "bucket"], indirect=True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("job", "seed"), [("folder", 0), ("folder", 1), ("bucket", 2)], indirect=["job"]
 )
@@ -349,6 +350,7 @@ laminar.map_partitions(copy, {"t": "in"}, on_progress=stop, **options)
 """
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_a_killed_or_interrupted_driver_is_resumed(job, number):

@@ -143,6 +143,7 @@ def rows_of(connection, sql):
     return Counter(connection.execute(sql).fetchall())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("keys", [KEYS, WIDE_KEYS], ids=["one key column", "two key columns"])
 @pytest.mark.parametrize(
     "seeds",

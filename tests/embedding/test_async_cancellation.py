@@ -150,6 +150,7 @@ LOOPS = [
 TIMES = [pytest.param(1, marks=pytest.mark.nightly), 2, 1000]
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("run", LOOPS)
 @pytest.mark.parametrize("times", TIMES)

@@ -39,6 +39,7 @@ NATIVE = ("arrow", "fetch", "blocks")
 PYTHON_ONLY = [name for name in NAMES if name not in NATIVE]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", PYTHON_ONLY)
 @pytest.mark.slow
 def test_the_corpus_and_its_mutants_break_nothing(name):

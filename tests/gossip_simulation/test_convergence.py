@@ -35,6 +35,7 @@ def bound(size, fanout):
     return 2 * log(size, fanout + 1) + 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fanout", [1, 3])
 @pytest.mark.parametrize("size", [2, 10, 60])
 @pytest.mark.parametrize("loss", [0.0, 0.3])

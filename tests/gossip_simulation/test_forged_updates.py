@@ -128,6 +128,7 @@ class Cluster:
         assert self.victim.core.error is None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("known", [1, 4], ids=["one", "all"])
 @pytest.mark.parametrize("forgery", FORGERIES, ids=[forgery.__name__ for forgery in FORGERIES])
 @pytest.mark.slow

@@ -61,6 +61,7 @@ def output_of(module, *arguments):
     return output
 
 
+@pytest.mark.sampled
 def test_only_the_tasks_of_a_killed_worker_run_again(kind, tables, tmp_path):
     output_of("tests.hosting.test_join_examples", kind, tmp_path, *tables)
     victim, rows = pickle.loads((tmp_path / "result").read_bytes())

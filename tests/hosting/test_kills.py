@@ -117,6 +117,7 @@ def run_kills(servers, source, folder, runs, seed):
     raise AssertionError(f"only {hits} of {3 * runs} kills hit a worker")
 
 
+@pytest.mark.sampled
 def test_killed_runs_have_every_row_once(servers, source, tmp_path):
     run_kills(servers, source, tmp_path, runs=2, seed=1)
 

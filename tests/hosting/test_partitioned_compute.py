@@ -103,6 +103,7 @@ def query(tmp_path, monkeypatch):
     del sys.modules["own_engine"]
 
 
+@pytest.mark.sampled
 def test_join_group_by_distinct_and_window_equal_duckdb(
     on, distributed, query, inputs, blocks, tmp_path
 ):
@@ -184,6 +185,7 @@ def test_refused_dask_inputs_leave_nothing_and_log_nothing(tmp_path, monkeypatch
     assert (os.listdir(tmp_path), caplog.messages) == ([], [])
 
 
+@pytest.mark.sampled
 def test_own_modules_reach_streaming_workers(servers, inputs, tmp_path):
     (tmp_path / "lib").mkdir()
     (tmp_path / "lib/own_steps.py").write_text("def notes(batch): return batch.select(['note'])")

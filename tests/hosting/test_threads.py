@@ -21,6 +21,7 @@ def connect(servers, workers=None, threads=None):
     return closing(servers.connect(Sizing(workers, threads, threads and 64 << 20).on_cluster))
 
 
+@pytest.mark.sampled
 def test_the_default_is_four_threads_per_worker_unless_workers_are_given(servers):
     for workers, size in ((None, (2, 4)), (3, (3, 1))):
         sizer = Sizing(workers, memory_limit_bytes=1 << 30 if workers is None else 64 << 20)
@@ -28,6 +29,7 @@ def test_the_default_is_four_threads_per_worker_unless_workers_are_given(servers
             assert cluster.size[:2] == size
 
 
+@pytest.mark.sampled
 def test_a_query_has_four_threads_per_worker(servers, jobs):
     jobs.open()
     summary = jobs.sql(on=servers.on, scheduler=servers.address)

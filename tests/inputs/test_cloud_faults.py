@@ -91,6 +91,7 @@ def test_an_undisturbed_job_succeeds(jobs, kind):
     jobs.check(kind)
 
 
+@pytest.mark.sampled
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     "kind",

@@ -143,6 +143,7 @@ def test_a_number_that_is_cast_to_a_date_is_text(tmp_path):
     assert rows_of(run(text, inputs, workers=1).table) == [("2026-01-05",)]
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "placing",
@@ -346,6 +347,7 @@ def test_a_query_gets_text_if_a_skipped_file_lacks_an_unused_column(context, fol
     assert rows_of(result.read_all()) == [(3,)]
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("is_map", [False, True])
 def test_a_column_stays_text_in_a_query_with_too_many_choices_to_try(context, tmp_path, is_map):

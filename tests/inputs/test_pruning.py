@@ -127,6 +127,7 @@ def days(layout, request):
     return name, sorted(it for it in found if it.is_file())
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("layout", [*LAYOUTS, "csv"])
 @pytest.mark.slow
 def test_a_file_that_is_ruled_out_is_not_needed(read, request, layout):
@@ -145,6 +146,7 @@ def test_a_file_that_is_ruled_out_is_not_needed(read, request, layout):
     assert run(text, {"t": name}).table[0].to_pylist() == [3 * (31 + 32 + 33)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("layout", [*LAYOUTS, "csv"])
 @pytest.mark.slow
 def test_a_limit_needs_only_the_first_files(request, layout):

@@ -115,6 +115,7 @@ def write_dirty_months(root, kind, random):
     return selected, list(values.values())
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @seeds(4, 40)
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
@@ -169,6 +170,7 @@ def test_a_new_column_of_the_selected_files_may_have_only_nulls(tmp_path):
     assert read_as_job(tmp_path, where="month = 2")[1] == [{"id": 2, "fee": "", "month": 2}]
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @seeds(3, 30)
 @pytest.mark.parametrize("kind", VALUES)

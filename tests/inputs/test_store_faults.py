@@ -160,6 +160,7 @@ def test_each_request_fails_in_turn(jobs, kind):
             jobs.check()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", KINDS)
 def test_all_requests_fail_with_each_documented_error(jobs, kind):
     (run := getattr(jobs, kind))()
@@ -169,6 +170,7 @@ def test_all_requests_fail_with_each_documented_error(jobs, kind):
         jobs.check()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["sql", "shuffle"])
 @pytest.mark.parametrize("moment", ["first read", "upload"])
 def test_a_new_worker_outlasts_an_outage_and_the_job_logs_it(jobs, kind, moment, caplog):
@@ -184,6 +186,7 @@ def test_a_new_worker_outlasts_an_outage_and_the_job_logs_it(jobs, kind, moment,
     assert "laminar.batch.events" in {record.name for record in caplog.records}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["lost response", "SlowDown"])
 def test_a_stream_writes_its_files_and_checkpoints(lake, fault):
     lake.relay.intercept, root = failing_first(fault), f"s3://{lake.bucket}"

@@ -35,6 +35,7 @@ def rows(*ids):
     return [{"id": n, "p": n % 2} for n in ids]
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @seeds(1, 40)
 def test_every_state_of_a_table_is_an_input(read, table, seed):
@@ -57,6 +58,7 @@ def test_every_state_of_a_table_is_an_input(read, table, seed):
             assert read(reader, table.name)["id"].to_pylist() == sorted(expected), (reader, step)
 
 
+@pytest.mark.sampled
 @seeds(3, 100)
 @pytest.mark.slow
 def test_appended_rows_are_emitted_once_through_compactions_and_restarts(table, tmp_path, seed):

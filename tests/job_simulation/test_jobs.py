@@ -9,6 +9,7 @@ from tests.job_simulation.test_planted_bugs import BUGS
 from tests.job_simulation.world import run_seed
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", sorted({seed for _, seed in BUGS.values()}))
 @pytest.mark.slow
 def test_exactly_once_holds_on_the_seeds_that_find_planted_bugs(seed):

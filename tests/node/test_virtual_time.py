@@ -137,6 +137,7 @@ async def _watch_while_cut(hosts, changes, cut, connected, busy, interval_s, lim
         hosts.heal()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("interval_s", [0.2, 1.0, 5.0])
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.slow
@@ -170,6 +171,7 @@ def test_a_host_that_vanishes_is_dead_in_seconds(seed):
     assert changes[-1][1] < 7.0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.slow
 def test_a_host_that_vanishes_with_its_connections_is_dead_soon(seed):
@@ -177,6 +179,7 @@ def test_a_host_that_vanishes_with_its_connections_is_dead_soon(seed):
     assert dict(reversed(changes))[MemberState.DEAD] < 20.0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.slow
 def test_a_host_with_busy_connections_is_dead_as_soon_as_one_without(seed):

@@ -20,6 +20,7 @@ AGGREGATES = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.slow
 def test_distinct_aggregates_scan_each_table_once(seed, typed_tables):
@@ -42,6 +43,7 @@ def exact_sum(values):
     return math.fsum(values) if all(map(math.isfinite, values)) else sum(values)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("unit", ["rows", "range"])
 @pytest.mark.parametrize(("before", "after"), [(0, 0), (2, 1), (5, -2), (89, 0), (1000, 0)])
 @pytest.mark.slow

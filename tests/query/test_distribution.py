@@ -55,6 +55,7 @@ def tables(tmp_path_factory):
     return {**write_tables(folder), "keys": folder / "keys"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("text", DISTRIBUTED)
 @pytest.mark.slow
 def test_a_distributed_query_equals_duckdb(text, tables, spilling):

@@ -121,6 +121,7 @@ def variant_id(flags):
     return "".join("x" if flag else "-" for flag in flags)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("variant", VARIANTS, ids=variant_id)
 @pytest.mark.slow
 def test_all_aggregates_in_one_query(variant, inputs):

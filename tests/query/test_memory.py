@@ -70,7 +70,7 @@ def test_a_sort_of_converted_input(small, tmp_path):
     assert query.is_answer(result, keys_for(10 * TINY_BYTES))
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_groups_are_sorted_by_many_tasks_and_merged(small):
     text = "select k, s from t group by k, s order by k"
     result = laminar.sql(text, {"t": small}, workers=1, threads=2, memory_limit_bytes=TINY_BYTES)

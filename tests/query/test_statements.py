@@ -213,6 +213,7 @@ def test_the_empty_grouping_set_has_a_row(keys):
     assert rows("select count(*) from t where k < 0 group by grouping sets (())", keys) == [(0,)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "join",
     [

@@ -197,20 +197,24 @@ def differences(expressions, stored, rng, count):
                     yield f"{name}: {texts[index]} {params[index]}"
 
 
-DEPTHS = [pytest.param(1, marks=pytest.mark.slow), pytest.param(6, marks=pytest.mark.nightly)]
+COVERAGES = [
+    pytest.param(1, 4, marks=pytest.mark.slow),
+    pytest.param(6, 1, marks=pytest.mark.nightly),
+]
+"""The filters on each expression, and the step from one tested expression to the next."""
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("depth", DEPTHS)
-def test_filters_through_every_cast(depth, engine, stored):
-    assert list(differences(casts(engine), stored, random.Random(1), depth)) == []
+@pytest.mark.parametrize(("depth", "step"), COVERAGES)
+def test_filters_through_every_cast(depth, step, engine, stored):
+    assert list(differences(casts(engine)[::step], stored, random.Random(1), depth)) == []
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("depth", DEPTHS)
-def test_filters_through_every_function(depth, engine, stored):
+@pytest.mark.parametrize(("depth", "step"), COVERAGES)
+def test_filters_through_every_function(depth, step, engine, stored):
     rng = random.Random(2)
-    assert list(differences(calls(engine, rng, depth), stored, rng, depth)) == []
+    assert list(differences(calls(engine, rng, depth)[::step], stored, rng, depth)) == []
 
 
 @pytest.mark.slow

@@ -86,6 +86,7 @@ def marks_of(seed):
     return pytest.mark.slow if seed < 10 else pytest.mark.nightly
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=marks_of(seed)) for seed in range(130)])
 def test_a_generated_query_passes_no_row_twice(seed, inputs):

@@ -38,6 +38,7 @@ async def consume(receiver):
         pass
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("calls", ["one per batch", "one"])
 @pytest.mark.parametrize("share", [10, 100])
 @simulated
@@ -65,6 +66,7 @@ async def test_a_stalled_peer_does_not_keep_the_batches_of_which_it_gets_few_row
     assert sizes[0] < BUDGET
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("text", [False, True])
 @pytest.mark.parametrize("rows", [1, 1000, 6000])
 @pytest.mark.parametrize("source", ["built", "decoded", "broadcast"])

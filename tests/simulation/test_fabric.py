@@ -16,6 +16,7 @@ SEEDS = 20
 CHUNK = 5
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 @pytest.mark.slow
 def test_invariants_hold(first):

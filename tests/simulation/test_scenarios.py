@@ -21,6 +21,7 @@ from tests.simulation.ledger import Violation
 from tests.simulation.test_planted_bugs import plant
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("seed", "stride"), [(22, 1), (18, 3), (0, 20), (2, 15), (5, 15)])
 @pytest.mark.slow
 def test_restarts(seed, stride):
@@ -59,6 +60,7 @@ def test_budgets(seed):
     budgets.run_seed(seed)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.slow
 def test_fetches(seed):

@@ -23,6 +23,7 @@ def assigned(checkpoint, vnodes):
     return parts
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.slow
 def test_rescaling_loses_and_resurrects_nothing(seed, monkeypatch):

@@ -108,6 +108,7 @@ def stream_of(kind, files, request):
     return stream.map(reversed_time) if kind == "computed time" else stream
 
 
+@pytest.mark.sampled
 @seeds(2, 60)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.slow

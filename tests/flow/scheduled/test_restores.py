@@ -80,6 +80,7 @@ def swap(one, other):
     Path("swapped").rename(other)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["parquet", "delta", "iceberg", "kafka"])
 def test_a_restored_or_missing_store_is_refused_until_duplicates_are_allowed(kind, request):
     job = Loader(kind, request)
@@ -106,6 +107,7 @@ def test_a_restored_or_missing_store_is_refused_until_duplicates_are_allowed(kin
     job.refused()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["parquet", "delta"])
 def test_a_longer_log_of_another_copy_of_the_store_is_refused(kind, request):
     job, once = Loader(kind, request), {"checkpoint_every_s": 3600}
@@ -156,6 +158,7 @@ def test_a_backup_from_the_middle_of_a_run_loses_no_pending_row(request):
     assert set(pa.table(DeltaTable("out").scan())["value"].to_pylist()) == set("abcd")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["parquet", "delta"])
 def test_a_restored_or_missing_output_is_refused_until_the_loss_is_accepted(kind, request):
     job = Loader(kind, request)
@@ -177,6 +180,7 @@ def test_a_restored_or_missing_output_is_refused_until_the_loss_is_accepted(kind
     job.check("aabcc")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["parquet", "delta"])
 def test_an_output_that_lacks_only_recovered_files_is_refused(kind, request, tmp_path):
     job = Loader(kind, request, file_age_s=3600)

@@ -295,6 +295,7 @@ async def test_agents_that_cannot_connect_fail_the_job_with_their_reason():
     assert "no-such-host.invalid" in reason
 
 
+@pytest.mark.sampled
 @limited
 @pytest.mark.parametrize("encryption", [True, False])
 @pytest.mark.slow

@@ -46,6 +46,7 @@ def shuffle(jobs, **options):
     return summary
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["sql", "map"])
 def test_a_job_outlives_every_machine_that_it_started_on(servers, on, jobs, kind):
     with jobs.running(kind, workers=2, **on) as job:
@@ -60,6 +61,7 @@ def test_a_job_outlives_every_machine_that_it_started_on(servers, on, jobs, kind
     assert any(note.startswith("2 workers were lost") for note in job.result().notes)
 
 
+@pytest.mark.sampled
 def test_a_machine_that_gets_notice_hands_over_its_work(servers, on, jobs, monkeypatch):
     is_draining, drain = threading.Event(), Scheduler.worker_draining
     monkeypatch.setattr(
@@ -123,6 +125,7 @@ def test_a_dask_worker_refuses_an_agent_whose_threads_another_job_has_just_taken
     assert dask_agent._booked["a"] == 3
 
 
+@pytest.mark.sampled
 def test_a_context_keeps_its_workers_and_random_keys_survive_their_loss(on, jobs):
     with laminar.Context(jobs.inputs, workers=2, **on) as context:
         context.sql("create view few as select * from t where id < 10")
@@ -143,6 +146,7 @@ def test_a_context_keeps_its_workers_and_random_keys_survive_their_loss(on, jobs
     wait_for(lambda: not any(map(psutil.pid_exists, pids)))
 
 
+@pytest.mark.sampled
 def test_tables_are_in_staging_and_outlive_the_workers(on, jobs, tmp_path):
     staging, seen = tmp_path / "staging", []
     create = "create table few as select id from t join wanted using (id)"
@@ -161,6 +165,7 @@ def test_tables_are_in_staging_and_outlive_the_workers(on, jobs, tmp_path):
     assert list(staging.iterdir()) == []
 
 
+@pytest.mark.sampled
 def test_a_query_starts_on_one_machine_and_asks_for_the_next(servers, on, jobs):
     servers.remove_node(1)
     with jobs.running("sql", workers=2, **on):
@@ -173,6 +178,7 @@ def test_a_query_starts_on_one_machine_and_asks_for_the_next(servers, on, jobs):
     assert jobs.result() == TOTALS
 
 
+@pytest.mark.sampled
 def test_a_job_of_the_default_size_grows_with_the_cluster(servers, on, jobs):
     servers.remove_node(1)
     with jobs.running("map", **on) as job:
@@ -183,6 +189,7 @@ def test_a_job_of_the_default_size_grows_with_the_cluster(servers, on, jobs):
     assert (jobs.result(), job.result().workers) == (TOTALS, 2)
 
 
+@pytest.mark.sampled
 def test_a_shuffle_asks_for_machines_and_waits_for_them(servers, on, jobs):
     servers.remove_node(1)
     with ThreadPoolExecutor(1) as thread:

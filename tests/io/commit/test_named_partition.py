@@ -53,6 +53,7 @@ class Lake:
         return sorted(number for table in tables for number in table["id"].to_pylist())
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @seeds(1, 7)
@@ -77,6 +78,7 @@ def test_exactly_the_named_partition_is_replaced(kind, seed, tmp_path, catalog):
         assert lake.ids == [row["id"] for row in model]
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_query_or_function_without_rows_empties_its_partition(kind, tmp_path, catalog):
@@ -97,6 +99,7 @@ def test_a_query_or_function_without_rows_empties_its_partition(kind, tmp_path, 
         assert lake.ids == [2]
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("transform", "value", "left"),

@@ -77,6 +77,7 @@ def read_as_flow(folder):
     return source.schema, sorted(rows, key=lambda row: row["id"])
 
 
+@pytest.mark.sampled
 @seeds(8, 300)
 @pytest.mark.parametrize("extension", ["csv", "jsonl"])
 @pytest.mark.slow

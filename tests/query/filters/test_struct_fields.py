@@ -37,6 +37,7 @@ def write_structs(path, rng):
     pq.write_table(rows, path, row_group_size=20)
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",

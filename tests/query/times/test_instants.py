@@ -48,6 +48,7 @@ def through(source, paths):
     return source
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "seed",
     [

@@ -16,6 +16,7 @@ SEEDS = [
 ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_generated_chain_of_operators_equals_duckdb(seed, tmp_path, monkeypatch):
     rng = random.Random(seed)

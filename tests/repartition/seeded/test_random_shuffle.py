@@ -193,6 +193,7 @@ async def test_workers_are_killed_while_they_count_read_and_write(spec):
     assert len(os.listdir(spec.out)) == 6
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("changes", "note"),
@@ -215,6 +216,7 @@ async def test_a_resumed_run_keeps_the_finished_shards_of_its_seed(spec, changes
     assert len(os.listdir(spec.out)) == 6
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["+ 1", "// 2"])
 async def test_a_wrong_count_publishes_nothing(spec, change):

@@ -134,8 +134,7 @@ def test_wide_rows_are_read(tmp_path):
     assert read_as_job(tmp_path)[1] == rows
 
 
-@pytest.mark.sampled
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.fresh_processes
 @pytest.mark.parametrize("job", ["shuffle", "map", "sql"])
 def test_a_job_on_ids_as_keys_stays_within_its_memory_limit(tmp_path, job):
