@@ -1,7 +1,9 @@
 """Headless chromium, driven over the DevTools protocol."""
 
 import base64
+import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from contextlib import asynccontextmanager
@@ -74,12 +76,14 @@ async def browser():
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         command = [PROGRAM, "--headless", "--no-sandbox", "--disable-gpu", "about:blank"]
         command += ["--remote-debugging-port=0", f"--user-data-dir={folder}"]
-        async with await anyio.open_process(command, stdout=subprocess.DEVNULL) as process:
+        # Debian's program is a script, so the browser is its child.
+        options = {"stdout": subprocess.DEVNULL, "start_new_session": True}
+        async with await anyio.open_process(command, **options) as process:
             try:
                 async with _first_page(process) as page:
                     yield page
             finally:
-                process.kill()
+                os.killpg(process.pid, signal.SIGKILL)
 
 
 @asynccontextmanager
