@@ -18,7 +18,7 @@ from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Program, run_program
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.request.options import CallOptions, Name, WriteOptions, python_value
+from laminar.batch.request.options import CallOptions, Name, WriteOptions
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.request.worker_options import WorkerOptions
@@ -29,6 +29,7 @@ from laminar.compute.resume.identity import Identity
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import WorkerPools
 from laminar.hosting.user_modules import module_sources
+from laminar.support.numpy_scalars import python_value
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
     from laminar.query.job import QueryPlan, SqlJob

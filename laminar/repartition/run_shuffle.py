@@ -29,7 +29,6 @@ from laminar.batch.request.options import (
     check_all_taken,
     column_names,
     pop_options,
-    python_value,
 )
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
@@ -41,6 +40,7 @@ from laminar.io.read.plan import SourceFormat
 from laminar.partition.hash_names import HashName
 from laminar.repartition.coordinator.job import run_job
 from laminar.support.interrupts import passes_interrupts
+from laminar.support.numpy_scalars import python_value
 from laminar.support.threads import run_in_thread
 
 if TYPE_CHECKING:

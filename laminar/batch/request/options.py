@@ -26,6 +26,7 @@ from laminar.errors import ConfigError
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
+from laminar.support.numpy_scalars import python_value
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -190,12 +191,6 @@ def pop_options(group: type[T], options: dict[str, Any]) -> T:
     """Build an option ``group`` from its entries in ``options``, and remove those entries."""
     names = inspect.signature(group).parameters.keys() & options.keys()
     return group(**{name: python_value(options.pop(name)) for name in names})
-
-
-def python_value(value: T) -> T:
-    """Convert a numpy scalar, which messages and manifests cannot encode, to Python's own type."""
-    is_numpy_scalar = type(value).__module__ == "numpy" and getattr(value, "ndim", None) == 0
-    return value.item() if is_numpy_scalar else value  # type: ignore[attr-defined]
 
 
 def split_options(

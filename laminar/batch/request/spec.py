@@ -28,6 +28,7 @@ from laminar.io.read.plan import Layout
 from laminar.io.sort_key import SortKey
 from laminar.io.target import Target
 from laminar.partition.hash_names import PERMUTATION_VERSION, HashName, check_hash
+from laminar.support.numpy_scalars import python_value
 
 if TYPE_CHECKING:
     Location = Path | str
@@ -437,7 +438,8 @@ def _has_iceberg_buckets(writing: OutputOptions, key: tuple[str, ...]) -> bool:
 
 def encodable(value: Any) -> object:
     """The ``enc_hook`` of msgspec for the paths and numpy scalars that a spec may hold."""
-    if type(value).__module__ == "numpy":
-        return value.item()
+    converted = python_value(value)
+    if converted is not value:
+        return converted
     # The file system encoding of workers is always UTF-8.
     return os.fsencode(value).decode("utf-8", "surrogateescape")
