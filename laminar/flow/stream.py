@@ -23,6 +23,7 @@ from laminar.flow.operators.ranking import Ranking
 from laminar.flow.operators.windows import check_timezone
 from laminar.flow.steps import WINDOW, WINDOW_END, Condition, FoldFunction, Function, Step
 from laminar.partition.partitioner import column_index, key_names
+from laminar.support.numpy_scalars import python_value
 
 Duration: TypeAlias = timedelta | float
 """A number means seconds."""
@@ -466,7 +467,8 @@ def _warn_of_updates(method: str) -> None:
 
 def micros(duration: Duration, what: str) -> int:
     """A validated duration in microseconds; ``what`` names the argument in the error."""
-    seconds: object = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    given = python_value(duration)
+    seconds = given.total_seconds() if isinstance(given, timedelta) else given
     if not isinstance(seconds, SupportsFloat) or not 0 <= float(seconds) < float("inf"):
         raise ConfigError(f"{what} must be a number of seconds or a timedelta, got {duration!r}")
     return round(min(float(seconds), DURATION_MAX_S) * 1_000_000)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from enum import Flag, auto
 from typing import Any, TypeAlias
 
+import numpy as np
 import pyarrow as pa
 
 from laminar.errors import ConfigError
@@ -94,12 +95,25 @@ def _to_time_zone(value: pa.Scalar[Any], zone: str | None) -> pa.Scalar[Any]:
 
 def _to_scalar(name: object, value: Any) -> pa.Scalar[Any]:
     try:
-        return value if isinstance(value, pa.Scalar) else pa.scalar(value)
+        return value if isinstance(value, pa.Scalar) else pa.scalar(_in_plain_units(value))
     except (pa.ArrowException, OverflowError, TypeError) as error:
         raise ConfigError(
             f"parameter ${name} has no SQL type: {error}; pass a number, text, date, time, "
             "decimal, list or pyarrow scalar"
         ) from error
+
+
+def _in_plain_units(value: Any) -> Any:
+    """Convert numpy times with a unit such as ``10s``, whose factor pyarrow ignores."""
+    kind = value.dtype.kind if isinstance(value, np.ndarray | np.generic) else None
+    if kind in ("m", "M"):
+        unit, _ = np.datetime_data(value.dtype)
+        return value.astype(f"{kind}8[{unit}]")
+    if isinstance(value, dict):
+        return {key: _in_plain_units(item) for key, item in value.items()}
+    if isinstance(value, list | tuple | set) or kind == "O":
+        return list(map(_in_plain_units, value))
+    return value
 
 
 def check_time_zone(name: str) -> None:

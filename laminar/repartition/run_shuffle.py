@@ -173,7 +173,7 @@ def run_shuffle(
             sizing=sizing,
             **(host.size if host else sizing.on_this_machine())._asdict(),
             resume=resume,
-            save_every_s=save_every_s,
+            save_every_s=python_value(save_every_s),
             process=placing.process,
         )
         if isinstance(data, ArrowStream):

@@ -28,7 +28,7 @@ from laminar.batch.worker.environment import (
     check_shared,
 )
 from laminar.config import ShuffleConfig
-from laminar.errors import InputError, LaminarError, ResumeError, WorkerError
+from laminar.errors import ConfigError, InputError, LaminarError, ResumeError, WorkerError
 from laminar.hosting.host import raise_file_limit
 from laminar.hosting.links.reports import report_links
 from laminar.hosting.pipes import DriverPipes, exit_now
@@ -99,8 +99,11 @@ def listen(
 
     Runs in a dedicated thread, so that EOF is noticed even if the event loop is blocked.
     """
-    while True:
-        portal.call(messages.send_nowait, decode(pipes.receive()))
+    try:
+        while True:
+            portal.call(messages.send_nowait, decode(pipes.receive()))
+    except LaminarError as error:  # the worker would otherwise wait for this message forever
+        fail(ConfigError(f"an option has the wrong type: {error.__cause__ or error}"), pipes)
 
 
 async def serve(number: int, run_id: str, budget: Budget) -> None:
