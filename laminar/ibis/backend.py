@@ -28,6 +28,7 @@ from laminar.ibis.compiler import Compiler
 from laminar.ibis.databases import CATALOG, DEFAULT_DATABASE, Databases
 from laminar.ibis.functions import functions_of
 from laminar.ibis.operations.intervals import is_day_count_column
+from laminar.query.corrections.algebra.expressions import quoted
 
 
 class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore[misc]
@@ -64,7 +65,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         """Run statements, with the options of ``Context.sql``."""
         text = query if isinstance(query, str) else query.sql(self.dialect)
         while self._unused:
-            self.context.sql(f"DROP TABLE IF EXISTS {_quoted(self._unused.pop())}")
+            self.context.sql(f"DROP TABLE IF EXISTS {quoted(self._unused.pop())}")
         functions = [*options.pop("udfs", ()), *self._functions_of_views(text)]
         return self.context.sql(text, udfs=functions, **options)
 
@@ -117,7 +118,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
                 item = self.compiler.f.arrow_cast(item, type(kind).__name__)
             elif is_castable and field.type != kind.to_pyarrow():
                 item = self.compiler.cast(item, kind)
-            items.append(f"{item.sql(self.dialect)} AS {_quoted(name)}")
+            items.append(f"{item.sql(self.dialect)} AS {quoted(name)}")
         return f"SELECT {', '.join(items)} FROM ({query})", functions
 
     def _functions_of_views(self, query: str) -> list[Any]:
@@ -218,7 +219,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         """Raises ``TableNotFound``."""
         table_name = self._prefix((catalog or CATALOG, database or DEFAULT_DATABASE)) + table_name
         try:
-            return self._get_schema_using_query(f"SELECT * FROM {_quoted(table_name)}")
+            return self._get_schema_using_query(f"SELECT * FROM {quoted(table_name)}")
         except QueryError as error:
             if table_name in self._kinds():
                 raise
@@ -258,13 +259,13 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
     def drop_view(self, name: str, /, *, database: Any = None, force: bool = False) -> None:
         """With ``force``, the view need not exist."""
         name = self._prefix(database) + name
-        self.raw_sql(f"DROP VIEW {'IF EXISTS' if force else ''} {_quoted(name)}")
+        self.raw_sql(f"DROP VIEW {'IF EXISTS' if force else ''} {quoted(name)}")
         self._views.pop(name, None)
 
     def drop_table(self, name: str, /, *, database: Any = None, force: bool = False) -> None:
         """With ``force``, the table need not exist. The files of an input are never deleted."""
         name = self._prefix(database) + name
-        self.raw_sql(f"DROP TABLE {'IF EXISTS' if force else ''} {_quoted(name)}")
+        self.raw_sql(f"DROP TABLE {'IF EXISTS' if force else ''} {quoted(name)}")
 
     def insert(
         self, name: str, /, obj: Any, *, database: Any = None, overwrite: bool = False
@@ -282,7 +283,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
     def _create(self, kind: str, name: str, table: ibis.Table, overwrite: bool) -> list[Any]:
         query, functions = self._typed(table)
         verb = "CREATE OR REPLACE" if overwrite else "CREATE"
-        self.raw_sql(f"{verb} {kind} {_quoted(name)} AS {query}", udfs=functions)
+        self.raw_sql(f"{verb} {kind} {quoted(name)} AS {query}", udfs=functions)
         return functions
 
     def _register_in_memory_table(self, op: Any) -> None:
@@ -335,7 +336,3 @@ def _as_durations(intervals: Any, kind: pa.DataType) -> Any:
         )
     total = pc.add_checked(pc.multiply_checked(days, pa.scalar(86_400 * 10**9)), nanoseconds)
     return _cast(total.cast(pa.duration("ns")), kind)
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'

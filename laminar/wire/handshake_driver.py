@@ -25,8 +25,8 @@ async def introduce(
     await stream.send_vectored([encode_preface(), introduction.frame])
     introduction.peer_preface = await receive_exactly(stream, PREFACE.size)
     negotiate(introduction.peer_preface)
-    decoder = FrameDecoder(_no_data)
-    decoder.open_for_data(_no_data, 0)
+    decoder = FrameDecoder(refuse_data)
+    decoder.open_for_data(refuse_data, 0)
     frames = await receive_frames(stream, decoder)
     if frames[0].kind == Kind.CHALLENGE:
         challenge = control.decode_challenge(frames[0].body_bytes())
@@ -59,7 +59,8 @@ async def receive_frames(stream: ByteStream, decoder: FrameDecoder) -> list[Fram
     return frames
 
 
-def _no_data(channel: int, length: int) -> None:
+def refuse_data(channel: int, length: int) -> None:
+    """A sender's check of each incoming data frame: a receiver sends none."""
     raise ProtocolError("order", f"unexpected body of {length} bytes from a receiver")
 
 

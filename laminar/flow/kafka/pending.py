@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
+from laminar.arrow.codec import to_ipc_stream
 from laminar.flow.kafka.encoding import MessageEncoder
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
@@ -81,7 +82,7 @@ class PendingMessages:
         return msgspec.to_builtins(self._prepared) if self._prepared.checksums else None
 
     def _flush(self) -> None:
-        data, sums = _serialized(self._held), self._prepared.checksums
+        data, sums = to_ipc_stream(self._held), self._prepared.checksums
         self._store.create(self._prefix + self._prepared.object_name(len(sums)), data)
         self._prepared = msgspec.structs.replace(self._prepared, checksums=(*sums, checksum(data)))
         self._held, self._bytes = [], 0
@@ -103,13 +104,5 @@ class WaitingRows:
         """See :class:`.Transaction`."""
         if not self._held:
             return None
-        FolderStore(self._folder).create(f"{self._name}.arrow", _serialized(self._held))
+        FolderStore(self._folder).create(f"{self._name}.arrow", to_ipc_stream(self._held))
         return self._name
-
-
-def _serialized(batches: list[pa.RecordBatch]) -> pa.Buffer:
-    out = pa.BufferOutputStream()
-    with pa.ipc.new_stream(out, batches[0].schema) as stream:
-        for batch in batches:
-            stream.write_batch(batch)
-    return out.getvalue()

@@ -8,6 +8,7 @@ page header.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
 Struct: TypeAlias = dict[int, tuple[int, bytes]]
@@ -92,9 +93,9 @@ def with_row_groups(fields: Struct, groups: Sequence[bytes], rows: int) -> bytes
     count = len(groups)
     header = bytes([min(count, 15) << 4 | _STRUCT])
     if count >= 15:
-        header += _encoded(count)
+        header += encode_varint(count)
     listed = _LIST, header + b"".join(groups)
-    return encode([fields | {_ROWS_FIELD: (_I64, _encoded(rows << 1)), _GROUPS_FIELD: listed}])
+    return encode([fields | {_ROWS_FIELD: (_I64, encode_varint(rows << 1)), _GROUPS_FIELD: listed}])
 
 
 def without_indexes(footer: bytes) -> bytes:
@@ -127,10 +128,12 @@ def _copy_without(data: bytes, at: int, dropped: Mapping[int, Any], copy: bytear
 
 
 def _sized(value: bytes) -> bytes:
-    return _encoded(len(value)) + value
+    return encode_varint(len(value)) + value
 
 
-def _encoded(number: int) -> bytes:
+@lru_cache(maxsize=1024)
+def encode_varint(number: int) -> bytes:
+    """Encode seven bits per byte, lowest first. The high bit says that another byte follows."""
     prefix = bytearray()
     while number > 0x7F:
         prefix.append(number & 0x7F | 0x80)

@@ -145,8 +145,8 @@ class StagePlanner:
             read = yield from self.run(hash_input, scope, {})
             measured = yield from self.measure(read)
             if measured and measured.size.size_bytes <= min(TINY_BYTES, SINGLE_SORT_BYTES):
-                return _replace_leaf(exchange.input, replace(read, distribution="gather"))
-            exchange = replace(exchange, input=_replace_leaf(exchange.input, read))
+                return building.with_leaf(exchange.input, replace(read, distribution="gather"))
+            exchange = replace(exchange, input=building.with_leaf(exchange.input, read))
         if exchange.distribution == "range":
             return (yield from self._run_range_exchange(exchange, scope))
         return (yield from self.run(exchange, scope, {}))
@@ -349,10 +349,3 @@ def _is_unlimited_parquet_scan(plan: Plan) -> TypeGuard[Operator]:
     if not isinstance(plan, Operator) or plan.kind is not Kind.PARQUET_SCAN:
         return False
     return scans.limit_of(plan) is None
-
-
-def _replace_leaf(chain: Plan, read: Read) -> Plan:
-    """Put ``read`` in place of the exchange at the bottom of a chain of single-input operators."""
-    if isinstance(chain, Operator):
-        return chain.with_inputs(_replace_leaf(chain.inputs[0], read))
-    return read

@@ -122,6 +122,13 @@ def with_batch_rows(plan: Plan, planned_rows: int, rows: int) -> Plan:
     return make_spillable(plan, _TOP_K_BATCHES_MAX * rows) if plan.kind is Kind.SORT else plan
 
 
+def with_leaf(chain: Plan, leaf: Plan) -> Plan:
+    """Put ``leaf`` in place of the bottom of a chain of single-input operators."""
+    if isinstance(chain, Operator) and chain.inputs:
+        return chain.with_inputs(with_leaf(chain.inputs[0], leaf))
+    return leaf
+
+
 def without_repeats(plan: Plan, columns: Iterable[tuple[str, Expression]]) -> Operator:
     """Project ``plan``, and drop the repeated rows of each partition as far as memory allows."""
     # Only aggregate functions would need the input's schema.

@@ -14,6 +14,8 @@ import dataclasses
 from functools import lru_cache
 from typing import Final
 
+from laminar.io.dialects.thrift import encode_varint
+
 # The supported wire types. A field starts with the tag ``number << 3 | wire type``.
 _VARINT: Final = 0
 _LENGTH_DELIMITED: Final = 2
@@ -65,10 +67,10 @@ class Message:
         for number, value in self.fields:
             if isinstance(value, int):
                 tag = number << 3 | _VARINT
-                parts += [_encode_varint(tag), _encode_varint(value % 2**64)]
+                parts += [encode_varint(tag), encode_varint(value % 2**64)]
             else:
                 tag = number << 3 | _LENGTH_DELIMITED
-                parts += [_encode_varint(tag), _encode_varint(len(value)), value]
+                parts += [encode_varint(tag), encode_varint(len(value)), value]
         return b"".join(parts)
 
     def has(self, number: int) -> bool:
@@ -153,17 +155,6 @@ def _to_wire_value(value: int | bytes | str | Message) -> int | bytes:
     if isinstance(value, str | Message):
         return value.encode()
     return value
-
-
-@lru_cache(maxsize=1024)
-def _encode_varint(value: int) -> bytes:
-    """Encode seven bits per byte, lowest first. The high bit says that another byte follows."""
-    encoded = bytearray()
-    while value >= 0x80:
-        encoded.append((value & 0x7F) | 0x80)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
 
 
 def _read_varint(data: bytes, start: int) -> tuple[int, int]:

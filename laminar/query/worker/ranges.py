@@ -19,6 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
+from laminar.arrow.codec import to_ipc_stream
 from laminar.arrow.unifying import concat
 from laminar.partition.gather import array_of, gather_rows
 from laminar.partition.range_partitioner import Nulls, Order, RangePartitioner, range_names
@@ -78,7 +79,7 @@ class Sampler:
         """The stride, and the sample as an Arrow IPC stream, which has no bytes without rows."""
         if not self._sample:
             return self._stride, b""
-        return self._stride, _to_ipc(_concatenate(self._sample))
+        return self._stride, to_ipc_stream([_concatenate(self._sample)]).to_pybytes()
 
 
 @dataclass(frozen=True)
@@ -202,10 +203,3 @@ def _concatenate(batches: Sequence[pa.RecordBatch]) -> pa.RecordBatch:
     """Copy all rows of the batches into one batch, whose buffers hold only those rows."""
     combined = concat(list(batches))
     return gather_rows(combined, np.arange(len(combined)))
-
-
-def _to_ipc(batch: pa.RecordBatch) -> bytes:
-    sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, batch.schema) as stream:
-        stream.write_batch(batch)
-    return sink.getvalue().to_pybytes()

@@ -20,8 +20,8 @@ import pyarrow.types as pat
 from laminar.io.nested import is_bytes, is_text, map_children, storage
 from laminar.query.engine import Engine
 from laminar.query.plan import building, columns
-from laminar.query.plan.expressions import identity_projection
-from laminar.query.plan.fields import Cast, Field, Kind, Node, Schema, UnaryExpr, UnnestExec
+from laminar.query.plan.expressions import cast, identity_projection
+from laminar.query.plan.fields import Field, Kind, Schema, UnnestExec
 from laminar.query.plan.operators import Expression, Operator, Plan
 from laminar.query.plan.protobuf import Message
 from laminar.query.plan.repeats import unnested_positions
@@ -55,8 +55,7 @@ def with_views(plan: Plan, engine: Engine) -> Plan:
 
 
 def _cast(name: str, value: Expression, field: Message) -> tuple[str, Expression]:
-    cast = Message.of((UnaryExpr.EXPR, value), (Cast.ARROW_TYPE, field.message(Field.ARROW_TYPE)))
-    return name, Message.of((Node.CAST, cast)).encode()
+    return name, cast(value, field.message(Field.ARROW_TYPE))
 
 
 def _view_type(data_type: Any) -> Any:

@@ -31,6 +31,7 @@ from laminar.wire.control import TOO_OLD
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import attempt, describe_failure, handshaking
 from laminar.wire.frames import PREFACE, FrameDecoder, encode_preface
+from laminar.wire.handshake_driver import refuse_data
 from laminar.wire.messages import NONCE_BYTES
 
 _log = logging.getLogger(__name__)
@@ -176,8 +177,8 @@ class Connector:
                 nonce = self._rng.randbytes(NONCE_BYTES)
                 await stream.send_vectored([encode_preface(), session.hello(nonce)])
                 session.on_preface(await receive_exactly(stream, PREFACE.size))
-                decoder = FrameDecoder(_no_data)
-                decoder.open_for_data(_no_data, 0)
+                decoder = FrameDecoder(refuse_data)
+                decoder.open_for_data(refuse_data, 0)
                 while session.state is State.GREETING:
                     await self._receive(stream, decoder)
                     if proof := session.take_proof():
@@ -198,7 +199,3 @@ def check_certificate(cluster: str, peer: NodeId, uris: Collection[str] | None) 
     uri = node_uri(cluster, peer)
     if uris is not None and uri not in uris:
         raise ProtocolError("certificate", f"the certificate of {peer} lacks {uri}")
-
-
-def _no_data(channel: int, length: int) -> None:
-    raise ProtocolError("order", f"unexpected body of {length} bytes from a receiver")

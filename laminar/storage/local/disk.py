@@ -57,7 +57,7 @@ class FolderDisk:
         """Raises :class:`~laminar.errors.ConfigError` when another process uses the folder."""
         self._path = Path(path).absolute()
         self._files: dict[str, int] = {}
-        with _failing_as("use", self._path):
+        with failing_as("use", self._path):
             self._path.mkdir(parents=True, exist_ok=True)
             self._lock = open_private(lambda: Descriptor(self._path, os.O_RDONLY))
         try:
@@ -79,13 +79,13 @@ class FolderDisk:
 
     def read(self, name: str) -> bytes | None:
         """See :meth:`Disk.read`."""
-        with _failing_as("read", self._path / name), suppress(FileNotFoundError):
+        with failing_as("read", self._path / name), suppress(FileNotFoundError):
             return (self._path / name).read_bytes()
         return None
 
     def write(self, name: str, offset: int, data: bytes) -> None:
         """See :meth:`Disk.write`."""
-        with _failing_as("write", self._path / name):
+        with failing_as("write", self._path / name):
             file, left = self._open(name), memoryview(data)
             while left:
                 written = os.pwrite(file, left, offset)
@@ -93,7 +93,7 @@ class FolderDisk:
 
     def sync(self, name: str) -> None:
         """See :meth:`Disk.sync`."""
-        with _failing_as("open", self._path / name):
+        with failing_as("open", self._path / name):
             file = self._open(name)
         try:
             _synchronise(file)
@@ -102,7 +102,7 @@ class FolderDisk:
 
     def replace(self, name: str, content: bytes) -> None:
         """See :meth:`Disk.replace`."""
-        with _failing_as("write", self._path / name):
+        with failing_as("write", self._path / name):
             try:
                 replace_file(self._path / name, content)
             except OSError as error:
@@ -113,7 +113,7 @@ class FolderDisk:
 
     def fingerprint(self, name: str) -> str:
         """See :meth:`Disk.fingerprint`: the inode, and its generation where there is one."""
-        with _failing_as("read", self._path / name):
+        with failing_as("read", self._path / name):
             file = self._open(name)
             inode = os.fstat(file).st_ino
         if sys.platform == "linux":
@@ -134,7 +134,8 @@ class FolderDisk:
 
 
 @contextmanager
-def _failing_as(action: str, path: Path) -> Iterator[None]:
+def failing_as(action: str, path: Path) -> Iterator[None]:
+    """Raise an ``OSError`` of the block as a :class:`~laminar.errors.StoreError`."""
     try:
         yield
     except OSError as error:

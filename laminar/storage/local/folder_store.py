@@ -20,6 +20,7 @@ import pyarrow as pa
 
 from laminar.errors import CorruptObjectError, NotDurableError, NotFoundError, StoreError
 from laminar.storage.collapsed_uri import check_not_collapsed
+from laminar.storage.local.disk import failing_as
 from laminar.storage.store import Data, check_name, check_same, is_name, parts_of
 from laminar.support.durable import sync_folder
 
@@ -51,7 +52,7 @@ class FolderStore:
         Raises :class:`~laminar.errors.NotDurableError` if syncing to disk fails.
         """
         path = self._path_of(name)
-        with _failing_as("write", path):
+        with failing_as("write", path):
             self._make_folder(path.parent)
             self._make_folder(self._unfinished)
             temporary = self._unfinished / secrets.token_hex(8)
@@ -67,7 +68,7 @@ class FolderStore:
     def read(self, name: str, start: int = 0, size: int | None = None) -> pa.Buffer:
         """See :meth:`laminar.storage.store.Store.read`."""
         path = self._path_of(name)
-        with _failing_as("read", path):
+        with failing_as("read", path):
             try:
                 content = _read(path, start, size)
             except FileNotFoundError as error:
@@ -81,7 +82,7 @@ class FolderStore:
         within = prefix.rpartition("/")[0]
         top = self._path_of(within) if within else self._path
         names = []
-        with _failing_as("list", top):
+        with failing_as("list", top):
             for folder, _, files in os.walk(top, onerror=_raise_unless_missing):
                 relative = Path(folder).relative_to(self._path)
                 names += [(relative / file).as_posix() for file in files]
@@ -90,7 +91,7 @@ class FolderStore:
     def delete(self, name: str) -> None:
         """See :meth:`laminar.storage.store.Store.delete`."""
         path = self._path_of(name)
-        with _failing_as("delete", path):
+        with failing_as("delete", path):
             path.unlink(missing_ok=True)
 
     def _path_of(self, name: str) -> Path:
@@ -113,14 +114,6 @@ class FolderStore:
             for entry in os.scandir(self._unfinished):
                 if entry.stat().st_mtime < oldest:
                     os.unlink(entry.path)
-
-
-@contextmanager
-def _failing_as(action: str, path: Path) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise StoreError(f"cannot {action} {path}: {error.strerror or error}") from error
 
 
 def _write(path: Path, parts: Sequence[Data]) -> None:

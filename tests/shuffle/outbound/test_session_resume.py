@@ -3,10 +3,10 @@
 import pytest
 
 from laminar.errors import PeerLostError, PeerRestartedError, ProtocolError
-from laminar.shuffle.outbound.connector import _no_data
 from laminar.shuffle.outbound.session import State
 from laminar.wire import control
 from laminar.wire.frames import Flag, Frame, FrameDecoder, Kind, encode_frame
+from laminar.wire.handshake_driver import refuse_data
 from laminar.wire.messages import Data, End, Watermark
 from tests.shuffle.outbound.sessions import connect, credit, opened, rows, taken, welcome
 
@@ -111,8 +111,8 @@ class TestManyChannels:
         out.detach()
         out.hello()
         body = welcome(dict.fromkeys(names, 1), dict.fromkeys(names, 0)).body
-        decoder = FrameDecoder(_no_data)
-        decoder.open_for_data(_no_data, 0)
+        decoder = FrameDecoder(refuse_data)
+        decoder.open_for_data(refuse_data, 0)
         wire, frames = encode_frame(Kind.WELCOME, body), []
         while wire:
             buffer = decoder.buffer()

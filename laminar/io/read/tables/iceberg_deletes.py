@@ -20,6 +20,7 @@ from pyiceberg.manifest import DataFileContent
 from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
 from pyiceberg.table.puffin import PuffinFile
 
+from laminar.arrow.codec import to_ipc_stream
 from laminar.errors import InputError
 from laminar.io.conversion.cast import cast
 from laminar.io.dialects.metadata import FIELD_ID
@@ -52,13 +53,11 @@ class _Spool:
 
     def add(self, table: pa.Table) -> range:
         """Store ``table``, and return where it is."""
-        encoded = pa.BufferOutputStream()
-        with pa.ipc.new_stream(encoded, table.schema) as writer:
-            writer.write_table(table)
+        encoded = to_ipc_stream([table])
         try:
             with self._lock:
                 start = self._file.seek(0, os.SEEK_END)
-                stop = start + self._file.write(memoryview(encoded.getvalue()))
+                stop = start + self._file.write(memoryview(encoded))
                 self._file.flush()
         except OSError as error:
             raise InputError(

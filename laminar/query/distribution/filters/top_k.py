@@ -80,7 +80,7 @@ def bound_top_k(
             bound = (yield from _find_bound(query, runner, top_k, scope)) or bound
         if bound is not None:
             scan = row_filters.test_first(query, query.pruner.by_condition(scan, bound), [bound])
-    return _with_scan(plan, scan)
+    return plan.with_inputs(building.with_leaf(plan.inputs[0], scan))
 
 
 def _match(query: QueryContext, plan: Operator) -> _TopK | None:
@@ -166,9 +166,3 @@ def _not_after(top_k: _TopK, last: KeyValues, key_type: pa.DataType) -> Expressi
             binary("GtEq" if is_descending else "LtEq", top_k.key, literal(value, key_type))
         )
     return binary("Or", *tests)
-
-
-def _with_scan(chain: Plan, scan: Operator) -> Operator:
-    if isinstance(chain, Operator) and chain.inputs:
-        return chain.with_inputs(_with_scan(chain.inputs[0], scan))
-    return scan
