@@ -6,20 +6,13 @@ Cheap to import, like every module that the driver needs.
 from __future__ import annotations
 
 import codecs
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal, get_args
+from typing import Literal, get_args
 
 from laminar.errors import ConfigError
 from laminar.io.read.plan import SourceFormat
 from laminar.storage.collapsed_uri import check_not_collapsed
-
-
-def _as_texts(values: Any) -> Any:
-    """Decode the bytes among ``values``, which would reach a worker as base64."""
-    if not isinstance(values, Collection) or not any(isinstance(value, bytes) for value in values):
-        return values
-    return tuple(value.decode() if isinstance(value, bytes) else value for value in values)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,11 +50,6 @@ class CsvOptions:
     """How to read dates like ``05/01/2026``."""
 
     def __post_init__(self) -> None:
-        nulls: object = self.nulls
-        if isinstance(nulls, str | bytes) and len(nulls) > 1:  # one marker, not its characters
-            object.__setattr__(self, "nulls", (nulls,))
-        object.__setattr__(self, "nulls", _as_texts(self.nulls))
-        object.__setattr__(self, "names", _as_texts(self.names))
         delimiter = self.delimiter
         if delimiter is not None and not (len(delimiter) == 1 and delimiter.isascii()):
             raise ConfigError(f"--csv-delimiter must be one ASCII character, got {delimiter!r}")

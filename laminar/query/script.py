@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from enum import Flag, auto
 from typing import Any, TypeAlias
 
-import numpy as np
 import pyarrow as pa
 
 from laminar.errors import ConfigError
+from laminar.query.parameter_values import to_scalar
 
 Parameters: TypeAlias = Mapping[str, object] | Sequence[object]
 
@@ -83,36 +83,13 @@ class Session:
         items = params.items() if isinstance(params, Mapping) else enumerate(params or (), 1)
         parameters = {}
         for name, value in items:
-            parameters[str(name)] = _to_time_zone(_to_scalar(name, value), time_zone)
+            parameters[str(name)] = _to_time_zone(to_scalar(name, value), time_zone)
         return cls(parameters, time_zone)
 
 
 def _to_time_zone(value: pa.Scalar[Any], zone: str | None) -> pa.Scalar[Any]:
     if zone and pa.types.is_timestamp(value.type) and value.type.tz:
         return value.cast(pa.timestamp(value.type.unit, zone))
-    return value
-
-
-def _to_scalar(name: object, value: Any) -> pa.Scalar[Any]:
-    try:
-        return value if isinstance(value, pa.Scalar) else pa.scalar(_in_plain_units(value))
-    except (pa.ArrowException, OverflowError, TypeError) as error:
-        raise ConfigError(
-            f"parameter ${name} has no SQL type: {error}; pass a number, text, date, time, "
-            "decimal, list or pyarrow scalar"
-        ) from error
-
-
-def _in_plain_units(value: Any) -> Any:
-    """Convert numpy times with a unit such as ``10s``, whose factor pyarrow ignores."""
-    kind = value.dtype.kind if isinstance(value, np.ndarray | np.generic) else None
-    if kind in ("m", "M"):
-        unit, _ = np.datetime_data(value.dtype)
-        return value.astype(f"{kind}8[{unit}]")
-    if isinstance(value, dict):
-        return {key: _in_plain_units(item) for key, item in value.items()}
-    if isinstance(value, list | tuple | set) or kind == "O":
-        return list(map(_in_plain_units, value))
     return value
 
 

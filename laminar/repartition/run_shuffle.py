@@ -162,7 +162,7 @@ def run_shuffle(
                 where=where,
                 union_by_name=union_by_name,
                 format=input_format,
-                csv=csv,
+                csv=_with_text(csv),
                 folder_types=dict(folder_types or {}),
                 json_types=dict(json_types or {}),
                 bad_rows=None if bad_rows is None else os.fspath(bad_rows),
@@ -185,6 +185,21 @@ def run_shuffle(
         machines = host or LocalHost(spec.workers, placing.network)
         summary = run_in_thread(partial(run_job, spec, monitor.on_progress, machines, monitor))
         return log_notes(monitor.finished(summary), monitor.snapshot.losses)
+
+
+def _with_text(csv: CsvOptions) -> CsvOptions:
+    """Decode the names and markers that are bytes, which would reach the workers as base64."""
+    for option in ("names", "nulls"):
+        values = getattr(csv, option, None)
+        if isinstance(values, list | tuple | set | frozenset):
+            decoded: dict[str, Any] = {option: tuple(map(_text, values))}
+            csv = replace(csv, **decoded)
+    return csv
+
+
+def _text(value: object) -> object:
+    is_bytes = isinstance(value, bytes | bytearray)
+    return value.decode(errors="surrogateescape") if is_bytes else value
 
 
 def _preview(spec: JobSpec) -> Preview:

@@ -55,7 +55,8 @@ class CsvReader:
         self._delimiter = options.delimiter or ("\t" if _TABS.search(path) else ",")
         self._dialect = partial(Syntax, self._delimiter, options, lenient=file.rules.legacy)
         self._syntax = self._dialect(trim=bool(options.trim))
-        self._nulls = list(options.nulls)
+        nulls: Any = options.nulls
+        self._nulls = [nulls] if isinstance(nulls, str | bytes) else list(nulls)
         if options.strict_nulls or not options.nulls:
             self._nulls.append("")
         self._skip_lines = options.skip_lines
@@ -63,6 +64,8 @@ class CsvReader:
         self._rejected: set[int] = set()
         self.notes: tuple[str, ...] = ()
         names = list(options.names) or self._read_header()
+        if isinstance(nulls, Mapping) and nulls.keys() & names:  # the form that pandas takes
+            raise InputError("CsvOptions.nulls applies to all columns: give a tuple of markers")
         self.names = [renames.get(name, name) for name in names] if renames else names
 
     def batches(

@@ -1,9 +1,11 @@
-"""A numpy value means what the equal Python value means, or it is refused."""
+"""An option or a parameter keeps its meaning whatever its type, or it is refused."""
 
 from datetime import datetime, timedelta
 from fractions import Fraction
 
 import numpy as np
+import pandas as pd
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from hypothesis import given
@@ -12,8 +14,9 @@ from hypothesis import strategies as st
 import laminar
 from laminar import CsvOptions
 from laminar.batch.request.options import CallOptions, pop_options
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, InputError
 from laminar.flow.stream import micros
+from laminar.query.parameter_values import to_scalar
 from laminar.query.script import Session
 
 UNIT_NS = {"ns": 1, "us": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
@@ -48,11 +51,37 @@ def test_a_parameter_keeps_the_factor_of_its_unit(count, factor, unit):
         assert found == [expected, [expected], [expected], {"at": expected}]
 
 
+@given(st.lists(st.integers(-(2**60), 2**60), min_size=1), st.sampled_from([None, "UTC", "+05:30"]))
+def test_a_parameter_keeps_the_nanoseconds_of_pandas(counts, zone):
+    times = [pd.Timestamp(count, tz=zone) for count in counts]
+    durations = list(map(pd.Timedelta, counts))
+    for value in (times[0], durations[0], times, {"times": times, "durations": durations}):
+        assert to_scalar("value", value).as_py() == value
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (np.ma.array([1, 2], mask=[False, True]), [1, None]),
+        ({"a": np.timedelta64(3, "10s")}.values(), [timedelta(seconds=30)]),
+        (pa.MonthDayNano([1, 2, 3]), pa.MonthDayNano([1, 2, 3])),
+    ],
+    ids=["mask", "values of a dict", "interval"],
+)
+def test_a_parameter_keeps_its_value(value, expected):
+    assert to_scalar("value", value).as_py() == expected
+
+
 @pytest.fixture
 def letters(tmp_path):
     path = tmp_path / "letters.csv"
     path.write_text("k,v\n1,NA\n2,N\n3,A\n")
     return path
+
+
+def queried(data, clause="", **options):
+    query = f"select * from t {clause} order by k"
+    return laminar.sql(query, inputs={"t": data}, workers=1, **options).read_all().to_pydict()
 
 
 def shuffled(path, **options):
@@ -63,13 +92,45 @@ def shuffled(path, **options):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "nulls", [(np.bytes_(b"NA"),), [b"NA", "-"], "NA"], ids=["numpy bytes", "bytes", "one text"]
+    "nulls",
+    [(np.bytes_(b"NA"),), [b"NA", "-"], (bytearray(b"NA"),)],
+    ids=["numpy", "bytes", "bytearray"],
 )
 def test_each_job_reads_the_null_markers_that_it_was_given(nulls, letters):
     csv, expected = CsvOptions(nulls=nulls), {"k": [1, 2, 3], "v": [None, "N", "A"]}
     assert shuffled(letters, csv=csv) == expected
-    result = laminar.sql("select * from t order by k", inputs={"t": letters}, csv=csv, workers=1)
-    assert result.read_all().to_pydict() == expected
+    assert queried(letters, csv=csv) == expected
+
+
+@pytest.mark.slow
+def test_one_text_is_one_marker(letters):
+    assert queried(letters, csv=CsvOptions(nulls="NA"))["v"] == [None, "N", "A"]
+
+
+@pytest.mark.slow
+def test_markers_by_column_are_refused(letters):
+    with pytest.raises(InputError, match="applies to all columns"):
+        queried(letters, csv=CsvOptions(nulls={"v": "NA"}))
+
+
+@pytest.mark.slow
+def test_a_marker_need_not_be_text(letters):
+    letters.write_bytes(b"k,v\n1,5\n2,\x96\n")
+    assert queried(letters, csv=CsvOptions(nulls=(b"\x96",)))["v"] == [5, None]
+
+
+@pytest.mark.slow
+def test_a_filter_finds_a_time_of_pandas():
+    times = pd.to_datetime([1000, 1001, 1002], unit="ns")
+    rows = pa.table({"k": [0, 1, 2], "at": times})
+    assert queried(rows, 'where "at" = $1', params=[times[1]])["k"] == [1]
+
+
+@pytest.mark.slow
+def test_nanoseconds_compare_with_years_that_they_cannot_hold():
+    times = np.array(["1000-01-01", "1970-01-01", "9999-12-31"], "M8[us]")
+    rows = pa.table({"k": [0, 1, 2], "at": times})
+    assert queried(rows, 'where "at" < $1', params=[pd.Timestamp(1)])["k"] == [0, 1]
 
 
 @pytest.mark.slow
