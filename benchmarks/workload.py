@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 
 from benchmarks.errors import ChildError
@@ -45,3 +48,12 @@ def small_batches(count: int = 1024) -> list[pa.RecordBatch]:
     return [
         pa.record_batch({"value": pa.array(range(number, number + 4))}) for number in range(count)
     ]
+
+
+def runs(vnodes: npt.NDArray[np.integer[Any]]) -> list[tuple[int, int, int]]:
+    """The maximal runs of equal vnodes: ``[(vnode, start, stop), …]`` in row order."""
+    if len(vnodes) == 0:
+        return []
+    starts = np.append(0, np.flatnonzero(vnodes[1:] != vnodes[:-1]) + 1)
+    stops = np.append(starts[1:], len(vnodes))
+    return list(zip(vnodes[starts].tolist(), starts.tolist(), stops.tolist(), strict=True))

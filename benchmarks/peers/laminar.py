@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 
 from benchmarks.child import Link
 from benchmarks.errors import ChildError
-from benchmarks.workload import check_last, small_batches, stream_batches
+from benchmarks.workload import check_last, runs, small_batches, stream_batches
 from laminar import (
     Barrier,
     CheckpointBarrier,
@@ -34,7 +34,6 @@ from laminar import (
     TlsConfig,
     Watermark,
 )
-from laminar.partition.hash_partitioner import runs
 from laminar.wire.messages import ChannelMessage
 
 BATCH_ROWS = 65_536

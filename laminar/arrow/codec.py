@@ -9,7 +9,7 @@ batch points into the receive buffer.
 from __future__ import annotations
 
 import io
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Literal, NamedTuple, Protocol, cast, runtime_checkable
 
 import numpy as np
@@ -78,15 +78,6 @@ def batches_of(data: ArrowData) -> Iterator[pa.RecordBatch]:
             f"expected a pyarrow.RecordBatch or an object with the Arrow PyCapsule interface "
             f"(polars, pandas, DuckDB), got {type(data).__name__}"
         )
-
-
-def to_ipc_stream(parts: Sequence[pa.RecordBatch | pa.Table]) -> pa.Buffer:
-    """Copy one or more ``parts`` with the same schema into a complete IPC stream."""
-    sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, parts[0].schema) as writer:
-        for part in parts:
-            writer.write(part)
-    return sink.getvalue()
 
 
 def empty_batch(schema: pa.Schema) -> pa.RecordBatch:

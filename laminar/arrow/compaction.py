@@ -7,7 +7,7 @@ children, and empty slices all offsets. A slice also keeps its whole parent in m
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -84,6 +84,15 @@ def _own_bytes(column: pa.Array[Any]) -> int:
     return int(pa.ipc.get_record_batch_size(alone))
 
 
+def to_ipc_stream(parts: Sequence[pa.RecordBatch | pa.Table]) -> pa.Buffer:
+    """Copy one or more ``parts`` with the same schema into a complete IPC stream."""
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, parts[0].schema) as writer:
+        for part in parts:
+            writer.write(part)
+    return sink.getvalue()
+
+
 def _copied(column: pa.Array[Any]) -> pa.Array[Any]:
     if len(column) == 0:
         return no_rows(column.type)
@@ -91,10 +100,8 @@ def _copied(column: pa.Array[Any]) -> pa.Array[Any]:
         return gather(column, np.arange(len(column)))
     # Gathering a nested array may still share the data buffers of views, so copy through IPC.
     schema = pa.schema([pa.field("", column.type)])
-    sink = pa.BufferOutputStream()
-    with pa.ipc.new_stream(sink, schema) as writer:
-        writer.write_batch(trim(pa.RecordBatch.from_arrays([column], schema=schema)))
-    copy: pa.Array[Any] = pa.ipc.open_stream(sink.getvalue()).read_next_batch().column(0)
+    stream = to_ipc_stream([trim(pa.RecordBatch.from_arrays([column], schema=schema))])
+    copy: pa.Array[Any] = pa.ipc.open_stream(stream).read_next_batch().column(0)
     if copy.type == column.type:
         return copy
     # An extension type that is not registered comes back as its storage.

@@ -46,12 +46,13 @@ def replace_dictionaries(kind: Any, change: Callable[[Any], Any]) -> Any:
     if pat.is_dictionary(kind):
         return change(kind)
     fields = [kind.field(index) for index in range(kind.num_fields)]
-    return _with_fields(
+    return with_fields(
         kind, [field.with_type(replace_dictionaries(field.type, change)) for field in fields]
     )
 
 
-def _with_fields(kind: Any, fields: list[Any]) -> Any:
+def with_fields(kind: Any, fields: list[Any]) -> Any:
+    """Return the nested type ``kind`` with other child ``fields``."""
     if pat.is_struct(kind):
         return pa.struct(fields)
     if pat.is_union(kind):

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count, repeat
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 import pyarrow as pa
 
+from laminar.arrow.nested_types import with_fields
+
 Field: TypeAlias = "pa.Field[Any]"
 FieldPath: TypeAlias = tuple[str, ...]
-
-_LIST_CONSTRUCTORS: Final[dict[int, Any]] = {
-    constructor(pa.int8()).id: constructor
-    for constructor in (pa.list_, pa.large_list, pa.list_view, pa.large_list_view)
-}
 
 
 def is_list(kind: Any) -> bool:
@@ -68,9 +65,7 @@ def map_children(kind: Any, change: Callable[[str, Field], Field]) -> Any:
     if pa.types.is_map(kind):
         arrow: Any = pa
         return arrow.map_(*fields, keys_sorted=kind.keys_sorted)
-    if pa.types.is_fixed_size_list(kind):
-        return pa.list_(fields[0], kind.list_size)
-    return _LIST_CONSTRUCTORS[kind.id](fields[0])
+    return with_fields(kind, fields)
 
 
 def walk(fields: Iterable[Field]) -> Iterator[tuple[FieldPath, Field]]:

@@ -12,7 +12,7 @@ import socket
 import struct
 import sys
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import accumulate
 
@@ -77,7 +77,7 @@ class TcpStream:
             try:
                 sent = self._socket.sendmsg(batch)
             except BlockingIOError:
-                await self._wait_writable()
+                await self._wait(anyio.wait_writable)
                 continue
             except OSError as error:
                 raise self._translate(error) from error
@@ -98,7 +98,7 @@ class TcpStream:
             try:
                 count = self._socket.recv_into(buffer)
             except BlockingIOError:
-                await self._wait_readable()
+                await self._wait(anyio.wait_readable)
                 continue
             except OSError as error:
                 raise self._translate(error) from error
@@ -110,7 +110,7 @@ class TcpStream:
             try:
                 return self._socket.recv(1, socket.MSG_PEEK)
             except BlockingIOError:
-                await self._wait_readable()
+                await self._wait(anyio.wait_readable)
             except OSError as error:
                 raise self._translate(error) from error
 
@@ -151,17 +151,10 @@ class TcpStream:
             self._closed = True
             _close(self._socket)
 
-    async def _wait_readable(self) -> None:
+    async def _wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
         self._calls = 0
         try:
-            await anyio.wait_readable(self._socket)
-        except (OSError, ValueError, anyio.ClosedResourceError) as error:
-            raise self._translate(error) from error
-
-    async def _wait_writable(self) -> None:
-        self._calls = 0
-        try:
-            await anyio.wait_writable(self._socket)
+            await until_ready(self._socket)
         except (OSError, ValueError, anyio.ClosedResourceError) as error:
             raise self._translate(error) from error
 
@@ -279,7 +272,7 @@ class TcpNetwork:
 
         Raises :class:`~laminar.errors.StreamBrokenError` when none does.
         """
-        targets = await _resolve(addr)
+        targets = await resolve(addr)
         try:
             stream = TcpStream(await connect_first(targets))
         except OSError as error:
@@ -318,7 +311,7 @@ async def listening_socket(addr: str) -> socket.socket:
     # Outside Linux, SO_REUSEADDR also lets a wildcard and a specific address share a port.
     reuse = len(addrs) == 1 or sys.platform == "linux"
     failure: OSError | None = None
-    for family, (host, *_) in await _resolve(addrs[0]):
+    for family, (host, *_) in await resolve(addrs[0]):
         for candidate in addrs:
             try:
                 return _listen(family, (host, parse_addr(candidate)[1]), reuse=reuse)
@@ -353,10 +346,11 @@ def _listen(family: int, address: tuple[str, int], *, reuse: bool) -> socket.soc
     return sock
 
 
-async def _resolve(addr: str) -> list[Target]:
+async def resolve(addr: str, kind: socket.SocketKind = socket.SOCK_STREAM) -> list[Target]:
+    """Look up ``addr`` for one ``kind`` of socket. Raises ``NameLookupError``."""
     host, port = parse_addr(addr)
     try:
-        found = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        found = await anyio.getaddrinfo(host, port, type=kind)
     except (OSError, ValueError) as error:  # ValueError: an invalid host name
         raise NameLookupError(f"cannot resolve {addr}: {error}") from error
     return [Target(family, address) for family, _, _, _, address in found]

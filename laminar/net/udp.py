@@ -13,8 +13,8 @@ from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, ip_of, is_unspecified, parse_addr, shard_addr, shard_of
-from laminar.net.link_failure import NameLookupError
 from laminar.net.selector import encode_selector, split_datagram
+from laminar.net.tcp import resolve
 from laminar.support.forks import no_fork, open_private
 
 DATAGRAM_BYTES_MAX = 65535
@@ -153,7 +153,7 @@ class UdpNetwork:
 
         Raises :class:`~laminar.errors.StreamBrokenError` when it cannot be bound.
         """
-        family, target = (await _resolve(addr))[0]
+        family, target = (await resolve(addr, socket.SOCK_DGRAM))[0]
         try:
             sock = open_private(lambda: socket.socket(family, socket.SOCK_DGRAM))
         except OSError as error:
@@ -167,7 +167,7 @@ class UdpNetwork:
             raise StreamBrokenError(f"cannot bind to {addr}: {error}") from error
 
     async def resolve(self, addr: str) -> list[str]:
-        found = [format_addr(*target) for _, target in await _resolve(addr)]
+        found = [format_addr(*target) for _, target in await resolve(addr, socket.SOCK_DGRAM)]
         return [shard_addr(shard_of(addr), resolved) for resolved in found]
 
 
@@ -177,7 +177,7 @@ async def source_host(addr: str) -> str:
     Raises :class:`~laminar.errors.StreamBrokenError` when there is no route to ``addr``.
     """
     failure: OSError | None = None
-    for family, target in await _resolve(addr):  # a name may have addresses of both IP versions
+    for family, target in await resolve(addr, socket.SOCK_DGRAM):  # may have both IP versions
         try:
             with socket.socket(family, socket.SOCK_DGRAM) as sock:
                 sock.connect(target)  # sends nothing
@@ -185,15 +185,6 @@ async def source_host(addr: str) -> str:
         except OSError as error:
             failure = error
     raise StreamBrokenError(f"no route to {addr}: {failure}") from failure
-
-
-async def _resolve(addr: str) -> list[tuple[socket.AddressFamily, tuple[str, int]]]:
-    host, port = parse_addr(addr)
-    try:
-        found = await anyio.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-    except (OSError, ValueError) as error:  # ValueError: an invalid host name
-        raise NameLookupError(f"cannot resolve {addr}: {error}") from error
-    return [(family, (target[0], target[1])) for family, _, _, _, target in found]
 
 
 @lru_cache(maxsize=4096)

@@ -128,15 +128,6 @@ def ranks_by_node(
     return ranks, np.searchsorted(placement[by_node], np.arange(nodes + 1))
 
 
-def runs(vnodes: npt.NDArray[np.integer[Any]]) -> list[tuple[int, int, int]]:
-    """The maximal runs of equal vnodes: ``[(vnode, start, stop), …]`` in row order."""
-    if len(vnodes) == 0:
-        return []
-    starts = np.append(0, np.flatnonzero(vnodes[1:] != vnodes[:-1]) + 1)
-    stops = np.append(starts[1:], len(vnodes))
-    return list(zip(vnodes[starts].tolist(), starts.tolist(), stops.tolist(), strict=True))
-
-
 def _checked_placement(
     placement: Sequence[int] | npt.NDArray[np.integer[Any]], vnodes: int, nodes: int
 ) -> Placement:

@@ -1,7 +1,5 @@
 """Converts the value of a SQL parameter to Arrow, with what ``pyarrow.scalar`` would drop."""
 
-from __future__ import annotations
-
 from collections.abc import ValuesView
 from typing import Any
 
@@ -12,8 +10,8 @@ from laminar.errors import ConfigError
 from laminar.io.nested import map_children
 
 
-def to_scalar(name: object, value: Any) -> pa.Scalar[Any]:
-    """Convert the parameter ``name``. Raises :class:`~laminar.errors.ConfigError`."""
+def to_scalar(name: object, value: Any) -> Any:
+    """Convert the parameter ``name`` to a scalar. Raises :class:`~laminar.errors.ConfigError`."""
     try:
         if isinstance(value, pa.Scalar):
             return value

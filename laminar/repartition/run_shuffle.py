@@ -198,8 +198,7 @@ def _with_text(csv: CsvOptions) -> CsvOptions:
 
 
 def _text(value: object) -> object:
-    is_bytes = isinstance(value, bytes | bytearray)
-    return value.decode(errors="surrogateescape") if is_bytes else value
+    return value.decode(errors="surrogateescape") if isinstance(value, bytes | bytearray) else value
 
 
 def _preview(spec: JobSpec) -> Preview:

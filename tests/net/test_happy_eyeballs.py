@@ -61,7 +61,7 @@ async def test_black_holed_address_does_not_make_a_host_unreachable(monkeypatch)
         async def resolve(addr):
             return [hole, hole, target(listener.local_addr)]
 
-        monkeypatch.setattr(tcp, "_resolve", resolve)
+        monkeypatch.setattr(tcp, "resolve", resolve)
         started = anyio.current_time()
         stream = await TcpNetwork().connect("some.host:1")
         assert anyio.current_time() - started >= 2 * ATTEMPT_DELAY_S

@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from benchmarks.workload import runs
 from laminar.errors import ConfigError, UnsupportedKeyError
-from laminar.partition.hash_partitioner import HashPartitioner, runs
+from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import VNODES_MAX, hash_columns, vnodes_of
 from laminar.partition.placement import place
 

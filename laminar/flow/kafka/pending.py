@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from laminar.arrow.codec import to_ipc_stream
+from laminar.arrow.compaction import to_ipc_stream
 from laminar.flow.kafka.encoding import MessageEncoder
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore

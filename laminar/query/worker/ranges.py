@@ -19,7 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
-from laminar.arrow.codec import to_ipc_stream
+from laminar.arrow.compaction import to_ipc_stream
 from laminar.arrow.unifying import concat
 from laminar.partition.gather import array_of, gather_rows
 from laminar.partition.range_partitioner import Nulls, Order, RangePartitioner, range_names

@@ -3,8 +3,8 @@ import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
 
+from benchmarks.workload import runs
 from laminar.arrow.buffer.row_buffer import Holding, merged, sample
-from laminar.partition.hash_partitioner import runs
 
 
 def batch_of(partitions, start=0, columns=1):

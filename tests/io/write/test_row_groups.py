@@ -2,9 +2,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from benchmarks.workload import runs
 from laminar.arrow.buffer.row_buffer import Holding
 from laminar.io.write import row_groups
-from laminar.partition.hash_partitioner import runs
 
 
 def held(partitions, rows, arrange, nested=False):

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from benchmarks.workload import runs
 from laminar.batch.request.sizing import PARTITIONS_MAX
-from laminar.partition.hash_partitioner import HashPartitioner, runs
+from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.repartition.placement import owners
 from laminar.repartition.scheduler import Read
 from laminar.repartition.worker.router import Router, Routes

@@ -20,7 +20,7 @@ from pyiceberg.manifest import DataFileContent
 from pyiceberg.table.deletion_vector import deletion_vectors_from_puffin_file
 from pyiceberg.table.puffin import PuffinFile
 
-from laminar.arrow.codec import to_ipc_stream
+from laminar.arrow.compaction import to_ipc_stream
 from laminar.errors import InputError
 from laminar.io.conversion.cast import cast
 from laminar.io.dialects.metadata import FIELD_ID

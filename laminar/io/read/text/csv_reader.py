@@ -56,7 +56,7 @@ class CsvReader:
         self._dialect = partial(Syntax, self._delimiter, options, lenient=file.rules.legacy)
         self._syntax = self._dialect(trim=bool(options.trim))
         nulls: Any = options.nulls
-        self._nulls = [nulls] if isinstance(nulls, str | bytes) else list(nulls)
+        self._nulls: list[Any] = [nulls] if isinstance(nulls, str | bytes) else list(nulls)
         if options.strict_nulls or not options.nulls:
             self._nulls.append("")
         self._skip_lines = options.skip_lines

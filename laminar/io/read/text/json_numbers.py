@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 
 from laminar.io.conversion.exact import FLOAT_INTEGER_MAX, double_keeps, significant_digits
 from laminar.io.nested import FieldPath, child_arrays, children, walk
-from laminar.io.read.text.json_parser import VERBATIM, Number, objects_in
+from laminar.io.read.text.json_parser import Number, values_in
 
 DECIMAL_DIGITS: Final = 38
 DOUBLE_DIGITS: Final = 17
@@ -72,7 +72,7 @@ class Precision:
         """Add the lines ``text``, which were parsed as ``table``."""
         for path, lost in (*losses(text, table), *_large_integers(table)):
             self.add_loss(path, lost)
-        for path, number in _numbers_in(text) if measure else ():
+        for path, number in values_in(text, Number) if measure else ():
             self.add_digits(path, _digits(number))
 
     def add_loss(self, path: FieldPath, lost: Lost) -> None:
@@ -140,7 +140,7 @@ def losses(
         lines = _suspect_lines(text)
     else:
         return
-    for path, number in _numbers_in(b"\n".join(lines)):
+    for path, number in values_in(b"\n".join(lines), Number):
         if path in floats and _loss(number) > (0 if is_integer(number) else accepted.get(path, 0)):
             yield path, Lost(_loss(number), str(number))
 
@@ -172,21 +172,6 @@ def _digits(number: str) -> Digits:
         return Digits(math.inf, math.inf)
     shift = float(exponent or 0)
     return Digits(max(0, len(whole) + shift), max(0, len(fraction) - shift))
-
-
-def _numbers_in(text: bytes) -> Iterator[tuple[FieldPath, str]]:
-    def visit(path: FieldPath, value: Any) -> Iterator[tuple[FieldPath, str]]:
-        if isinstance(value, Number):
-            yield path, value
-        elif isinstance(value, dict):
-            for name, item in value.items():
-                yield from visit((*path, name), item)
-        elif isinstance(value, list):
-            for item in value:
-                yield from visit((*path, "element"), item)
-
-    for row, _ in objects_in(text.decode(), VERBATIM):
-        yield from visit((), row)
 
 
 def _arrays(table: pa.Table, paths: Collection[FieldPath]) -> Iterator[tuple[FieldPath, Any]]:

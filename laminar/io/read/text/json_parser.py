@@ -17,6 +17,7 @@ from typing import Any, Final, Literal, TypeAlias
 import pyarrow as pa
 import pyarrow.json as pajson
 
+from laminar.io.nested import FieldPath
 from laminar.io.read.text.json_blocks import syntax_fault
 
 Unexpected: TypeAlias = Literal["error", "ignore", "infer"]
@@ -67,6 +68,23 @@ def parse_with_python(text: bytes, schema: pa.Schema | None, unexpected: Unexpec
     rows = [row for row, _ in objects_in(text.decode(), _LOSSLESS)]
     columns = _struct(rows, pa.struct(schema or []), "", unexpected)
     return pa.Table.from_batches([pa.RecordBatch.from_struct_array(columns)])
+
+
+def values_in(text: bytes, kinds: type | tuple[type, ...]) -> Iterator[tuple[FieldPath, Any]]:
+    """The values of some ``kinds`` at any depth of the objects in ``text``, with their paths."""
+
+    def visit(path: FieldPath, value: Any) -> Iterator[tuple[FieldPath, Any]]:
+        if isinstance(value, kinds):
+            yield path, value
+        if isinstance(value, dict):
+            for name, item in value.items():
+                yield from visit((*path, name), item)
+        elif isinstance(value, list):
+            for item in value:
+                yield from visit((*path, "element"), item)
+
+    for row, _ in objects_in(text.decode(), VERBATIM):
+        yield from visit((), row)
 
 
 def objects_in(text: str, decoder: json.JSONDecoder = _PLAIN) -> Iterator[tuple[Any, str]]:

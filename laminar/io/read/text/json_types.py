@@ -23,7 +23,7 @@ from laminar.io.nested import (
     map_fields,
     walk,
 )
-from laminar.io.read.text.json_parser import VERBATIM, Number, objects_in
+from laminar.io.read.text.json_parser import Number, values_in
 
 Votes: TypeAlias = Counter[tuple[FieldPath, str]]
 """How many values of each kind a field has."""
@@ -91,21 +91,8 @@ def votes_in(table: pa.Table) -> Votes:
 
 def votes_in_text(line: bytes) -> Votes:
     """Count the kinds of JSON value per field in a valid line that the parser has refused."""
-
-    def visit(path: FieldPath, value: Any) -> Iterator[tuple[FieldPath, str]]:
-        if path and value is not None:
-            yield path, _KINDS[type(value)]
-        if isinstance(value, dict):
-            for name, item in value.items():
-                yield from visit((*path, name), item)
-        elif isinstance(value, list):
-            for item in value:
-                yield from visit((*path, "element"), item)
-
-    votes: Votes = Counter()
-    for row, _ in objects_in(line.decode(), VERBATIM):
-        votes.update(visit((), row))
-    return votes
+    values = values_in(line, tuple(_KINDS))
+    return Counter((path, _KINDS[type(value)]) for path, value in values if path)
 
 
 def majorities(files: Iterable[Votes]) -> dict[FieldPath, str]:
