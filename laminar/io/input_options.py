@@ -6,6 +6,7 @@ Cheap to import, like every module that the driver needs.
 from __future__ import annotations
 
 import codecs
+import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal, get_args
@@ -50,6 +51,11 @@ class CsvOptions:
     """How to read dates like ``05/01/2026``."""
 
     def __post_init__(self) -> None:
+        nulls: object = self.nulls
+        # Stores and manifests of earlier releases record these forms, so they keep their meaning.
+        if (isinstance(nulls, str) and len(nulls) > 1) or (isinstance(nulls, Mapping) and nulls):
+            message = "CsvOptions(nulls=%r) means the markers %s in all columns: pass a tuple"
+            logging.getLogger(__name__).warning(message, nulls, tuple(nulls))
         delimiter = self.delimiter
         if delimiter is not None and not (len(delimiter) == 1 and delimiter.isascii()):
             raise ConfigError(f"--csv-delimiter must be one ASCII character, got {delimiter!r}")

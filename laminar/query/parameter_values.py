@@ -1,13 +1,14 @@
-"""Converts the value of a SQL parameter to Arrow, with what ``pyarrow.scalar`` would drop."""
+"""Converts the value of a SQL parameter to Arrow, and drops nothing in silence."""
 
+import logging
 from collections.abc import ValuesView
+from datetime import datetime, time
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
 from laminar.errors import ConfigError
-from laminar.io.nested import map_children
 
 
 def to_scalar(name: object, value: Any) -> Any:
@@ -17,12 +18,16 @@ def to_scalar(name: object, value: Any) -> Any:
             return value
         plain = _plain(value)
         scalar = pa.scalar(plain)
-        return pa.scalar(plain, _in_nanoseconds(scalar.type)) if _has_nanoseconds(plain) else scalar
     except (pa.ArrowException, OverflowError, TypeError, ValueError) as error:
         raise ConfigError(
             f"parameter ${name} has no SQL type: {error}; pass a number, text, date, time, "
             "decimal, list or pyarrow scalar"
         ) from error
+    if _has_lost_digits(plain, scalar):
+        # Not a finer type: nanoseconds would fail the queries that also read the year 9999.
+        message = "parameter $%s was truncated to %s: pass a pyarrow scalar with a finer type"
+        logging.getLogger(__name__).warning(message, name, scalar.type)
+    return scalar
 
 
 def _plain(value: Any) -> Any:
@@ -41,16 +46,13 @@ def _plain(value: Any) -> Any:
     return value
 
 
-def _has_nanoseconds(value: Any) -> bool:
-    """Whether a time of pandas is finer than the microseconds that pyarrow infers for it."""
-    if isinstance(value, list | dict):
-        return any(map(_has_nanoseconds, value.values() if isinstance(value, dict) else value))
-    return getattr(value, "nanosecond", 0) > 0 or getattr(value, "nanoseconds", 0) > 0
-
-
-def _in_nanoseconds(kind: Any) -> Any:
-    if pa.types.is_timestamp(kind):
-        return pa.timestamp("ns", kind.tz)
-    if pa.types.is_duration(kind):
-        return pa.duration("ns")
-    return map_children(kind, lambda _, field: field.with_type(_in_nanoseconds(field.type)))
+def _has_lost_digits(given: Any, bound: Any) -> bool:
+    """Pyarrow infers microseconds for pandas' times, and a list's type from its first date."""
+    if isinstance(given, dict) and isinstance(bound, pa.StructScalar):
+        return any(_has_lost_digits(given.get(key), bound[key]) for key in bound)
+    if isinstance(given, list) and isinstance(bound, pa.ListScalar):
+        return any(map(_has_lost_digits, given, bound.values))
+    if isinstance(bound, pa.Date32Scalar):
+        return isinstance(given, datetime) and given.time() != time.min
+    nanoseconds = getattr(given, "nanosecond", 0) or getattr(given, "nanoseconds", 0)
+    return bool(nanoseconds) and getattr(bound.type, "unit", None) == "us"

@@ -198,7 +198,9 @@ def _with_text(csv: CsvOptions) -> CsvOptions:
 
 
 def _text(value: object) -> object:
-    return value.decode(errors="surrogateescape") if isinstance(value, bytes | bytearray) else value
+    if isinstance(value, bytes | bytearray):
+        return value.decode(errors="backslashreplace")  # a file with such bytes is refused
+    return value
 
 
 def _preview(spec: JobSpec) -> Preview:

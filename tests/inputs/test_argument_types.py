@@ -1,7 +1,9 @@
-"""An option or a parameter keeps its meaning whatever its type, or it is refused."""
+"""An option or a parameter keeps its meaning whatever its type, or Laminar says that it does not."""
 
-from datetime import datetime, timedelta
+import logging
+from datetime import date, datetime, timedelta
 from fractions import Fraction
+from unittest import mock
 
 import numpy as np
 import pandas as pd
@@ -14,7 +16,7 @@ from hypothesis import strategies as st
 import laminar
 from laminar import CsvOptions
 from laminar.batch.request.options import CallOptions, pop_options
-from laminar.errors import ConfigError, InputError
+from laminar.errors import ConfigError
 from laminar.flow.stream import micros
 from laminar.query.parameter_values import to_scalar
 from laminar.query.script import Session
@@ -51,12 +53,18 @@ def test_a_parameter_keeps_the_factor_of_its_unit(count, factor, unit):
         assert found == [expected, [expected], [expected], {"at": expected}]
 
 
-@given(st.lists(st.integers(-(2**60), 2**60), min_size=1), st.sampled_from([None, "UTC", "+05:30"]))
-def test_a_parameter_keeps_the_nanoseconds_of_pandas(counts, zone):
+TICKS = st.builds(lambda us, ns: us * 1000 + ns, st.integers(-(2**50), 2**50), st.integers(0, 1))
+
+
+@given(st.lists(TICKS, min_size=1), st.sampled_from([None, "UTC", "+05:30"]))
+def test_a_parameter_is_exact_or_logs_a_warning(counts, zone):
     times = [pd.Timestamp(count, tz=zone) for count in counts]
     durations = list(map(pd.Timedelta, counts))
-    for value in (times[0], durations[0], times, {"times": times, "durations": durations}):
-        assert to_scalar("value", value).as_py() == value
+    mixed = [date(2026, 3, 1), datetime.fromisoformat("2026-03-01 05:00")]
+    for value in (times[0], durations[0], times, {"times": times, "durations": durations}, mixed):
+        with mock.patch.object(logging.getLogger(to_scalar.__module__), "warning") as warning:
+            is_exact = to_scalar("value", value).as_py() == value
+        assert is_exact != warning.called
 
 
 @pytest.mark.parametrize(
@@ -93,7 +101,7 @@ def shuffled(path, **options):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "nulls",
-    [(np.bytes_(b"NA"),), [b"NA", "-"], (bytearray(b"NA"),)],
+    [(np.bytes_(b"NA"),), [b"NA", "-", b"\xff"], (bytearray(b"NA"),)],
     ids=["numpy", "bytes", "bytearray"],
 )
 def test_each_job_reads_the_null_markers_that_it_was_given(nulls, letters):
@@ -102,15 +110,10 @@ def test_each_job_reads_the_null_markers_that_it_was_given(nulls, letters):
     assert queried(letters, csv=csv) == expected
 
 
-@pytest.mark.slow
-def test_one_text_is_one_marker(letters):
-    assert queried(letters, csv=CsvOptions(nulls="NA"))["v"] == [None, "N", "A"]
-
-
-@pytest.mark.slow
-def test_markers_by_column_are_refused(letters):
-    with pytest.raises(InputError, match="applies to all columns"):
-        queried(letters, csv=CsvOptions(nulls={"v": "NA"}))
+@pytest.mark.parametrize(("nulls", "meaning"), [("NA", ("N", "A")), ({"v": "NA"}, ("v",))])
+def test_the_forms_that_pandas_takes_for_markers_log_their_meaning(nulls, meaning, caplog):
+    assert CsvOptions(nulls=nulls).nulls == nulls  # a stream's store records the value
+    assert f"means the markers {meaning} in all columns" in caplog.text
 
 
 @pytest.mark.slow
@@ -120,17 +123,20 @@ def test_a_marker_need_not_be_text(letters):
 
 
 @pytest.mark.slow
-def test_a_filter_finds_a_time_of_pandas():
+def test_a_filter_finds_nanoseconds_as_the_warning_advises():
     times = pd.to_datetime([1000, 1001, 1002], unit="ns")
     rows = pa.table({"k": [0, 1, 2], "at": times})
-    assert queried(rows, 'where "at" = $1', params=[times[1]])["k"] == [1]
+    assert queried(rows, 'where "at" = $1', params=[pa.scalar(times[1], pa.timestamp("ns"))])[
+        "k"
+    ] == [1]
 
 
 @pytest.mark.slow
-def test_nanoseconds_compare_with_years_that_they_cannot_hold():
+def test_a_time_of_pandas_combines_with_years_beyond_nanoseconds():
     times = np.array(["1000-01-01", "1970-01-01", "9999-12-31"], "M8[us]")
     rows = pa.table({"k": [0, 1, 2], "at": times})
-    assert queried(rows, 'where "at" < $1', params=[pd.Timestamp(1)])["k"] == [0, 1]
+    clause = 'where year(coalesce("at", $1)) < 2000'
+    assert queried(rows, clause, params=[pd.Timestamp(1)])["k"] == [0, 1]
 
 
 @pytest.mark.slow

@@ -55,8 +55,7 @@ class CsvReader:
         self._delimiter = options.delimiter or ("\t" if _TABS.search(path) else ",")
         self._dialect = partial(Syntax, self._delimiter, options, lenient=file.rules.legacy)
         self._syntax = self._dialect(trim=bool(options.trim))
-        nulls: Any = options.nulls
-        self._nulls: list[Any] = [nulls] if isinstance(nulls, str | bytes) else list(nulls)
+        self._nulls = list(options.nulls)
         if options.strict_nulls or not options.nulls:
             self._nulls.append("")
         self._skip_lines = options.skip_lines
@@ -64,8 +63,6 @@ class CsvReader:
         self._rejected: set[int] = set()
         self.notes: tuple[str, ...] = ()
         names = list(options.names) or self._read_header()
-        if isinstance(nulls, Mapping) and nulls.keys() & names:  # the form that pandas takes
-            raise InputError("CsvOptions.nulls applies to all columns: give a tuple of markers")
         self.names = [renames.get(name, name) for name in names] if renames else names
 
     def batches(
