@@ -355,6 +355,8 @@ class _ValueUnpickler(pickle.Unpickler):
     """Builds only output handles and Laminar's value classes, and imports no module."""
 
     def find_class(self, module: str, name: str) -> Any:
+        if (module, name) == ("builtins", "getattr"):  # early Python 3.11 pickles an enum by name
+            return EnumType.__getitem__
         constructor = getattr(sys.modules.get(module), name, None)
         if (module, name) == _HANDLE_CONSTRUCTOR or _is_value_class(constructor):
             return constructor
@@ -377,7 +379,7 @@ def decode_report(line: bytes) -> FromWorker:
     """Decode a worker's line. Raises :class:`~laminar.errors.WorkerError` if it is invalid."""
     try:
         message: FromWorker = _ValueUnpickler(io.BytesIO(b64decode(line, validate=True))).load()
-    except (ValueError, TypeError, EOFError, pickle.UnpicklingError) as error:
+    except (ValueError, TypeError, KeyError, AttributeError, EOFError, pickle.PickleError) as error:
         raise errors.WorkerError(f"invalid worker message ({error}): {line[:80]!r}") from error
     return message
 

@@ -112,14 +112,19 @@ class StageProgress:
     skipped: tuple[str, ...] = ()
     """What each scan of a query skips, like ``sales: skipped 133 of 140 files``."""
 
-    def __setstate__(self, state: list[Any]) -> None:
-        """Give their defaults to the fields that the pickle of an earlier release lacks."""
-        StageProgress.__init__(self, *state)
-
     @property
     def task_seconds(self) -> float:
         """Total time of the stage's finished tasks."""
         return self.reading_s + self.fetching_s + self.computing_s + self.writing_s
+
+
+def _restore_stage(stage: StageProgress, state: list[Any]) -> None:
+    """Give their defaults to the fields that the pickle of an earlier release lacks."""
+    StageProgress.__init__(stage, *state)
+
+
+# Not a method, which the dataclass of early Python 3.11 would replace.
+StageProgress.__setstate__ = _restore_stage  # type: ignore[attr-defined]
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import signal
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final, NoReturn
 
@@ -60,6 +61,10 @@ class _Parser(argparse.ArgumentParser):
         matches = super()._get_option_tuples(option_string)
         flags = earliest_flags(self.prog, [match[1] for match in matches])
         return [match for match in matches if match[1] in flags]
+
+    def print_help(self, file: Any = None) -> None:
+        with suppress(OSError):  # a closed pipe; argparse ignores it too, except in early 3.11
+            super().print_help(file)
 
     def error(self, message: str) -> NoReturn:
         self.exit(EXIT_USAGE, f"{self.prog}: {without_secrets(message)} (see {self.prog} --help)\n")

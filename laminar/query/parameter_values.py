@@ -51,7 +51,7 @@ def _has_lost_digits(given: Any, bound: Any) -> bool:
     if isinstance(given, dict) and isinstance(bound, pa.StructScalar):
         return any(_has_lost_digits(given.get(key), bound[key]) for key in bound)
     if isinstance(given, list) and isinstance(bound, pa.ListScalar):
-        return any(map(_has_lost_digits, given, bound.values))
+        return any(map(_has_lost_digits, given, bound))
     if isinstance(bound, pa.Date32Scalar):
         return isinstance(given, datetime) and given.time() != time.min
     nanoseconds = getattr(given, "nanosecond", 0) or getattr(given, "nanoseconds", 0)

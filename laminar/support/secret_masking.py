@@ -43,13 +43,13 @@ _NAME: Final = re.compile(
 )
 _QUOTED: Final = re.compile(
     r"""(?: \w++\( )? (?i: [bfru]{0,2} )
-    (?: "{3} .{0,4096}? "{3} | '(?:\\.|[^'\\\n]|'')*+' | "(?:\\.|[^"\\\n])*+"
+    (?: "{3} .{0,4096}? "{3} | '(?>\\.|[^'\\\n]|'')*+' | "(?>\\.|[^"\\\n])*+"
     | (\\?["']) .{0,4096}? \1 )""",
     re.VERBOSE,
 )
 _UNQUOTED: Final = re.compile(
     r"""(?i: (?:basic|bearer|token) [ ] )? ["']?
-    (?: [^\s'",;&)] | [,;&)]++ (?! [\w-]*+= | [\s'"] | $ ) )++""",
+    (?> [^\s'",;&)] | [,;&)]++ (?! [\w-]*+= | [\s'"] | $ ) )++""",
     re.VERBOSE,
 )
 """Punctuation belongs to a value, unless another setting or a space follows it."""
@@ -58,7 +58,7 @@ _COLUMN: Final = re.compile(r"[^\W\d]\w*\.[^\W\d]")
 _GENERATED: Final = re.compile(r"""\\?["']?(?=[\w+-]{0,64}\d)[\w+-]{16}""")
 _SELF_EVIDENT: Final = re.compile(
     r"""(?i:(?<=Authorization: )(?:SharedKey\w*|ApiKey|Digest|Negotiate|NTLM|AWS) [^\s'"]+)"""
-    r"""|(?i:(?<=Cookie: ))(?:[^\s;'"]++; ?)++[^\s'"]*"""
+    r"""|(?i:(?<=Cookie: ))(?>[^\s;'"]++; ?)++[^\s'"]*"""
     r"|(?<=Bearer )[\w.~+/=-]{8,}|-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)",
     re.DOTALL,
 )

@@ -8,6 +8,7 @@ from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import Failed, Finished, Output, decode_report, encode_report
 from laminar.errors import FunctionError, WorkerError
 from laminar.io.target import File
+from laminar.net.link_failure import Symptom
 
 
 def test_a_report_is_one_line():
@@ -21,6 +22,27 @@ def test_the_driver_accepts_only_values_of_laminar():
     line = encode_report(Finished(7, Output(value=Path("elsewhere"))))
     with pytest.raises(WorkerError, match=r"pathlib.*Path is not a value of Laminar"):
         decode_report(line.rstrip())
+
+
+class Attribute:
+    """Pickles as early Python 3.11 pickles the member of an enum."""
+
+    def __init__(self, owner, name):
+        self.arguments = owner, name
+
+    def __reduce__(self):
+        return getattr, self.arguments
+
+
+def test_a_report_may_name_the_member_of_an_enum():
+    line = encode_report(Attribute(Symptom, "REFUSED"))
+    assert decode_report(line.rstrip()) is Symptom.REFUSED
+
+
+@pytest.mark.parametrize("owner", [Symptom, Finished, "text"])
+def test_a_report_may_name_no_other_attribute(owner):
+    with pytest.raises(WorkerError, match="invalid worker message"):
+        decode_report(encode_report(Attribute(owner, "__init__")).rstrip())
 
 
 @pytest.mark.parametrize("line", [b"", b"hello!", encode_report(protocol.Ready("a:1"))[:20]])

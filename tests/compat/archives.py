@@ -41,7 +41,8 @@ def pack(commit, name, folder, ids=()):
 
 def unpack(commit, name, folder, ids=()):
     with tarfile.open(FIXTURES / commit / f"{name}.tar.xz") as archive:
-        archive.extractall(folder, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        archive.extractall(folder)
     origin = json.loads((folder / "location.json").read_text())
     for path, identity in zip(_identified_files(folder), origin[1:], strict=False):
         modified_ns = int(identity.split()[0])

@@ -1,4 +1,4 @@
-"""An option or a parameter keeps its meaning whatever its type, or Laminar says that it does not."""
+"""An option or a parameter keeps its meaning whatever its type, or Laminar reports the change."""
 
 import logging
 from datetime import date, datetime, timedelta

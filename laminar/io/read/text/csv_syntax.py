@@ -42,17 +42,18 @@ class Syntax:
         mark, quote, escape = map(re.escape, (self._delimiter, self._quote, self._escape))
         opening = quote or rb"(?!)"
         escaped = rb"|%b[\s\S]" % escape if escape else b""
-        body = rb"(?:[^%b%b]++|%b%b%b)*+" % (quote, escape, quote, quote, escaped) if quote else b""
+        # Not (?:…)*+: before Python 3.11.5, it keeps what a failed repetition has consumed.
+        body = rb"(?>[^%b%b]++|%b%b%b)*+" % (quote, escape, quote, quote, escaped) if quote else b""
         plain, pad = rb"[^%b\r\n]*+" % mark, rb" *+" if self._trim else b""
         field = rb"%b(?:%b%b%b%b|(?!%b)%b)" % (pad, opening, body, quote, pad, opening, plain)
         if lenient and quote == b'"' and not escape:  # within one line, so no row is swallowed
-            field = rb'(?>"(?:[^"\r\n]++|"")*+"%b|%b)' % (plain, field)
-        record = rb"%b(?:%b%b)*+(?:%b)" % (field, mark, field, LINE_END.pattern)
+            field = rb'(?>"(?>[^"\r\n]++|"")*+"%b|%b)' % (plain, field)
+        record = rb"%b(?>%b%b)*+(?:%b)" % (field, mark, field, LINE_END.pattern)
         self._field = re.compile(rb"(%b)(%b|%b)" % (field, mark, LINE_END.pattern))
         self._record = re.compile(record)
-        self._records = re.compile(rb"(?:%b)*+" % record)
+        self._records = re.compile(rb"(?>%b)*+" % record)
         self._unfinished = re.compile(
-            rb"(?:%b%b)*+(?:%b|%b%b%b(?:%b)?)\Z" % (field, mark, field, pad, opening, body, escape)
+            rb"(?>%b%b)*+(?:%b|%b%b%b(?:%b)?)\Z" % (field, mark, field, pad, opening, body, escape)
         )
         self._escaped = re.compile(rb"%b(%b|%b)" % (escape, escape, opening))
         self._beside_quote = np.zeros(256, np.bool_)
