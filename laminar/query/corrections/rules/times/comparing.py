@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from itertools import permutations
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.io.conversion.exact import is_number
-from laminar.io.nested import is_text
+from laminar.io.nested import is_list, is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -17,10 +18,12 @@ from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
 from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.scalars.casts import CASTS
+from laminar.query.corrections.rules.scalars.simplification import MEMBERSHIP_FUNCTIONS
 from laminar.query.corrections.rules.times.units import (
     COMPARISONS,
     DATE_PARTS,
     NANOSECOND_YEARS,
+    cast_to,
     field_of,
     ticks,
     unit_of,
@@ -101,7 +104,7 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
         before: ts >= TIMESTAMP '2024-03-30 00:00:00.0000005'
         after:  unsimplified(CAST(ts AS TIMESTAMP(9))) >= TIMESTAMP '2024-03-30 00:00:00.0000005'
     """
-    if node.op not in COMPARISONS:
+    if node.op not in (*COMPARISONS, "ANYOP", "ALLOP", *MEMBERSHIP_FUNCTIONS):
         return node
     variables = [operand for operand in node.args if not operand.is_constant]
     if len(variables) != 1:
@@ -112,7 +115,7 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
         return node
 
     constants = [operand for operand in node.args if operand.is_constant]
-    constant_zone = first_local_zone(constants, catalog)
+    constant_zone = first_local_zone([_element(value, catalog) for value in constants], catalog)
     stored_unit = _coarsest_unit(variable, catalog)
     loses_digits = any(_is_finer_than(constant, stored_unit, catalog) for constant in constants)
     loses_zone = constant_zone is not None and data_type.tz is None
@@ -120,18 +123,30 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
         return node
 
     catalog.faults.add(Fault.TIME)
-    unit = data_type.unit
+    zone, unit = data_type.tz or constant_zone, data_type.unit
+    if node.op not in COMPARISONS and _is_finer_than(constants[0], "us", catalog):
+        return node.with_args(_decimal_nanoseconds(arg, zone, catalog) for arg in node.args)
     if any(_is_finer_than(constant, unit, catalog) for constant in constants):
         unit = "ns"
         if catalog.has_wide_times and not any(
             _is_finer_than(arg, "us", catalog) for arg in constants
         ):
             unit = "us"
-    common_type = pa.timestamp(unit, data_type.tz or constant_zone)
+    common_type = pa.timestamp(unit, zone)
     converted = unsimplified(ex.cast(variable, catalog.type_name(common_type)))
     operands = list(node.args)
     operands[operands.index(variable)] = converted
     return node.with_args(operands)
+
+
+def _decimal_nanoseconds(value: Expr, zone: str | None, catalog: Catalog) -> Expr:
+    """Count the nanoseconds of a timestamp, or of each in a list, in a type that fits all years."""
+    if unit := unit_of(catalog.type_of(value)):
+        time = cast_to(value, pa.timestamp(unit, zone), catalog)  # type: ignore[call-overload]
+        count = ex.cast(unsimplified(ticks(time)), "Decimal128(19, 0)")
+        return ex.infix("*", count, ex.number(NANOSECONDS_PER_UNIT[unit]))
+    times = cast_to(value, pa.list_(pa.timestamp("ns", zone)), catalog)
+    return ex.cast(ex.cast(times, "List(Int64)"), "List(Decimal128(38, 0))")
 
 
 def _coarsest_unit(value: Expr, catalog: Catalog) -> str:
@@ -144,10 +159,24 @@ def _coarsest_unit(value: Expr, catalog: Catalog) -> str:
 
 
 def _is_finer_than(constant: Expr, unit: str, catalog: Catalog) -> bool:
-    """Whether the timestamp ``constant`` has digits that ``unit`` cannot hold."""
+    """Whether a constant timestamp, or a list of them, has digits that ``unit`` cannot hold."""
     may_have_fraction = "." in constant.key or constant.has("PARAMETER")
     if unit == "ns" or not may_have_fraction:
         return False
-    finest = "us" if unit_of(catalog.type_of(constant)) == "us" else "ns"
-    count: int | None = catalog.value_of(ticks(ex.cast(constant, f"Timestamp({finest})")))
-    return bool((count or 0) * NANOSECONDS_PER_UNIT[finest] % NANOSECONDS_PER_UNIT[unit])
+    element_type = catalog.type_of(_element(constant, catalog))
+    finest = "us" if unit_of(element_type) == "us" else "ns"
+    if is_list(catalog.type_of(constant)):
+        if not pat.is_timestamp(element_type):
+            return False  # DataFusion refuses other lists, which a cast would hide
+        times = ex.cast(constant, f"List(Timestamp({finest}))")
+        counts = catalog.value_of(ex.cast(times, "List(Int64)"))
+    else:
+        counts = [catalog.value_of(ticks(ex.cast(constant, f"Timestamp({finest})")))]
+    step = NANOSECONDS_PER_UNIT[unit] // NANOSECONDS_PER_UNIT[finest]
+    return any(count % step for count in counts or () if count)
+
+
+def _element(value: Expr, catalog: Catalog) -> Expr:
+    """Return a null with the type of the elements of a list, or any other value itself."""
+    kind: Any = catalog.type_of(value)
+    return cast_to(ex.NULL, kind.value_type, catalog) if is_list(kind) else value
