@@ -43,7 +43,7 @@ def _plain(value: Any) -> Any:
     is_collection = isinstance(value, list | tuple | set | ValuesView) or kind == "O"
     if is_collection and not isinstance(value, pa.MonthDayNano):  # an interval is a tuple too
         return list(map(_plain, value))
-    return value
+    return None if type(value).__name__ == "NaTType" else value  # pyarrow makes it the year 1
 
 
 def _has_lost_digits(given: Any, bound: Any) -> bool:
@@ -54,5 +54,6 @@ def _has_lost_digits(given: Any, bound: Any) -> bool:
         return any(map(_has_lost_digits, given, bound))
     if isinstance(bound, pa.Date32Scalar):
         return isinstance(given, datetime) and given.time() != time.min
-    nanoseconds = getattr(given, "nanosecond", 0) or getattr(given, "nanoseconds", 0)
-    return bool(nanoseconds) and getattr(bound.type, "unit", None) == "us"
+    if getattr(bound.type, "unit", None) != "us":
+        return False
+    return bool(getattr(given, "nanosecond", 0) or getattr(given, "nanoseconds", 0))

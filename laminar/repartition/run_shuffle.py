@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
@@ -191,15 +191,15 @@ def _with_text(csv: CsvOptions) -> CsvOptions:
     """Decode the names and markers that are bytes, which would reach the workers as base64."""
     for option in ("names", "nulls"):
         values = getattr(csv, option, None)
-        if isinstance(values, list | tuple | set | frozenset):
+        if isinstance(values, list | tuple | set | frozenset) and values:
             decoded: dict[str, Any] = {option: tuple(map(_text, values))}
             csv = replace(csv, **decoded)
     return csv
 
 
 def _text(value: object) -> object:
-    if isinstance(value, bytes | bytearray):
-        return value.decode(errors="backslashreplace")  # a file with such bytes is refused
+    with suppress(UnicodeDecodeError):  # a file with such bytes is refused
+        return value.decode() if isinstance(value, bytes | bytearray) else value
     return value
 
 

@@ -73,8 +73,10 @@ def test_a_parameter_is_exact_or_logs_a_warning(counts, zone):
         (np.ma.array([1, 2], mask=[False, True]), [1, None]),
         ({"a": np.timedelta64(3, "10s")}.values(), [timedelta(seconds=30)]),
         (pa.MonthDayNano([1, 2, 3]), pa.MonthDayNano([1, 2, 3])),
+        (pd.to_timedelta([1, 2], unit="D"), [timedelta(1), timedelta(2)]),
+        ([date(2026, 3, 1), pd.NaT], [date(2026, 3, 1), None]),
     ],
-    ids=["mask", "values of a dict", "interval"],
+    ids=["mask", "values of a dict", "interval", "index", "NaT"],
 )
 def test_a_parameter_keeps_its_value(value, expected):
     assert to_scalar("value", value).as_py() == expected
