@@ -12,7 +12,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from benchmarks import document, namespace, saved
+from benchmarks import document, headlines, namespace, saved
 from benchmarks.contest import log, run_contest
 from benchmarks.process import PeerMissing, descendants, terminate_all
 from benchmarks.report import to_text
@@ -22,12 +22,13 @@ from tests import no_metadata
 ISOLATED = (
     "repartition",
     "objects",
+    "batch.random_shuffle",
     "fabric.join",
     "inputs.latency",
     "inputs.pruning",
     "inputs.tables",
 )
-"""These start Ray or cloud SDKs, which probe instance metadata addresses."""
+"""These start Ray, Daft or cloud SDKs, which probe instance metadata addresses."""
 
 
 def arguments() -> argparse.Namespace:
@@ -38,6 +39,7 @@ def arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("--only", choices=document.SECTIONS, action="append", help="run this section; repeatable")
     add("--match", action="append", metavar="TEXT", help="run contests with TEXT in their title")
+    add("--headlines", action="store_true", help="run only the contests of the README's table")
     add("--repeats", type=int, help="trials per contestant (default 3, or 1 with --quick)")
     add("--quick", action="store_true", help="smoke test on small inputs; saves nothing")
     add("--write-docs", action="store_true", help="rebuild the pages after the run")
@@ -49,6 +51,8 @@ def arguments() -> argparse.Namespace:
     options = parser.parse_args()
     if options.repeats is not None and options.repeats < 1:
         parser.error("--repeats must be at least 1")
+    if options.headlines and options.quick:
+        parser.error("--headlines needs the full inputs: omit --quick")
     return options
 
 
@@ -66,6 +70,8 @@ def run(name: str, options: argparse.Namespace) -> bool:
         return subprocess.Popen([sys.executable, "-m", namespace.__name__, *command]).wait() == 0
     passed = True
     for contest in module.contests(settings):
+        if options.headlines and not headlines.is_headline(name, contest.title):
+            continue
         if any(text in contest.title for text in options.match or [""]):
             started = time.monotonic()
             outcome = run_contest(
@@ -84,7 +90,8 @@ def main() -> int:
     options = arguments()
     os.environ.update(no_metadata.ENVIRONMENT)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, which stops the children
-    names = [options.isolated] if options.isolated else options.only or document.SECTIONS
+    sections = headlines.TITLE_ENDINGS if options.headlines else document.SECTIONS
+    names = [options.isolated] if options.isolated else options.only or sections
     try:
         passed = [] if options.docs_only else [run(name, options) for name in names]
     except PeerMissing as missing:

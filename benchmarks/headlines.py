@@ -10,19 +10,38 @@ from benchmarks.tables import figures, markdown_table, peers_by_speed, ratio, sp
 
 Sections = Mapping[str, Sequence[Outcome]]
 
+TITLE_ENDINGS = {
+    "parquet": ("by l_orderkey into 16",),
+    "batch.random_shuffle": ("GiB of documents",),
+    "fabric.join": ("Ray tasks: orders and lineitem SF 1",),
+    "batch.sql": ("native engines", "short queries"),
+    "batch.sql_tpcds": ("TPC-DS SF 10",),
+    "streaming.long": ("M rows",),
+    "batch.sql_clusters": ("layouts for 32 cores", "Laminar loses one of eight workers at 70%"),
+}
+"""By module, the ends of the titles of the contests that the table shows."""
+
+
+def is_headline(name: str, title: str) -> bool:
+    """Whether the table shows this contest of the module ``name``."""
+    return title.endswith(TITLE_ENDINGS.get(name, ()))
+
 
 def table(sections: Sections, links: Mapping[str, str]) -> str:
     """Each row links to its section; both mappings are by the names of the modules."""
-    tpch_large, _, tpch_small, _ = sections["batch.sql"]
-    _, ray = sections["fabric.join"]
-    layouts, loss, *_ = sections["batch.sql_clusters"]
+
+    def shown(name: str) -> list[Outcome]:
+        return [outcome for outcome in sections[name] if is_headline(name, outcome.contest.title)]
+
+    (files,) = shown("parquet")
+    (documents,) = shown("batch.random_shuffle")
+    (ray,) = shown("fabric.join")
+    tpch_large, tpch_small = shown("batch.sql")
+    (tpcds,) = shown("batch.sql_tpcds")
+    layouts, loss = shown("batch.sql_clusters")
     rows = [
-        ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(sections["parquet"][0])),
-        (
-            "batch.random_shuffle",
-            "Shuffle 1.4 GiB of documents at random",
-            _speed(sections["batch.random_shuffle"][0], 3),
-        ),
+        ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(files)),
+        ("batch.random_shuffle", "Shuffle 1.4 GiB of documents at random", _speed(documents, 3)),
         (
             "fabric.join",
             "Join in Ray tasks on retained output, TPC-H SF 1",
@@ -30,15 +49,11 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
         ),
         ("batch.sql", "SQL, TPC-H SF 10, start-up excluded", _speed(tpch_large, 2)),
         ("batch.sql", "SQL, TPC-H SF 1, start-up excluded", _speed_against(tpch_small, tpch_large)),
-        (
-            "batch.sql_tpcds",
-            "SQL, TPC-DS SF 10, by CPU time",
-            _speed(sections["batch.sql_tpcds"][0]),
-        ),
+        ("batch.sql_tpcds", "SQL, TPC-DS SF 10, by CPU time", _speed(tpcds)),
         (
             "streaming.long",
             "Six long Nexmark streams, start-up excluded",
-            _speeds(sections["streaming.long"]),
+            _speeds(shown("streaming.long")),
         ),
         (
             "batch.sql_clusters",
@@ -74,8 +89,9 @@ def _speeds(outcomes: Sequence[Outcome]) -> str:
 
 def _cpu_time(outcome: Outcome) -> str:
     costs = []
-    for it in outcome.comparisons:
-        speed, layout = it.verdict.ratio, it.ours.removeprefix("Laminar, ")
-        cost = f"{1 / speed.median:.1f} ({1 / speed.maximum:.1f}-{1 / speed.minimum:.1f})"
-        costs.append(f"{layout}: {cost}")
+    for comparison in outcome.comparisons:
+        layout = comparison.ours.removeprefix("Laminar, ")
+        ours, theirs = figures(outcome, comparison.ours), figures(outcome, comparison.theirs)
+        factors = [our_s / their_s for our_s, their_s in zip(ours, theirs, strict=True)]
+        costs.append(f"{layout}: {spread(factors)}")
     return f"{'; '.join(costs)} × the CPU time of DataFusion alone"

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import laminar
+from benchmarks import headlines, saved
 from tests.page_examples import run_examples
 
 ROOT = Path(__file__).parent.parent
@@ -39,6 +40,17 @@ def test_the_wheel_has_the_tracked_package_and_its_metadata():
     metadata = {name for name in files if name.startswith(f"{NAME}.dist-info/")}
     assert files - metadata == tracked_files("laminar")
     assert f"{NAME}.dist-info/licenses/LICENSE" in metadata
+
+
+@pytest.mark.parametrize("name", headlines.TITLE_ENDINGS)
+def test_the_figures_of_the_readme_are_from_this_version(name):
+    """If not, run ``make bench BENCH_ARGS="--headlines --write-docs"``."""
+    versions = {
+        result.versions["Laminar"]
+        for title, result in saved.load(ROOT / "benchmarks" / "results", name).items()
+        if headlines.is_headline(name, title)
+    }
+    assert versions == {laminar.__version__}
 
 
 @pytest.mark.timeout(900)

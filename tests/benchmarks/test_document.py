@@ -13,6 +13,7 @@ import pytest
 
 from benchmarks import __main__ as command
 from benchmarks import consensus, document, headlines, namespace, saved
+from benchmarks.batch import sql_tpcds
 from benchmarks.contest import Contest, Contestant, Outcome, Sample, run_contest
 from benchmarks.process import child_environment
 from benchmarks.settings import Settings
@@ -31,6 +32,17 @@ def failover(folder, *seconds):
         for it, value in zip(contest.groups[0], seconds, strict=True)
     ]
     return run_contest(replace(contest, groups=[group]), 2)
+
+
+def without_work(contest):
+    """The same contest, in which Laminar always measures 3 and each peer 1."""
+
+    def constant(contestant):
+        sample = Sample(3.0 if contestant.ours else 1.0)
+        return Contestant.from_trial(contestant.name, lambda: sample, ours=contestant.ours)
+
+    groups = [list(map(constant, group)) for group in contest.groups]
+    return replace(contest, groups=groups, measures=(), ceilings={}, repeats=None)
 
 
 @pytest.mark.slow
@@ -84,14 +96,47 @@ def test_only_a_range_below_one_is_a_loss(ratios, cell):
 @pytest.mark.slow
 def test_a_headline_names_whichever_peer_is_the_fastest():
     sections = {it: document.outcomes(it, saved.load(RESULTS, it)) for it in document.SECTIONS}
+    title = sections["parquet"][0].contest.title
     for winner, seconds in {"DuckDB": (2.0, 6.0, 3.0), "polars": (2.0, 3.0, 6.0)}.items():
         group = [
             Contestant.from_trial(name, lambda it=it: Sample(it), ours=name == "Laminar")
             for name, it in zip(("Laminar", "polars", "DuckDB"), seconds, strict=True)
         ]
-        sections["parquet"] = [run_contest(Contest("", "s", False, [group]), 1)]
+        sections["parquet"] = [run_contest(Contest(title, "s", False, [group]), 1)]
         table = headlines.table(sections, dict.fromkeys(sections, "link"))
         assert f"(link) | 1.50 × the speed of {winner} |" in table
+
+
+@pytest.mark.slow
+def test_no_headline_of_a_single_trial_has_a_range():
+    sections = {}
+    for name in headlines.TITLE_ENDINGS:
+        outcomes = document.outcomes(name, saved.load(RESULTS, name))
+        sections[name] = [run_contest(without_work(outcome.contest), 1) for outcome in outcomes]
+    table = headlines.table(sections, dict.fromkeys(sections, "link"))
+    assert "32 workers of 1 thread: 3.00 × the CPU time" in table
+    assert not re.search(r"\([\d.]+-[\d.]+\)", table)
+
+
+@pytest.mark.parametrize("name", headlines.TITLE_ENDINGS)
+def test_each_headline_has_at_least_three_trials(name):
+    trials = [
+        len(samples)
+        for title, result in saved.load(RESULTS, name).items()
+        if headlines.is_headline(name, title)
+        for samples in result.samples.values()
+    ]
+    assert min(trials) >= 3
+
+
+def test_the_flag_for_headlines_runs_no_other_contest(tmp_path, monkeypatch):
+    contests = sql_tpcds.contests
+    monkeypatch.setattr(
+        sql_tpcds, "contests", lambda settings: map(without_work, contests(settings))
+    )
+    monkeypatch.setattr(sys, "argv", ["benchmarks", "--headlines", f"--results={tmp_path}"])
+    assert command.run("batch.sql_tpcds", command.arguments())
+    assert list(saved.load(tmp_path, "batch.sql_tpcds")) == ["TPC-DS SF 10"]
 
 
 def test_result_is_saved_before_the_next_contest(tmp_path, monkeypatch):
@@ -108,15 +153,16 @@ def test_result_is_saved_before_the_next_contest(tmp_path, monkeypatch):
     assert saved.load(tmp_path, "consensus")[first.contest.title].samples == first.samples
 
 
-def test_ray_contest_runs_in_a_namespace_and_reports_failure(monkeypatch):
+@pytest.mark.parametrize("name", ["repartition", "batch.random_shuffle", "fabric.join"])
+def test_ray_contest_runs_in_a_namespace_and_reports_failure(name, monkeypatch):
     started, popen = [], subprocess.Popen
     monkeypatch.setattr(namespace, "is_isolated", lambda: False)
     monkeypatch.setattr(subprocess, "Popen", lambda it: started.append(it) or popen(["false"]))
     monkeypatch.setattr(sys, "argv", ["benchmarks", "--quick"])
-    assert not command.run("repartition", command.arguments())
+    assert not command.run(name, command.arguments())
     (arguments,) = started
     assert arguments[1:3] == ["-m", "benchmarks.namespace"]
-    assert arguments[-2:] == ["--quick", "--isolated=repartition"]
+    assert arguments[-2:] == ["--quick", f"--isolated={name}"]
 
 
 def test_children_do_not_look_up_instance_metadata(monkeypatch):
