@@ -1,7 +1,7 @@
 """A constant list of times finds the rows that Python finds, whatever the column's unit."""
 
 import random
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pyarrow as pa
@@ -23,8 +23,8 @@ def table_of(times, unit, folder):
     return {"t": folder / "t.parquet"}
 
 
-def found(condition, inputs, *params):
-    result = run(f"select k from t where {condition} order by k", inputs, params=params)
+def found(condition, inputs, *params, **options):
+    result = run(f"select k from t where {condition} order by k", inputs, params=params, **options)
     return [key for (key,) in rows_of(result.table)]
 
 
@@ -61,8 +61,8 @@ def test_a_list_of_numbers_is_no_list_of_times(tmp_path):
         found("ts = any($1)", table_of([1], "us", tmp_path), [1])
 
 
-@pytest.mark.parametrize("zone", [UTC, ZoneInfo("Europe/Berlin")], ids=str)
-def test_a_list_of_instants_agrees_with_an_equality(zone, tmp_path):
+@pytest.mark.parametrize(("time", "time_zone"), [("ts::timestamptz", None), ("ts", "UTC")])
+def test_a_time_in_utc_does_not_take_the_zone_of_a_list(time, time_zone, tmp_path):
     inputs = table_of([START + timedelta(hours=step) for step in range(4)], "us", tmp_path)
-    instant = START.replace(hour=2, tzinfo=zone)
-    assert found("ts = any($1)", inputs, [instant]) == found("ts = $1", inputs, instant) == [2]
+    instant = START.replace(hour=2, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert found(f"{time} = any($1)", inputs, [instant], time_zone=time_zone) == [1]

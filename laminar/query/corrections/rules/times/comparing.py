@@ -121,6 +121,8 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
     loses_zone = constant_zone is not None and data_type.tz is None
     if not (loses_digits or loses_zone):
         return node
+    if loses_zone and node.op not in COMPARISONS:
+        return node  # the variable may be an instant, which gets its zone only in comparisons
 
     catalog.faults.add(Fault.TIME)
     zone, unit = data_type.tz or constant_zone, data_type.unit
