@@ -7,10 +7,12 @@ record is never recreated. Without a leader, appends block while rows keep flowi
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeVar
 
+import anyio
 from anyio import from_thread
 
 from laminar.checkpoint.records import Record, decode_record, encode_record
@@ -55,7 +57,7 @@ class MetadataLog:
         """Return the result of ``call``, retrying while the metadata store is unavailable."""
         while True:
             try:
-                return from_thread.run(call)
+                return from_thread.run(_cancellable, call)
             except MetadataUnavailableError as error:
                 _log.warning("job %s is waiting: %s", self._job, error)
 
@@ -90,10 +92,10 @@ class MetadataLog:
 
     def trim(self, oldest: int) -> None:
         """Delete older records; see :class:`~laminar.checkpoint.log.JobLog`."""
-        for key, item in from_thread.run(self._metadata.scan, self._prefix).items():
+        for key, item in from_thread.run(_cancellable, self._metadata.scan, self._prefix).items():
             if key >= self._key(oldest):
                 break
-            from_thread.run(self._metadata.commit, {key: None})
+            from_thread.run(_cancellable, self._metadata.commit, {key: None})
             if (name := self._object(item.value)) is not None:
                 self._store.delete(name)
 
@@ -104,3 +106,10 @@ class MetadataLog:
         """The object that ``value`` names, unless it is the record itself."""
         start = f"{self._job}/records/".encode()
         return value.decode() if value.startswith(start) else None
+
+
+async def _cancellable(call: Callable[..., Coroutine[Any, Any, _T]], *args: object) -> _T:
+    """On asyncio, AnyIO does not cancel the later calls of an abandoned thread, and they spin."""
+    is_cancelled = anyio.current_effective_deadline() == -math.inf
+    with anyio.fail_after(0 if is_cancelled else None):  # a new scope delivers the cancellation
+        return await call(*args)

@@ -201,8 +201,10 @@ async def use_endpoints():
 @pytest.mark.parametrize("times", TIMES)
 @pytest.mark.parametrize("use", [use_node, use_endpoints])
 def test_a_cancelled_block_leaves_no_task_thread_or_socket(use, times, run):
+    earlier_threads = set(threading.enumerate())  # those of other tests can end at any time
+
     def resources():
-        threads = {thread for thread in threading.enumerate() if thread.daemon}
+        threads = {thread for thread in threading.enumerate() if thread.daemon} - earlier_threads
         return asyncio.all_tasks(), threads, descriptors()
 
     async def sweep():
