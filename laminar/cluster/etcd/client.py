@@ -38,8 +38,13 @@ _ATTEMPTS_MAX: Final = 3
 """A call divides its timeout among this many members: enough to skip two frozen ones of five."""
 
 _UNAUTHENTICATED: Final = 16
-_STALE_TOKEN: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
-"""Errors that a new token resolves. etcd gives two of them only a generic status code."""
+_STALE_TOKEN: Final = (
+    "invalid auth token",
+    "revision of auth store is old",
+    "revision in header is old",  # etcd 3.4.16
+    "user name is empty",
+)
+"""Errors that a new token resolves. etcd gives most of them only a generic status code."""
 
 
 class EtcdClient:
