@@ -144,8 +144,7 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
 def _decimal_nanoseconds(value: Expr, zone: str | None, catalog: Catalog) -> Expr:
     """Count the nanoseconds of a timestamp, or of each in a list, in a type that fits all years."""
     if unit := unit_of(catalog.type_of(value)):
-        time = cast_to(value, pa.timestamp(unit, zone), catalog)  # type: ignore[call-overload]
-        count = ex.cast(unsimplified(ticks(time)), "Decimal128(19, 0)")
+        count = ex.cast(unsimplified(ticks(value)), "Decimal128(19, 0)")
         return ex.infix("*", count, ex.number(NANOSECONDS_PER_UNIT[unit]))
     times = cast_to(value, pa.list_(pa.timestamp("ns", zone)), catalog)
     return ex.cast(ex.cast(times, "List(Int64)"), "List(Decimal128(38, 0))")
