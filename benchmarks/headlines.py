@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from benchmarks.contest import Outcome
-from benchmarks.stats import summarise
+from benchmarks.stats import paired_ratios, summarise
 from benchmarks.tables import figures, markdown_table, peers_by_speed, ratio, spread
 
 Sections = Mapping[str, Sequence[Outcome]]
@@ -92,6 +92,6 @@ def _cpu_time(outcome: Outcome) -> str:
     for comparison in outcome.comparisons:
         layout = comparison.ours.removeprefix("Laminar, ")
         ours, theirs = figures(outcome, comparison.ours), figures(outcome, comparison.theirs)
-        factors = [our_s / their_s for our_s, their_s in zip(ours, theirs, strict=True)]
+        factors = paired_ratios(theirs, ours, higher_is_better=False)  # the peer's advantage
         costs.append(f"{layout}: {spread(factors)}")
     return f"{'; '.join(costs)} × the CPU time of DataFusion alone"
