@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from laminar.errors import ConfigError
-from laminar.support.loop_thread import WAIT_S, Reply
+from laminar.support.interrupts import WAIT_S
+from laminar.support.loop_thread import Reply
 
 PROBE_WAITS: Final = 15
 """Three seconds, a thousand times what a probe takes. A pause of the process counts as one wait."""

@@ -20,7 +20,8 @@ from laminar.batch.request.worker_options import WorkerOptions
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
-from laminar.support.loop_thread import WAIT_S, Block, Call, LoopThread
+from laminar.support.interrupts import WAIT_S
+from laminar.support.loop_thread import Block, Call, LoopThread
 from laminar.support.threads import Caller
 
 T = TypeVar("T")

@@ -20,6 +20,9 @@ from laminar.errors import ClosedError
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
 
+WAIT_S: Final = 0.2
+"""The longest single wait. polars makes SIGINT restart a wait that has no timeout."""
+
 _SHUTDOWN: Final = re.compile(r"interpreter shutdown|register atexit after shutdown")
 
 

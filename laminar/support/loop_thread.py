@@ -29,14 +29,12 @@ from anyio.abc import TaskGroup
 from laminar.errors import ClosedError
 from laminar.support.exits import at_exit
 from laminar.support.forks import is_inherited, keep_private, refuse_after_fork
+from laminar.support.interrupts import WAIT_S
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
 
 _log = logging.getLogger(__name__)
-
-WAIT_S: Final = 0.2
-"""The longest single wait. polars makes SIGINT restart a wait that has no timeout."""
 
 EXIT_LEAVE_S: Final = 2.0
 EXIT_CANCEL_S: Final = 3.0

@@ -17,8 +17,8 @@ from queue import Empty, SimpleQueue
 from threading import Thread, get_ident, local
 from typing import Any, Final, TypeVar
 
-from laminar.support.interrupts import is_interrupt
-from laminar.support.loop_thread import WAIT_S, Call, LoopThread, Reply
+from laminar.support.interrupts import WAIT_S, is_interrupt
+from laminar.support.loop_thread import Call, LoopThread, Reply
 
 _T = TypeVar("_T")
 
