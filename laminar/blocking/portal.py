@@ -83,6 +83,7 @@ class BlockingIterator(Generic[_T]):
     """A synchronous iterator over items that arrive in the event loop's thread.
 
     It raises :class:`TimeoutError` if it waits ``timeout_s`` for an item, and can then continue.
+    Threads that share it get each item once between them.
     """
 
     def __init__(

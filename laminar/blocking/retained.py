@@ -27,6 +27,11 @@ class BlockingShuffleReader(RepeatableReader):
     An engine may scan it several times. DuckDB and polars replace an error of their input by one
     of their own: use the reader in a ``with`` block, which then raises the
     :class:`~laminar.errors.OutputLostError` itself, or the exception of a signal handler.
+
+    Threads that iterate at the same time get each batch once between them; an error in one fails
+    all. An iteration that begins after the end raises :class:`~laminar.errors.ClosedError`, so
+    threads that may start late must share one ``iter(reader)``. Each scan by an engine gets all
+    remaining rows. Any thread may call :meth:`close`, which fails a waiting read.
     """
 
     def __init__(

@@ -22,6 +22,7 @@ from ibis.util import gen_name, normalize_filenames
 from pyarrow.dataset import Dataset
 
 from laminar import __version__
+from laminar.arrow.readers import shared_reader
 from laminar.context.context import Context
 from laminar.errors import ConfigError, OutputError, QueryError
 from laminar.ibis.compiler import Compiler
@@ -88,7 +89,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
             for batch in result
             for start in range(0, len(batch), chunk_size)
         )
-        return pa.RecordBatchReader.from_batches(schema, batches)
+        return shared_reader(schema, batches)
 
     def execute(
         self, expr: ibis.Expr, /, *, params: Any = None, limit: Any = None, **kwargs: Any

@@ -9,11 +9,13 @@ from __future__ import annotations
 import logging
 import weakref
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from threading import Lock
 from typing import Final
 
 import pyarrow as pa
 
+from laminar.arrow.readers import shared_reader
 from laminar.errors import InputError
 
 _log = logging.getLogger(__name__)
@@ -27,6 +29,8 @@ class _Usage:
     """Whether the caller may pass on the other rows."""
     has_failed: bool = False
     """Whether it has raised an error, after which a generator seems to have no more rows."""
+    reading: Lock = field(default_factory=Lock)
+    """Held by the call that reads it. Two calls at once would each get a part of the rows."""
 
 
 _usages: Final[weakref.WeakKeyDictionary[pa.RecordBatchReader, _Usage]] = (
@@ -37,19 +41,15 @@ _usages: Final[weakref.WeakKeyDictionary[pa.RecordBatchReader, _Usage]] = (
 def tracked_reader(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> pa.RecordBatchReader:
     """A reader of ``batches`` for the caller, who may later pass it to :func:`tracked_input`."""
     usage = _Usage()
-    reader = pa.RecordBatchReader.from_batches(schema, _counted(batches, usage))
+    reader = shared_reader(schema, _counted(batches, usage))
     _usages[reader] = usage
     return reader
 
 
 def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
-    """The remaining rows of ``reader``. Raises ``InputError`` if it is used up."""
+    """The remaining rows of ``reader``. Raises ``InputError`` if it is used up or in use."""
     usage = _usages.setdefault(reader, _Usage())
-    if usage.rows and not usage.has_rest:
-        raise InputError(
-            "an input is a result or other reader that was already read: to use its rows again, "
-            "keep them with CREATE TABLE … AS, context.register or read_all()"
-        )
+    _check_rest(usage)
     if usage.rows:
         _log.warning("an input is a result without the %s rows already read", f"{usage.rows:,}")
     # The C interface would turn an interrupt in the caller's generator into ArrowInvalid.
@@ -57,8 +57,14 @@ def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
     stream = reader if is_plain else pa.RecordBatchReader.from_stream(reader)
 
     def batches() -> Iterator[pa.RecordBatch]:
-        usage.has_rest = False
-        yield from _counted(stream, usage)
+        if not usage.reading.acquire(blocking=False):
+            raise _used_error("another call is reading")
+        try:
+            _check_rest(usage)  # another thread's call may have read it since
+            usage.has_rest = False
+            yield from _counted(stream, usage)
+        finally:
+            usage.reading.release()
         if usage.has_failed:
             problem = "an input is a reader that failed in an earlier call"
             if not usage.rows:
@@ -66,6 +72,18 @@ def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
             _log.warning("%s, so it may have skipped a batch", problem)
 
     return pa.RecordBatchReader.from_batches(stream.schema, batches())
+
+
+def _check_rest(usage: _Usage) -> None:
+    if usage.rows and not usage.has_rest:
+        raise _used_error("was already read")
+
+
+def _used_error(state: str) -> InputError:
+    return InputError(
+        f"an input is a result or other reader that {state}: to use its rows again, keep them "
+        "with CREATE TABLE … AS, context.register or read_all()"
+    )
 
 
 def _counted(batches: Iterable[pa.RecordBatch], usage: _Usage) -> Iterator[pa.RecordBatch]:
