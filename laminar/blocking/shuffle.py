@@ -24,6 +24,9 @@ from laminar.support.loop_thread import Block, LoopThread
 class BlockingShuffle:
     """A :class:`~laminar.PartitionedShuffle` for synchronous code; one thread is enough.
 
+    Any number of threads may insert, finish and read. An ``insert`` that is still running when
+    another thread calls ``finish`` raises :class:`~laminar.errors.ClosedError`.
+
     A call that has waited its ``timeout_s`` raises :class:`TimeoutError`, and fails the shuffle.
     """
 

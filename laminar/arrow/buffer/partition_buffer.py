@@ -391,6 +391,7 @@ class PartitionBuffer:
         """Stream the rows added to ``partition`` so far; valid until the buffer is closed.
 
         A partition can be read any number of times. An empty one has one batch without rows.
+        Threads that share one reader get each batch once between them.
         """
         number = int(partition)
         with self._lock:
@@ -417,7 +418,11 @@ class PartitionBuffer:
             self._check_open()
             try:
                 yield decoder.decode(found)
+            except SpillError:
+                self._check_open()  # the disk is not at fault if another thread has freed the block
+                raise
             except ProtocolError as error:
+                self._check_open()
                 raise SpillError(
                     f"{found.block.place} is corrupt: {error.detail}; check that disk, and run "
                     "the shuffle again"

@@ -119,6 +119,7 @@ class PartitionedShuffle:
             self.name, routing, schema, self.pool.memory_limit_bytes, dictionary_bytes_max
         )
         self._sending = anyio.Lock(fast_acquire=True)
+        self._finishing = anyio.Lock(fast_acquire=True)
         self._stall_s = stall_warning_s
         self._unfinished = set(routing.nodes)
         self._buffer: PartitionBuffer | None = None
@@ -205,35 +206,43 @@ class PartitionedShuffle:
         if self._finished:
             return
         with self._failing():
-            if self._schema is not None and not self._schema_sent:
-                await self.insert(empty_batch(self._schema))
-            self._ended = True
-            self._collector.flush()
-            await self._send_steps()
-            await self._exchange.end()
-            with anyio.move_on_after(self._stall_s):
-                await self._received.wait()
-            if (waiting := sorted(self._unfinished)) and self._failure is None:
-                _log.warning(
-                    "shuffle %r has waited %g s for %s: still inserting, or finish() was not "
-                    "called there; all nodes must finish their shuffles in the same order. If "
-                    "they did, check that they can connect to TCP %s",
-                    self.name,
-                    self._stall_s,
-                    ", ".join(waiting[:NAMED_MAX]) + " and others" * (len(waiting) > NAMED_MAX),
-                    self._exchange._receiver.local_addr,
-                )
+            async with self._finishing:  # the input can end only once, so other callers wait
+                if not self._finished:
+                    await self._finish()
+
+    async def _finish(self) -> None:
+        if self._schema is not None and not self._schema_sent:
+            await self.insert(empty_batch(self._schema))
+        self._ended = True
+        self._collector.flush()
+        await self._send_steps()
+        await self._exchange.end()
+        with anyio.move_on_after(self._stall_s):
             await self._received.wait()
-            self._check_open()
-            await self._exchange._wait_consumed()  # a link may work in one direction only
-            self._exchange._output.check_open()
+        if (waiting := sorted(self._unfinished)) and self._failure is None:
+            _log.warning(
+                "shuffle %r has waited %g s for %s: still inserting, or finish() was not "
+                "called there; all nodes must finish their shuffles in the same order. If "
+                "they did, check that they can connect to TCP %s",
+                self.name,
+                self._stall_s,
+                ", ".join(waiting[:NAMED_MAX]) + " and others" * (len(waiting) > NAMED_MAX),
+                self._exchange._receiver.local_addr,
+            )
+        await self._received.wait()
+        self._check_open()
+        await self._exchange._wait_consumed()  # a link may work in one direction only
+        self._exchange._output.check_open()
         await self._exchange.aclose()
         self._finished = True
 
     # -- reading: from any thread ----------------------------------------------------------
 
     def reader(self, partition: int) -> pa.RecordBatchReader:
-        """Stream a local partition, any number of times, between :meth:`finish` and the exit."""
+        """Stream a local partition, any number of times, between :meth:`finish` and the exit.
+
+        Threads that share the reader get each batch once between them.
+        """
         if partition not in self.partitions:
             raise ConfigError(
                 f"partition {partition} is not local; this node has {self.partitions}"
@@ -243,7 +252,8 @@ class PartitionedShuffle:
     def __iter__(self) -> Iterator[tuple[int, pa.RecordBatchReader]]:
         """Each local partition with its reader, ascending. Empty ones have the schema."""
         buffer = self._result()
-        return ((partition, buffer.reader(partition)) for partition in self.partitions)
+        # Unlike a generator, a map can be shared by threads.
+        return map(lambda partition: (partition, buffer.reader(partition)), self.partitions)  # noqa: C417
 
     def zip(self, *others: PartitionedShuffle) -> Iterator[tuple[int, list[pa.RecordBatchReader]]]:
         """Each local partition with one reader per shuffle, as a join needs them.
@@ -255,7 +265,11 @@ class PartitionedShuffle:
         for shuffle in inputs:
             for fingerprint in shuffle._routing.fingerprints(shuffle._result().schema):
                 agreement.check(shuffle.name, fingerprint)
-        return ((p, [shuffle.reader(p) for shuffle in inputs]) for p in self.partitions)
+
+        def readers(partition: int) -> tuple[int, list[pa.RecordBatchReader]]:
+            return partition, [shuffle.reader(partition) for shuffle in inputs]
+
+        return map(readers, self.partitions)
 
     @property
     def partition_rows(self) -> dict[int, int]:
