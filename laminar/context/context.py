@@ -48,7 +48,7 @@ from laminar.query.script import Parameters
 from laminar.support.exits import at_exit, cancel_at_exit
 from laminar.support.forks import inherited_error, unless_forked
 from laminar.support.interrupts import passes_interrupts
-from laminar.support.threads import Caller
+from laminar.support.threads import CLEAN_UP_MAX_S, Caller
 
 if TYPE_CHECKING:
     from laminar.batch.report.server import DashboardServer
@@ -72,8 +72,9 @@ class Context(FunctionMethods):
 
     ``dashboard``: pass True or ``"HOST:PORT"`` to show the latest job at :attr:`dashboard_url`.
 
-    Calls run one at a time. A call that fails, is interrupted or is cancelled changes no table or
-    view, unless the interrupt comes after its work is done. The context stays usable.
+    Threads may share a context; their calls run one at a time. A call that fails, is interrupted or
+    is cancelled changes no table or view, unless the interrupt comes after its work is done. The
+    context stays usable.
 
     Without ``with``, the workers stop at :meth:`close`, when the context is garbage collected, or
     when the program exits.
@@ -95,6 +96,7 @@ class Context(FunctionMethods):
         self._state = state
         self._pid = os.getpid()
         self._call_lock = threading.Lock()
+        self._is_closing = False
         self._callers: list[Caller] = []
         """The calls that have not returned, oldest first."""
         self._dashboard: DashboardServer | None = None
@@ -141,11 +143,25 @@ class Context(FunctionMethods):
         """Stop the workers and delete the context's tables. Closing again has no effect.
 
         Readers that were already returned stay readable. Later calls raise
-        :class:`~laminar.errors.ClosedError`.
+        :class:`~laminar.errors.ClosedError`. So do the unfinished calls of other threads, unless
+        they are already publishing their result.
         """
+        if os.getpid() == self._pid:
+            self._end_calls()
         self._finalizer()
         atexit.unregister(self._finalizer)
         cancel_at_exit(self._finalizer)
+
+    def _end_calls(self) -> None:
+        """Cancel all calls and wait for them, because they use the workers and the files."""
+        self._is_closing = True
+        callers = self._callers.copy()
+        for caller in callers:
+            caller.cancel(ClosedError("the context was closed during this call"))
+        is_inside_call = any(caller.is_current() for caller in callers)
+        if not (is_inside_call or self._state.job_runner.pools.is_background_thread()):
+            for caller in callers:
+                caller.returned.wait(CLEAN_UP_MAX_S)
 
     def cancel(self) -> None:
         """End the running call, if there is one. For any thread, and for a signal handler.
@@ -341,6 +357,7 @@ class Context(FunctionMethods):
         finally:
             if caller in self._callers:
                 self._callers.remove(caller)
+            caller.returned.send(None)
 
     def _call_exclusively(
         self, work: Callable[[ExitStack], _T], caller: Caller, publishes: bool
@@ -349,7 +366,7 @@ class Context(FunctionMethods):
         state = self._state
         with self._call_lock, ExitStack() as result_cleanup:
             caller.check()
-            if not self._finalizer.alive:
+            if self._is_closing or not self._finalizer.alive:
                 raise ClosedError("this context is closed: create another one")
             state.job_runner.pools.caller, catalog = caller, state.catalog
             try:

@@ -45,6 +45,12 @@ class Caller:
         self._requests: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.is_interrupted = False
         """Whether the caller raises an exception, whatever the work returns."""
+        self.returned: Reply[None] = Reply()
+        """Sent by the calling thread when its call returns or raises."""
+
+    def is_current(self) -> bool:
+        """Whether this code runs in the calling thread, as a callback or signal handler does."""
+        return get_ident() == self._identity
 
     def cancel(self, error: BaseException) -> None:
         """Make the work raise ``error``, without waiting. For any thread, and signal handlers."""
@@ -78,7 +84,7 @@ class Caller:
         return request
 
     def _request(self, function: Callable[[], _T]) -> _T:
-        if get_ident() == self._identity:
+        if self.is_current():
             return function()
         reply: Reply[_T] = Reply()
         self._requests.put(partial(_answer, function, reply))
