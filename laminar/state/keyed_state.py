@@ -9,8 +9,10 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import wraps
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from threading import RLock
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -32,6 +34,9 @@ from laminar.state.index import Hashes, HashIndex, Same, Slots
 from laminar.state.slots import SlotTable
 from laminar.state.snapshot import AssignedParts, ChunkRef, StateParts
 from laminar.storage.store import Store
+from laminar.support.forks import is_free, refuse_after_fork
+
+_Method = TypeVar("_Method", bound=Callable[..., Any])
 
 DELTAS_MAX: Final = 64
 """Maximum incremental snapshots between full ones, which bounds the chunks that a restore reads."""
@@ -73,8 +78,21 @@ class _Found(NamedTuple):
     slots: Slots
 
 
+def _exclusive(method: _Method) -> _Method:
+    """Hold the state's lock during ``method``. Even a lookup changes the state's cache."""
+
+    @wraps(method)
+    def call(self: KeyedState, *args: object, **kwargs: object) -> object:
+        with self._lock:
+            return method(self, *args, **kwargs)
+
+    return cast("_Method", call)
+
+
 class KeyedState:
-    """An in-memory table with one row per key of the columns ``by``. Not thread-safe.
+    """An in-memory table with one row per key of the columns ``by``.
+
+    Threads may share it: each call is atomic, but a ``get`` and a later ``put`` together are not.
 
     ``placed_by`` names the key columns that the upstream exchange partitions by, by default all.
     Equality follows the hash contract: null is a key, all NaNs are equal, and −0.0 equals 0.0.
@@ -103,6 +121,18 @@ class KeyedState:
         self.reserve: Callable[[int], None] = lambda _: None
         """Called with the size of a large allocation before it is made. If it raises, the state
         must be restored."""
+        self._create_lock()
+
+    def _create_lock(self) -> None:
+        self._lock = RLock()
+        refuse_after_fork(self, "keyed state", unless=lambda state: is_free(state._lock))
+
+    def __getstate__(self) -> dict[str, object]:
+        return {name: value for name, value in vars(self).items() if name != "_lock"}
+
+    def __setstate__(self, attributes: dict[str, object]) -> None:
+        vars(self).update(attributes)
+        self._create_lock()
 
     def __len__(self) -> int:
         return len(self._table)
@@ -112,6 +142,7 @@ class KeyedState:
         """The memory that the rows and their index use."""
         return self._table.nbytes + self._index.nbytes
 
+    @_exclusive
     def expect(self, schema: pa.Schema) -> None:
         """Declare the columns, in any order. Raises if the state already has different ones."""
         schema = pa.schema([field.with_type(kept_type(field.type)) for field in schema])
@@ -139,6 +170,7 @@ class KeyedState:
         else:
             self._check_types(schema)
 
+    @_exclusive
     def get(self, keys: ArrowData) -> pa.Table:
         """Return one row per row of ``keys``, in order; non-key columns of ``keys`` are ignored.
 
@@ -152,11 +184,13 @@ class KeyedState:
         fields = [field.with_nullable(True) for field in self.schema]
         return pa.table([*arrays, *values], schema=pa.schema(fields))
 
+    @_exclusive
     def contains(self, keys: ArrowData) -> npt.NDArray[np.bool_]:
         """Whether each key has a row, in the order of ``keys``."""
         _, slots = self._find(self._columns(single_batch(keys), len(self.by)))
         return slots >= 0
 
+    @_exclusive
     def put(self, rows: ArrowData) -> None:
         """Upsert ``rows``. If a key occurs more than once, its last row wins."""
         batch = single_batch(without_undeclared_index(rows, self.schema or None))
@@ -170,22 +204,26 @@ class KeyedState:
             slots[absent] = self._add(hashes[absent], [_picked(key, absent) for key in keys])
         self._table.set(slots, values)
 
+    @_exclusive
     def delete(self, keys: ArrowData) -> None:
         """Delete these keys, ignoring missing ones."""
         _, slots = self._find(self._columns(single_batch(keys), len(self.by)))
         slots = np.sort(slots)  # np.unique builds a hash set, which is many times slower
         self._remove(slots[np.diff(slots, prepend=-1) > 0])  # neither repeated nor missing (-1)
 
+    @_exclusive
     def rows(self) -> pa.Table:
         """All rows, in no particular order."""
         return self._rows(self._table.slots())
 
+    @_exclusive
     def scan(self, predicate: pc.Expression) -> pa.Table:
         """The rows for which ``predicate`` is true, such as ``pc.field("window") < end``."""
         if not len(self):
             return self.rows()
         return self._rows(self._table.select(self.schema.names, predicate))
 
+    @_exclusive
     def capture(self) -> CapturedState:
         """Take a snapshot for a checkpoint: usually incremental, periodically full."""
         if not len(self.schema):
@@ -209,6 +247,7 @@ class KeyedState:
         self._forget()
         return self._captured[-1]
 
+    @_exclusive
     def restore(self, parts: StateParts, store: Store) -> None:
         """Replace the state with a checkpoint's: from each list of chunks, the rows of its vnodes.
 
