@@ -6,7 +6,7 @@ ARG EXTRAS=objects
 
 # The core dependencies are pinned and hashed; extras resolve to their newest releases.
 COPY requirements/runtime.txt /src/
-RUN pip install --no-cache-dir --require-hashes -r /src/runtime.txt
+RUN pip install --no-cache-dir --no-deps --no-build-isolation --require-hashes -r /src/runtime.txt
 COPY pyproject.toml README.md LICENSE /src/
 COPY laminar /src/laminar
 RUN pip install --no-cache-dir "/src[${EXTRAS}]" \

@@ -7,6 +7,7 @@
 #   make test-tpc  check the results of laminar.sql on TPC-H and TPC-DS
 #   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
 #   make test-release  run the last release's tests of public behaviour against this code
+#   make test-pins  check that the pins of the environments in PINNED_ENVIRONMENTS are complete
 #   make test-lowest  run each kind of job, and the tests of the dependencies, with the oldest ones
 #   make test-newest-python  run the tests of the fabric on the newest Python
 #   make test-latest  run the tests with the newest releases of all dependencies
@@ -49,6 +50,8 @@ AFTER_WHEEL := $(patsubst %,--ignore=%,$(filter-out tests/test_documents.py,$(WH
 # How many tests of which release; by default a fixed sample of the last one.
 RELEASE_TESTS ?=
 RELEASE ?=
+# `make test` checks the pins of the dev and demo environments.
+PINNED_ENVIRONMENTS ?= tpc clusters interop
 NEWEST_PYTHON ?= python3.15
 FABRIC_TESTS ?= tests/arrow tests/net tests/node tests/partition tests/shuffle tests/wire \
     tests/test_blocking.py --ignore=tests/partition/test_buckets.py
@@ -98,9 +101,9 @@ WHEEL_DIR := $(BUILD)/wheel
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help demo test test-slow test-wheel test-clusters test-tpc test-interop test-release \
-    test-lowest test-newest-python test-latest test-install nightly simulate simulate-gossip \
-    simulate-jobs simulate-consensus simulate-tasks simulate-histories compare-sql verify check \
-    docs dist bench fuzz fmt requirements clean
+    test-pins test-lowest test-newest-python test-latest test-install nightly simulate \
+    simulate-gossip simulate-jobs simulate-consensus simulate-tasks simulate-histories compare-sql \
+    verify check docs dist bench fuzz fmt requirements clean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -121,6 +124,13 @@ if [ -z "$$python" ]; then \
 fi
 endef
 
+# A pinned installation resolves nothing, so no release of a dependency can change or break it.
+# Without --no-deps, pip resolves the extras of pinned packages again. An isolated build downloads
+# the newest build tools, so requirements/build.txt is installed first. Nothing here notices a
+# missing pin: tests/pins.py does.
+PINNED := --no-deps --no-build-isolation --require-hashes
+PIP_INSTALL := python -m pip install --quiet --disable-pip-version-check
+
 # $(1): the environment's name. Recreated whenever its requirements change. Python compiles what is
 # imported when it is; compiling everything takes longer than the rest of the installation. Only the
 # demo's first run is not to wait for it.
@@ -128,8 +138,9 @@ define make_venv
 @$(find_python); \
 echo "Making the environment $(VENV)/$(1) with $$($$python --version)"; \
 "$$python" -m venv --clear $(VENV)/$(1)
-@$(VENV)/$(1)/bin/python -m pip install --quiet --disable-pip-version-check \
-    --use-pep517 $(if $(filter demo,$(1)),,--no-compile) --require-hashes -r requirements/$(1).txt
+@$(VENV)/$(1)/bin/$(PIP_INSTALL) --no-compile $(PINNED) -r requirements/build.txt
+@$(VENV)/$(1)/bin/$(PIP_INSTALL) --use-pep517 $(if $(filter demo,$(1)),,--no-compile) \
+    $(PINNED) -r requirements/$(1).txt
 endef
 
 # .installed follows the requirements; .ready also the project's own metadata.
@@ -145,18 +156,18 @@ $(VENV)/wheel/.installed: $(VENV)/dev/.installed
 
 # pip needs minutes for these large ones, and uv seconds.
 $(patsubst %,$(VENV)/%/.installed,tpc clusters interop dist): $(VENV)/%/.installed: requirements/%.txt \
-    | $(VENV)/dev/.installed
+    requirements/build.txt | $(VENV)/dev/.installed
 	@$(DEV)/python -m venv --clear $(VENV)/$*
-	@$(DEV)/uv pip install --quiet --python $(VENV)/$*/bin/python --require-hashes -r $<
+	@$(DEV)/uv pip install --quiet --python $(VENV)/$*/bin/python $(PINNED) -r requirements/build.txt
+	@$(DEV)/uv pip install --quiet --python $(VENV)/$*/bin/python $(PINNED) -r $<
 	@touch $@
 
-$(VENV)/%/.installed: requirements/%.txt
+$(VENV)/%/.installed: requirements/%.txt requirements/build.txt
 	$(call make_venv,$*)
 	@touch $@
 
 $(VENV)/%/.ready: $(VENV)/%/.installed pyproject.toml
-	@$(VENV)/$*/bin/python -m pip install --quiet --disable-pip-version-check \
-	    --no-deps --no-build-isolation --editable .
+	@$(VENV)/$*/bin/$(PIP_INSTALL) --no-deps --no-build-isolation --editable .
 	@touch $@
 
 # --- demo --------------------------------------------------------------------------------
@@ -195,8 +206,7 @@ test-slow: $(VENV)/dev/.compiled
 test-wheel: $(VENV)/dev/.ready $(VENV)/wheel/.installed
 	@rm -rf $(WHEEL_DIR)
 	$(DEV)/python -m build --wheel --no-isolation --outdir $(WHEEL_DIR) .
-	$(WHEEL)/python -m pip install --quiet --disable-pip-version-check --no-deps \
-	    --force-reinstall $(WHEEL_DIR)/*.whl
+	$(WHEEL)/$(PIP_INSTALL) --no-deps --force-reinstall $(WHEEL_DIR)/*.whl
 	$(WHEEL)/python -m pip check
 	@set -eu; \
 	bin="$$(cd $(WHEEL) && pwd)"; \
@@ -228,6 +238,9 @@ test-interop: $(VENV)/interop/.ready
 test-release: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.compat.gate $(RELEASE:%=--release %) $(RELEASE_TESTS:%=--tests %) \
 	    -n logical --dist worksteal $(PYTEST_ARGS)
+
+test-pins: $(VENV)/dev/.ready $(PINNED_ENVIRONMENTS:%=$(VENV)/%/.installed)
+	$(DEV)/python -m tests.pins $(PINNED_ENVIRONMENTS:%=$(VENV)/%)
 
 # Not pinned: the lower bounds in pyproject.toml are what this tests.
 test-lowest: $(VENV)/dev/.ready
@@ -366,7 +379,7 @@ requirements: $(VENV)/dev/.ready
 	    $(COMPILE) pyproject.toml requirements/$$name.in --constraints requirements/runtime.txt \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done
-	for name in flink duckdb-s3 tpc sail daft dist; do \
+	for name in build flink duckdb-s3 tpc sail daft dist; do \
 	    $(filter-out --extra uvloop,$(COMPILE)) requirements/$$name.in \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done
