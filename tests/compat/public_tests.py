@@ -29,7 +29,8 @@ for a network. They are written against internals, so the current ones replace t
 
 OMITTED = re.compile(
     r"(tests\.)?(benchmarks|fuzz)\b"
-    r"|tests\.(compat|conftest|dependencies|fork_server|interop|test_install|test_wheel|verify)\b"
+    r"|tests\.(compat|conftest|dependencies|fork_server|interop|verify)\b"
+    r"|tests\.(pins|test_install|test_pins|test_quick_suite|test_wheel)\b"
 )
 """Modules about something else than Laminar's behaviour, or replaced by the current ones."""
 
@@ -120,6 +121,8 @@ def _implicit_uses(module, statement):
     parts = module.split(".")
     scopes = [module, *(".".join([*parts[:end], "conftest"]) for end in range(1, len(parts)))]
     decorators = " ".join(map(ast.unparse, getattr(statement.node, "decorator_list", ())))
+    if isinstance(statement.node, ast.Assign) and "pytestmark" in statement.defines:
+        decorators = ast.unparse(statement.node.value)
     if not (statement.is_test or "fixture" in decorators):
         return set()
     names = {node.arg for node in ast.walk(statement.node) if isinstance(node, ast.arg)}

@@ -45,6 +45,12 @@ FILES = {
         def prepare(secret): pass
         def test_automatic_fixture(): assert laminar
     """,
+    "area/test_marked.py": """
+        import pytest
+        import laminar
+        pytestmark = pytest.mark.usefixtures("secret")
+        def test_fixture_of_the_module(): assert laminar
+    """,
 }
 
 
