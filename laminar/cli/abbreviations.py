@@ -112,6 +112,12 @@ ADDED_FLAGS: Final = {
         "laminar shuffle": "--report --spill-dir",
         "laminar sql": "--report --spill-dir",
     },
+    "5e09574": {
+        "laminar map": "--replace-only --resume-name",
+        "laminar run": "--allow-duplicates",
+        "laminar shuffle": "--replace-only --resume-name --seed",
+        "laminar sql": "--replace-only",
+    },
 }
 """The flags that each release added to each command, oldest release first."""
 

@@ -1,8 +1,9 @@
 """Fixture archives: folders that a release wrote, packed and unpacked elsewhere.
 
-Laminar identifies inputs and replicas by path, time and inode, and Kafka topics by id, which
-archives lose. Unpacking restores the times, substitutes the other values, and updates the checksums
-around them. Every other byte is the release's.
+Laminar identifies inputs and replicas by path, time and inode, the folders of a stream by a
+checksum of their path, and Kafka topics by id, which archives lose. Unpacking restores the times,
+substitutes the other values, and updates the checksums around them. Every other byte is the
+release's.
 """
 
 import json
@@ -26,12 +27,17 @@ UNUSED_PID = (1 << 22) + 1
 
 
 def _identified_files(folder):
-    return sorted([*folder.glob("in/*"), *folder.glob(".out.*/**/*.parquet")])
+    patterns = ("in/*", ".out.*/**/*.parquet", ".out.*/**/*.parquet.staged")
+    return sorted(path for pattern in patterns for path in folder.glob(pattern))
 
 
 def _location(folder):
     files = map(Path.stat, _identified_files(folder))
     return [str(folder), *(f" {status.st_mtime_ns} {status.st_ino} " for status in files)]
+
+
+def _path_checksums(folder):
+    return [f"{zlib.crc32(os.fsencode(Path(folder, name))):08x}" for name in ("in", "out")]
 
 
 def pack(commit, name, folder, ids=()):
@@ -48,12 +54,15 @@ def unpack(commit, name, folder, ids=()):
         modified_ns = int(identity.split()[0])
         os.utime(path, ns=(modified_ns, modified_ns))
     moves = dict(zip(origin, [*_location(folder), *ids], strict=True))
+    moves |= zip(_path_checksums(origin[0]), _path_checksums(folder), strict=True)
 
     def moved(data):
         for old, new in moves.items():  # the mark keeps a reused inode from being replaced twice
             data = data.replace(old.encode(), f"{new[0]}\0{new[1:]}".encode())
         return data.replace(b"\0", b"")
 
+    for path in sorted(folder.glob("state/**/*"), reverse=True):  # files before their folders
+        path.rename(path.with_name(moved(path.name.encode()).decode()))
     for path in folder.glob("state/*/plan"):
         path.write_bytes(moved(path.read_bytes()))
     for path in folder.glob("state/*/log/[0-9]*"):
@@ -63,7 +72,7 @@ def unpack(commit, name, folder, ids=()):
         *header, _, body = moved(path.read_bytes()).splitlines()
         checksum = blake2b(body, digest_size=16).hexdigest().encode()
         path.write_bytes(b"\n".join([*header, checksum, body]))
-    for path in folder.glob(".out.*"):  # a running process with its id would seem to own it
+    for path in list(folder.rglob(".*staging-*")):  # a process with its id would seem to own it
         path.rename(path.with_name(re.sub(r"(?<=staging-)\d+", str(UNUSED_PID), path.name)))
     for path in folder.glob("replica/superblock-*"):
         _move_superblock(path)

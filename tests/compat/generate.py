@@ -31,17 +31,19 @@ NAMES = (
     "handles",
     "merged_handles",
     "map",
+    "batches",
+    "seeded",
+    "permutations",
+    "pending",
+    "scheduled",
 )
 
 # Without this, a shuffle of a small input finishes before its first resume checkpoint.
 SLOW_WORKERS = """
 import time
-try:
-    from laminar.io.read import readers
-    from laminar.repartition.coordinator import saves
-except ImportError:  # 964ac68
-    from laminar.repartition import readers, saves
-saves.SHARE = 0
+from laminar.io.read import readers
+from laminar.repartition.coordinator import checkpoints
+checkpoints.SHARE = 0
 batches = readers.Reader.batches
 def slowly(reader, *splits, **options):
     for split in splits:
@@ -49,6 +51,18 @@ def slowly(reader, *splits, **options):
         time.sleep(1)
 readers.Reader.batches = slowly
 """
+STALLED_SHARDS = """
+import threading
+from laminar.repartition.seeded.sink import ShardSink
+write = ShardSink._write
+def write_or_stall(sink, shard):
+    if shard >= 2:
+        threading.Event().wait()
+    return write(sink, shard)
+ShardSink._write = write_or_stall
+"""
+HOOKS = {"shuffle": SLOW_WORKERS, "seeded": STALLED_SHARDS}
+"""These patch internals of the last release, so the next one may need other names."""
 
 
 async def _config_map(old, folder, scratch):
@@ -73,7 +87,7 @@ def _write(old, name, folder, scratch):
     elif name == "etcd":
         _etcd(old, folder, scratch)
     else:
-        (old.root / "sitecustomize.py").write_text(SLOW_WORKERS * (name == "shuffle"))
+        (old.root / "sitecustomize.py").write_text(HOOKS.get(name, ""))
         if name in ("node", "backup"):
             old.run("-m", "laminar.cli", "keys", "new", folder / "laminar.keys")
         old.run(PROGRAMS, name, folder)

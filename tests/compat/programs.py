@@ -3,9 +3,11 @@
 Run as a script, this file imports the release, so it uses the public API only.
 """
 
+import hashlib
 import json
 import os
 import pickle
+import shutil
 import sys
 from contextlib import suppress
 from itertools import repeat, takewhile
@@ -32,6 +34,9 @@ EVENTS = pa.table(
     }
 )
 SHUFFLED_ROWS = 200_000
+SHARDS = 5
+PERMUTED_ROWS = (1000, 70_000)
+"""A small permutation is a table, and a large one is a Feistel network."""
 METADATA = {f"key/{n}": b"value %d" % n for n in range(40)}
 
 NODE_TOML = """\
@@ -186,6 +191,56 @@ def mapped(folder, calls_max=None):
     return laminar.map_partitions(label, {"rows": folder / "in"}, out=folder / "out", **options)
 
 
+def mapped_batches(folder, calls_max=None):
+    """Like :func:`mapped`, in a named run. A slice has ten rows, and some span two row groups."""
+    run, calls = "first" if calls_max else "second", []
+
+    def label(batch):
+        calls.append(batch)
+        if calls_max and len(calls) > calls_max:
+            raise RuntimeError("interrupted")
+        return batch.append_column("run", pa.repeat(run, len(batch)))
+
+    options = {"partitions": 8, "workers": 1, "threads": 1, "resume": "2027-01-03"}
+    return laminar.map_batches(label, folder / "in", out=folder / "out", **options)
+
+
+def seeded(folder, **options):
+    return laminar.run_shuffle(
+        folder / "in", seed=7, out=folder / "out", partitions=SHARDS, workers=1, **options
+    )
+
+
+def shard_digests(folder):
+    """Each digest covers the values of a shard and their order."""
+    shards = (pq.read_table(path)["n"].to_pylist() for path in sorted(folder.glob("out/part-*")))
+    return [hashlib.sha256(json.dumps(shard).encode()).hexdigest() for shard in shards]
+
+
+def permuted(folder, rows):
+    """Shuffles the numbers below ``rows`` in a new folder, and returns the shards' digests."""
+    folder.mkdir()
+    _write_input(folder / "in/numbers.parquet", pa.table({"n": range(rows)}))
+    seeded(folder)
+    return shard_digests(folder)
+
+
+def appended(folder):
+    table = f"delta:{folder / 'table'}"
+    return laminar.run_shuffle(folder / "in", by="n", partitions=2, workers=1, table=table)
+
+
+def scheduled_run(folder):
+    job = flow.read(flow.folder(folder / "in")).write(flow.parquet(folder / "out"))
+    return flow.run(job, workers=1, store=folder / "state", available_now=True)
+
+
+def append_to_table(table, *numbers):
+    from deltalake import write_deltalake  # most programs do without this slow import
+
+    write_deltalake(table, pa.table({"n": numbers}), mode="append")
+
+
 def etcd_node(name, endpoint):
     return laminar.NodeConfig(name, etcd=laminar.EtcdConfig(endpoints=(endpoint,)))
 
@@ -257,6 +312,61 @@ def start_map(folder):
     with suppress(laminar.FunctionError):
         mapped(folder, calls_max=3)
         raise AssertionError("the job finished before it was interrupted")
+
+
+def start_batches(folder):
+    _write_input(folder / "in/events.parquet", EVENTS, row_group_size=25)
+    with suppress(laminar.FunctionError):
+        mapped_batches(folder, calls_max=4)
+        raise AssertionError("the job finished before it was interrupted")
+
+
+def start_seeded(folder):
+    """Stops after two shards. Most values are 0, so that the archive is small."""
+    rows = PERMUTED_ROWS[1]
+
+    def stop(progress):
+        if progress.rows_saved == 2 * rows // SHARDS:
+            os._exit(0)
+
+    numbers = [n if n % 100 == 0 else 0 for n in range(rows)]
+    _write_input(folder / "in/numbers.parquet", pa.table({"n": numbers}))
+    seeded(folder, save_every_s=0.01, on_progress=stop)
+    raise AssertionError("the shuffle finished before it was interrupted")
+
+
+def start_permutations(folder):
+    digests = []
+    for rows in PERMUTED_ROWS:
+        digests.append(permuted(folder / "run", rows))
+        shutil.rmtree(folder / "run")
+    (folder / "digests.json").write_text(json.dumps(digests))
+
+
+def start_pending(folder):
+    """Dies between the publication of its files and the table's transaction."""
+    from deltalake import DeltaTable
+
+    append_to_table(folder / "table", -1)
+    _write_input(folder / "in/events.parquet", EVENTS.select(["n"]))
+    DeltaTable.create_write_transaction = lambda *_, **__: os._exit(0)
+    appended(folder)
+    raise AssertionError("the job has committed")
+
+
+def start_scheduled(folder):
+    """Reads two files and two tables. A second run finds all but one table missing."""
+    for number, name in enumerate(["restored.parquet", "redelivered.parquet"]):
+        _write_input(folder / "in" / name, pa.table({"n": [number]}))
+        os.utime(folder / "in" / name, (0, 1_700_000_000))  # an archive keeps whole seconds
+    append_to_table(folder / "in/hidden", 2)
+    append_to_table(folder / "in/followed", 3)
+    scheduled_run(folder)
+    (folder / "away").mkdir()
+    for name in ("restored.parquet", "redelivered.parquet", "hidden"):
+        (folder / "in" / name).rename(folder / "away" / name)
+    append_to_table(folder / "in/followed", 4)
+    scheduled_run(folder)
 
 
 async def _fill(config, folder, backup=False):

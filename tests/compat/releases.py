@@ -19,13 +19,15 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = ("5d7eed5", "964ac68", "d677ae3", "88005f8", "ce2ebc5", "6048c75")
+RELEASES = ("5d7eed5", "964ac68", "d677ae3", "88005f8", "ce2ebc5", "6048c75", "5e09574")
 PEER_RELEASES = RELEASES[1:]
 """The releases that stored data, and whose nodes can join a cluster of the current code."""
 RETAINING_RELEASES = RELEASES[4:]
 """The releases that have retained output."""
 MERGING_RELEASES = RELEASES[5:]
 """The releases that merge retained output, and resume ``map_partitions``."""
+SEEDING_RELEASES = RELEASES[6:]
+"""The releases that have random shuffles, ``map_batches``, pending records and sink receipts."""
 PROJECT = Path(__file__).parents[2]
 
 

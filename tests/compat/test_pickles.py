@@ -40,8 +40,9 @@ def test_the_settings_results_statistics_and_errors_of_the_last_release_are_foun
         assert pickle.loads(bytes.fromhex(data)).__name__ == name
 
 
-def test_a_stage_of_the_last_release_gets_the_newer_fields():
+@pytest.mark.parametrize("commit", RELEASES[5:])
+def test_a_stage_of_a_release_gets_the_newer_fields(commit):
     imports = "import pickle; from laminar.batch.summary import StageProgress"
     program = f"{imports}; print(pickle.dumps(StageProgress(1, 'scan', 5)).hex())"
-    data = bytes.fromhex(release(RELEASES[-1]).run("-c", program))
+    data = bytes.fromhex(release(commit).run("-c", program))
     assert pickle.loads(data) == StageProgress(1, "scan", 5)

@@ -18,6 +18,15 @@ pytestmark = [pytest.mark.interop, pytest.mark.timeout(300)]
 
 TERM_MAX = 10**6
 """Smaller tokens are Raft terms, larger ones are revisions."""
+UPGRADED = (
+    ("964ac68", "0.1.0", 1),
+    ("d677ae3", "0.2.0", 2),
+    ("88005f8", "0.3.0", 2),
+    ("ce2ebc5", "0.4.0", 2),
+    ("6048c75", "0.5.0", 2),
+    ("5e09574", "0.6.0", 2),
+)
+"""The commit, version and cluster version of each release that is upgraded."""
 
 
 def journal(folder):
@@ -60,18 +69,15 @@ def check_rows(events):
         assert found == list(range(found[0], found[-1] + 1))
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize(
-    ("commit", "version", "cluster_version"),
-    [
-        ("964ac68", "0.1.0", 1),
-        pytest.param("d677ae3", "0.2.0", 2, marks=pytest.mark.nightly),
-        pytest.param("88005f8", "0.3.0", 2, marks=pytest.mark.nightly),
-        pytest.param("ce2ebc5", "0.4.0", 2, marks=pytest.mark.nightly),
-        ("6048c75", "0.5.0", 2),
-    ],
-)
-@pytest.mark.parametrize("leader_first", [True, False])
+def upgrades():
+    """CI upgrades from the oldest and the newest release, each in one order."""
+    in_ci = {(UPGRADED[0], False), (UPGRADED[-1], True)}
+    for origin, leader_first in product(UPGRADED, (True, False)):
+        marks = () if (origin, leader_first) in in_ci else pytest.mark.nightly
+        yield pytest.param(leader_first, *origin, marks=marks)
+
+
+@pytest.mark.parametrize(("leader_first", "commit", "version", "cluster_version"), list(upgrades()))
 def test_no_write_is_lost_and_leadership_stays_exclusive(
     tmp_path, leader_first, commit, version, cluster_version
 ):

@@ -12,18 +12,20 @@ from functools import partial
 import duckdb
 import pyarrow.parquet as pq
 import pytest
+from deltalake import DeltaTable
 
 from laminar import LaminarError, Node, NodeConfig, flow
 from laminar.batch.output import resume_checks
 from laminar.cluster.etcd.layout import Layout
 from laminar.compute.resume import identity
+from laminar.errors import OutputError
 from laminar.metadata.backup import decode_backup, restore
 from laminar.metadata.etcd_requests import MetadataLayout
 from laminar.node.settings import read_config
 from tests import etcd_server
 from tests.compat import archives, programs
 from tests.compat.programs import EVENTS, METADATA, ROWS
-from tests.compat.releases import MERGING_RELEASES, PEER_RELEASES
+from tests.compat.releases import MERGING_RELEASES, PEER_RELEASES, SEEDING_RELEASES
 from tests.metadata.kubernetes_server import KubernetesServer
 
 OPERATOR_RESULTS = """
@@ -106,31 +108,107 @@ def test_a_shuffle_resumes(tmp_path, unpack):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("commit", SEEDING_RELEASES)
+def test_a_random_shuffle_resumes_with_the_order_of_an_uninterrupted_run(tmp_path, commit):
+    resumed, whole = archives.unpack(commit, "seeded", tmp_path / "resumed"), tmp_path / "whole"
+    summary = programs.seeded(resumed, resume=True)
+    assert summary.notes[0] == "resumed: 28,000 rows were already written"
+    shutil.copytree(resumed / "in", whole / "in")
+    programs.seeded(whole)
+    assert len(set(programs.shard_digests(whole))) == programs.SHARDS
+    assert programs.shard_digests(resumed) == programs.shard_digests(whole)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", SEEDING_RELEASES)
+def test_a_seed_keeps_its_order(tmp_path, commit):
+    stored = archives.unpack(commit, "permutations", tmp_path) / "digests.json"
+    digests = [programs.permuted(tmp_path / str(rows), rows) for rows in programs.PERMUTED_ROWS]
+    assert digests == json.loads(stored.read_text())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", SEEDING_RELEASES)
+def test_the_files_of_a_pending_record_are_deleted(tmp_path, commit):
+    (record,) = archives.unpack(commit, "pending", tmp_path).rglob("_laminar-pending-*")
+    orphans = list(record.parent.glob("part-*"))
+    assert len(orphans) == 2
+    assert programs.appended(tmp_path).notes == ()
+    assert not any(path.exists() for path in [record, *orphans])
+    files = DeltaTable(tmp_path / "table").file_uris()
+    assert sorted(pq.read_table(files)["n"].to_pylist()) == list(range(-1, ROWS))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", SEEDING_RELEASES)
+def test_delta_cursors_and_missing_files_are_remembered(tmp_path, commit):
+    archives.unpack(commit, "scheduled", tmp_path)
+    for path in list(tmp_path.glob("away/*")):
+        path.rename(tmp_path / "in" / path.name)
+    (tmp_path / "in/redelivered.parquet").touch()  # only a file that was missing is then new
+    programs.append_to_table(tmp_path / "in/hidden", 5)
+    programs.append_to_table(tmp_path / "in/followed", 6)
+    assert programs.scheduled_run(tmp_path).rows_read == 3
+    assert output(tmp_path) == [(n,) for n in (0, 1, 1, 2, 3, 4, 5, 6)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", SEEDING_RELEASES)
+def test_a_stored_receipt_reveals_an_older_copy_of_the_output(tmp_path, commit):
+    archives.unpack(commit, "scheduled", tmp_path)
+    max(tmp_path.glob("out/*.parquet")).unlink()
+    max(tmp_path.glob("out/.flow-published/*")).unlink()
+    with pytest.raises(OutputError, match="lacks rows that the job 'job' has written"):
+        programs.scheduled_run(tmp_path)
+
+
+def finished_rows(folder):
+    tables = map(pq.read_table, folder.rglob("part-*"))
+    return sorted(n for table in tables for n in table["n"].to_pylist())
+
+
+def reused_rows(folder):
+    """Checks that the output has each row once, and returns those that the release labelled."""
+    rows = pq.read_table(folder / "out").sort_by("n")
+    assert rows.drop_columns("run").to_pylist() == EVENTS.to_pylist()
+    return [row["n"] for row in rows.to_pylist() if row["run"] == "first"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", SEEDING_RELEASES)
+def test_a_named_run_of_map_batches_resumes(tmp_path, commit):
+    kept = finished_rows(archives.unpack(commit, "batches", tmp_path))
+    assert len(kept) == 40
+    programs.mapped_batches(tmp_path)
+    assert reused_rows(tmp_path) == kept
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", MERGING_RELEASES)
 @pytest.mark.parametrize("is_same_function", [True, False])
 def test_map_partitions_resumes(tmp_path, commit, is_same_function, monkeypatch):
-    finished = map(pq.read_table, archives.unpack(commit, "map", tmp_path).rglob("part-*"))
-    kept = sorted(n for table in finished for n in table["n"].to_pylist())
+    kept = finished_rows(archives.unpack(commit, "map", tmp_path))
     assert 0 < len(kept) < ROWS
     if is_same_function:  # the second run labels its rows differently, to show which were kept
-        monkeypatch.setattr(identity, "digest_of_values", lambda _: stored_digest(tmp_path))
+        stored = stored_identity(tmp_path)
+        monkeypatch.setattr(identity.Identity, "deferred", lambda *_: lambda: stored)
     programs.mapped(tmp_path)
-    rows = pq.read_table(tmp_path / "out").sort_by("n")
-    assert rows.drop_columns("run").to_pylist() == EVENTS.to_pylist()
-    reused = [row["n"] for row in rows.to_pylist() if row["run"] == "first"]
-    assert reused == (kept if is_same_function else [])
+    assert reused_rows(tmp_path) == (kept if is_same_function else [])
 
 
-def stored_digest(folder):
-    (manifest,) = folder.rglob(".laminar-manifest")
-    return json.loads(manifest.read_text().splitlines()[-1])["functions"][0]
+def stored_identity(folder):
+    (path,) = folder.rglob(".laminar-manifest")
+    manifest = json.loads(path.read_text().splitlines()[-1])
+    return identity.Identity(**manifest.get("identity") or {"code": manifest["functions"][0]})
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="the fixture has a digest of 3.11 bytecode")
-def test_an_unchanged_function_keeps_its_stored_digest(tmp_path, monkeypatch):
-    archives.unpack(MERGING_RELEASES[0], "map", tmp_path)
+@pytest.mark.parametrize("commit", MERGING_RELEASES)
+def test_an_unchanged_function_keeps_its_stored_digest(tmp_path, commit, monkeypatch):
+    archives.unpack(commit, "map", tmp_path)
     monkeypatch.setattr("laminar.map_partitions", lambda function, *_, **__: function)
-    assert identity.digest_of(programs.mapped(tmp_path, calls_max=3)) == stored_digest(tmp_path)
+    function = programs.mapped(tmp_path, calls_max=3)
+    assert identity.digest_of(function) == stored_identity(tmp_path).code
 
 
 async def continue_metadata(node, revision=0, token=0):
