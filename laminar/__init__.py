@@ -50,7 +50,7 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 
 def _modules_by_name() -> dict[str, str]:
