@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from laminar.io.commit.replacement import Removal
+from laminar.support.pickles import defaults_when_unpickled
 from laminar.support.redaction import without_secrets
 from laminar.support.units import plural
 
@@ -61,6 +62,7 @@ def unpacked(text: str) -> dict[int, Any]:
     return dict(zip(keys, values, strict=True))
 
 
+@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class StageProgress:
     """A stage of a job that is running or has finished."""
@@ -116,15 +118,6 @@ class StageProgress:
     def task_seconds(self) -> float:
         """Total time of the stage's finished tasks."""
         return self.reading_s + self.fetching_s + self.computing_s + self.writing_s
-
-
-def _restore_stage(stage: StageProgress, state: list[Any]) -> None:
-    """Give their defaults to the fields that the pickle of an earlier release lacks."""
-    StageProgress.__init__(stage, *state)
-
-
-# Not a method, which the dataclass of early Python 3.11 would replace.
-StageProgress.__setstate__ = _restore_stage  # type: ignore[attr-defined]
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from laminar.config.checks import (
 )
 from laminar.errors import ConfigError
 from laminar.support.deprecation import deprecated
+from laminar.support.pickles import defaults_when_unpickled
 
 NETWORK_MEMORY_BYTES: Final = 192 * MIB
 
@@ -48,6 +49,7 @@ class _Default(IntEnum):
         return str(self.value)
 
 
+@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
     """Paths of the PEM files for mutual TLS 1.3.
@@ -66,7 +68,12 @@ class TlsConfig:
     ca: str
     """The trusted CA certificates."""
 
+    large_records: bool = True
+    """After the handshake, use AES-GCM records of up to 2 MiB, which are much faster than those of
+    TLS. A connection stays plain TLS if either side sets this to false, or is older than 0.7.0."""
 
+
+@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class ShuffleConfig:
     """Settings of a sender or receiver. Both sides of a connection name the same ``cluster``."""
@@ -197,6 +204,10 @@ class ShuffleConfig:
     owner_grace_s: float = _Default.OWNER_GRACE_S
     """How long retained outputs are kept for an owner that is absent, but has not announced its
     leave; ``inf`` for no limit. Unless you set it, it is at least twice ``reconnect_timeout_s``."""
+
+    shorten_switch_interval: bool = True
+    """Lower ``sys.setswitchinterval`` while another thread keeps a transfer waiting for the GIL,
+    and restore it afterwards. An interval that the program has set is never changed."""
 
     def __post_init__(self) -> None:
         if self.schema_change not in (None, "announce", "refuse"):

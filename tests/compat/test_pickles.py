@@ -4,6 +4,7 @@ import pickle
 
 import pytest
 
+from laminar import ShuffleConfig, TlsConfig
 from laminar.batch.summary import StageProgress
 from tests.compat.releases import RELEASES, release
 
@@ -46,3 +47,11 @@ def test_a_stage_of_a_release_gets_the_newer_fields(commit):
     program = f"{imports}; print(pickle.dumps(StageProgress(1, 'scan', 5)).hex())"
     data = bytes.fromhex(release(commit).run("-c", program))
     assert pickle.loads(data) == StageProgress(1, "scan", 5)
+
+
+@pytest.mark.parametrize("commit", ["d677ae3", "5e09574"])
+def test_the_settings_of_a_release_get_the_newer_fields(commit):
+    settings = "ShuffleConfig('c', tls=TlsConfig('a', 'b', 'c'), peers_max=3)"
+    program = f"import pickle; from laminar import *; print(pickle.dumps({settings}).hex())"
+    data = bytes.fromhex(release(commit).run("-c", program))
+    assert pickle.loads(data) == ShuffleConfig("c", tls=TlsConfig("a", "b", "c"), peers_max=3)
