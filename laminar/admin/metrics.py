@@ -195,6 +195,12 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("laminar_retained_failed_reads_total", "failed_reads", "Reads that lost an output."),
     ),
     *_each(
+        (),
+        _one(lambda node: node.gil),
+        ("laminar_gil_waits_total", "waits", "Checks that found a transfer waiting for the GIL."),
+        ("laminar_gil_wait_seconds", "recent_wait_s", "Longest such wait of the last minute."),
+    ),
+    *_each(
         ("reason",),
         _by_name(lambda node: node.receiver.drops),
         ("laminar_shuffle_drops_total", "", "Connections rejected or dropped."),

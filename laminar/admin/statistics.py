@@ -13,6 +13,8 @@ from laminar.consensus.statistics import ConsensusStatistics
 from laminar.model import NodeId
 from laminar.security.datagram_seal import SealStatistics
 from laminar.shuffle.statistics import ReceiverStatistics, RetainedStatistics, SenderStatistics
+from laminar.support.gil_statistics import GilStatistics
+from laminar.support.pickles import defaults_when_unpickled
 from laminar.support.reloading import ReloadStatistics
 
 if TYPE_CHECKING:  # an extra
@@ -57,6 +59,7 @@ class JobStatistics:
     """Rows read that were undecodable messages, and went to a dead-letter sink."""
 
 
+@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class NodeStatistics:
     """A snapshot of one node's counters and membership view."""
@@ -83,3 +86,5 @@ class NodeStatistics:
     jobs: Mapping[str, JobStatistics] = field(default_factory=dict)
     """By name."""
     retained: RetainedStatistics = field(default_factory=RetainedStatistics)
+    gil: GilStatistics = field(default_factory=GilStatistics)
+    """Whether transfers wait for other threads of the process."""

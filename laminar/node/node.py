@@ -52,6 +52,7 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.support.forks import is_inherited, refuse_after_fork
+from laminar.support.gil import GIL_MONITOR
 from laminar.wire.acceptor import Acceptor
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
@@ -389,6 +390,7 @@ class Node(DataPlane):
             consensus=self._require(self._control_plane).statistics(),
             jobs={name: statistics() for name, statistics in self.jobs.items()},
             retained=self._require(self._retained).statistics(),
+            gil=GIL_MONITOR.statistics(),
         )
 
     # -- tasks ------------------------------------------------------------------------------------
@@ -428,4 +430,7 @@ class Node(DataPlane):
         )
         voters, calls_back = self.config.voters, self._agent is not None
         refused, links = logger.refusals(), self.link_failures()
-        return encode(Status(tuple(members), refused, voters, consensus, calls_back, links))
+        gil_wait_s = GIL_MONITOR.statistics().recent_wait_s
+        return encode(
+            Status(tuple(members), refused, voters, consensus, calls_back, links, gil_wait_s)
+        )

@@ -42,6 +42,7 @@ from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
 from laminar.shuffle.statistics import PeerStatistics, ReceiverStatistics
 from laminar.support.deprecation import deprecated
 from laminar.support.forks import is_inherited, refuse_after_fork
+from laminar.support.gil import GIL_MONITOR
 from laminar.support.time_slice import sleep_awake
 from laminar.wire import control
 from laminar.wire.acceptor import Accepted, Acceptor
@@ -183,6 +184,7 @@ class ShuffleReceiver:
             if self._tasks is not None:
                 self._tasks.cancel_scope.cancel()
             self._inboxes.close("the receiver is closed")
+            GIL_MONITOR.restore()
             try:
                 await leave(self._stack, exc)
             finally:

@@ -49,6 +49,7 @@ from laminar.shuffle.peer_events import PeerEvent, PeerStates
 from laminar.shuffle.statistics import SenderStatistics
 from laminar.support.deprecation import deprecated
 from laminar.support.forks import is_inherited, refuse_after_fork
+from laminar.support.gil import GIL_MONITOR
 from laminar.support.time_slice import TimeSlice
 from laminar.wire.authentication import keyring_of
 from laminar.wire.messages import DEFAULT_CHANNEL, Barrier, Data
@@ -145,6 +146,7 @@ class ShuffleSender:
         finally:  # also when that is cancelled
             self.closed = True
             self._links.clear()
+            GIL_MONITOR.restore()
             if self._tasks is not None:
                 self._tasks.cancel_scope.cancel()
             await leave(self._stack, exc)

@@ -27,6 +27,9 @@ ABSENT: Final = (
 )
 UNEXPECTED_REMEDY: Final = "add them to --expect, or stop them"
 
+NATIVE_WAIT_S_MIN: Final = 0.1
+"""Python code releases the GIL every 5 ms, so a longer wait takes twenty busy threads."""
+
 
 @dataclass(slots=True)
 class Answer:
@@ -150,8 +153,21 @@ def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list
     for node, status in findings.statuses.items():
         verdicts += [Verdict(Level.NOTE, f"node {node}", text) for text in status.refused]
         verdicts += [Verdict(Level.WRONG, f"node {node}", text) for text in status.failed_links]
+        if status.gil_wait_s > 0:
+            verdicts.append(_gil_wait(node, status.gil_wait_s))
     verdicts.append(_presence(findings, expected))
     return verdicts
+
+
+def _gil_wait(node: NodeId, wait_s: float) -> Verdict:
+    text = f"transfers have waited up to {wait_s * 1000:,.0f} ms for the GIL in the last minute"
+    advice = (
+        "another thread runs Python; Laminar limits the cost unless shorten_switch_interval is "
+        "off or the program sets its own switch interval"
+    )
+    if wait_s > NATIVE_WAIT_S_MIN:
+        advice = "a call probably holds the GIL in C code: run it in another process"
+    return Verdict(Level.NOTE, f"node {node}", text, advice)
 
 
 def _expected_by_address(findings: Findings) -> dict[str, set[NodeId]]:

@@ -28,6 +28,8 @@ class Status:
     """Whether the node serves reverse probes, which need gossip and Laminar 0.2."""
     failed_links: tuple[str, ...] = ()
     """Descriptions of the node's links to other nodes that fail now."""
+    gil_wait_s: float = 0.0
+    """The longest wait of a transfer for the GIL in the last minute; 0 if there was none."""
 
 
 def encode(status: Status) -> bytes:

@@ -11,6 +11,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import ChannelClosedError, ChannelEndedError, ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.outbound.waiting import SendStall
+from laminar.support.gil import GIL_MONITOR
 from laminar.wire.messages import ChannelMessage, Data, End
 
 
@@ -36,6 +37,7 @@ class LocalLane:
         self._window_bytes = config.window_bytes
         self._control_frames = config.control_frames_max
         self._stall_s = config.stall_warning_s
+        self._may_shorten = config.shorten_switch_interval
         self._held_bytes = 0
         self._held_control = 0
         self._waiting = 0
@@ -121,4 +123,5 @@ class LocalLane:
             return False
         self._ended = isinstance(message, End)
         self._inbox.put_local(self, message, size)
+        GIL_MONITOR.record_transfer(may_shorten=self._may_shorten)
         return True

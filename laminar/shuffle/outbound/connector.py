@@ -27,6 +27,7 @@ from laminar.net.stream import ByteStream, Network, receive_exactly
 from laminar.net.tls import certified
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.support.backoff import backoff_s
+from laminar.support.gil import GIL_MONITOR
 from laminar.wire.control import TOO_OLD
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import attempt, describe_failure, handshaking
@@ -168,6 +169,8 @@ class Connector:
     async def _dial(self, budget: DialBudget) -> Connected:
         """Connect and perform the handshake, once."""
         session = self._session
+        if session.undelivered:  # the handshake releases the GIL dozens of times
+            GIL_MONITOR.record_transfer(may_shorten=self._config.shorten_switch_interval)
         stream = await self._network.connect(self.addr)
         if not session.is_established:
             session.incarnation = self._incarnation()

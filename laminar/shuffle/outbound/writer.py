@@ -15,6 +15,7 @@ from laminar.net.tls import RECORD_BYTES
 from laminar.shuffle.offload import offload
 from laminar.shuffle.outbound.channel_scheduler import ToCompress
 from laminar.shuffle.outbound.session import OutboundSession
+from laminar.support.gil import GIL_MONITOR
 
 WRITE_BYTES = 2 * 1024 * 1024
 """Approximate size of one write to the stream."""
@@ -47,7 +48,10 @@ class Writer:
         bytes_max = session.scheduler.bytes_sent + self._config.connection_bytes_max
         try:
             while not session.close_sent:
+                frames_sent = session.scheduler.frames_sent
                 buffers = await self._take_compressed() if adaptive else self._take_plain()
+                if session.scheduler.frames_sent > frames_sent:  # not only a keepalive
+                    GIL_MONITOR.record_transfer(may_shorten=self._config.shorten_switch_interval)
                 if buffers:
                     await stream.send_vectored(buffers)
                     bytes_max -= len(buffers) * RECORD_BYTES  # each takes at least one TLS record
