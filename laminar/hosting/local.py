@@ -60,7 +60,7 @@ class LocalHost:
 
             host = interface_hosts(options.interface)[0]
         listen = options.listen(host)
-        encryption = options.encryption and reaches_beyond_loopback(listen)
+        encryption = reaches_beyond_loopback(listen) and options.encryption
         self.workers = workers
         self.on_warning: Callable[[str], None] = _log.warning
         self.network = WorkerNetwork(new_key(), listen, replace(options, encryption=encryption))

@@ -6,12 +6,14 @@ import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import astuple
-from typing import NoReturn
+from typing import Final, NoReturn
 
 from laminar.config import TlsConfig
 from laminar.errors import ConfigError
 from laminar.support.reloading import Reloadable, ReloadStatistics
+
+LARGE_RECORDS: Final = "laminar-records/1"
+"""The ALPN name of :mod:`laminar.net.records`. The TLS handshake authenticates the choice."""
 
 
 class MemoryTlsConfig(TlsConfig):
@@ -30,7 +32,8 @@ class Certificates:
     """
 
     def __init__(self, config: TlsConfig) -> None:
-        files = () if isinstance(config, MemoryTlsConfig) else astuple(config)
+        is_in_memory = isinstance(config, MemoryTlsConfig)
+        files = () if is_in_memory else (config.certificate, config.key, config.ca)
         self._contexts = Reloadable(files, lambda: _contexts(config))
 
     def context(self, *, server_side: bool) -> ssl.SSLContext:
@@ -75,6 +78,8 @@ def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         context.check_hostname = False  # nodes move between hosts: see certified()
         context.verify_mode = ssl.CERT_REQUIRED
         context.options |= ssl.OP_NO_TICKET
+        if config.large_records:
+            context.set_alpn_protocols([LARGE_RECORDS])
         if isinstance(config, MemoryTlsConfig):
             with _pipe(config.certificate) as certificate, _pipe(config.key) as key:
                 context.load_cert_chain(certificate, key)

@@ -6,8 +6,8 @@ network are interchangeable. Failures are :class:`~laminar.errors.StreamError`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Protocol, TypeAlias, cast
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, Protocol, TypeAlias, cast
 
 import pyarrow as pa
 
@@ -16,6 +16,12 @@ from laminar.net.address import parse_addr
 
 SendBuffer: TypeAlias = bytes | bytearray | memoryview | pa.Buffer
 """Anything with the buffer protocol that is not changed while it is being sent."""
+
+BOUNDARY: Final = memoryview(b"")
+"""A hint among the buffers of a send: the peer reads what follows into a buffer of its own."""
+
+ReadObserver: TypeAlias = Callable[[int, bool, int], Awaitable[None]]
+"""Gets the size of a read, whether it emptied the socket, and the bytes that must follow it."""
 
 
 class ByteStream(Protocol):

@@ -1,7 +1,8 @@
 """TLS 1.3 over any network: encrypted streams with mutual certificate authentication.
 
 Python's ``ssl`` operates on two in-memory buffers; the ciphertext travels over a stream of the
-underlying network, which may be TCP or simulated.
+underlying network, which may be TCP or simulated. If both sides offer :mod:`laminar.net.records`
+in the handshake, each sends only a key through TLS, and then such records with that key.
 
 A certificate identifies a node, not a host: the drivers compare its URIs (:func:`certified`) with
 the node id that the peer claims. Sessions are never resumed, so that every connection presents its
@@ -10,9 +11,11 @@ certificate.
 
 from __future__ import annotations
 
+import secrets
 import ssl
-from collections.abc import Iterator, Sequence
-from typing import Final, cast
+from collections.abc import Iterable, Iterator, Sequence
+from importlib import import_module
+from typing import TYPE_CHECKING, Final, cast
 
 import anyio
 
@@ -23,9 +26,20 @@ from laminar.errors import (
     StreamError,
     StreamUntrustedError,
 )
-from laminar.net.certificates import Certificates, reason_of
-from laminar.net.stream import ByteStream, Listener, Network, SendBuffer, remote_addr, stalled_at
+from laminar.net.certificates import LARGE_RECORDS, Certificates, reason_of
+from laminar.net.stream import (
+    ByteStream,
+    Listener,
+    Network,
+    ReadObserver,
+    SendBuffer,
+    remote_addr,
+    stalled_at,
+)
 from laminar.support.reloading import ReloadStatistics
+
+if TYPE_CHECKING:  # cryptography is slow to import, and only TLS needs it
+    from laminar.net.records import RecordDecryptor, RecordEncryptor
 
 CHUNK_BYTES: Final = 256 * 1024
 """Bytes encrypted, or received for decryption, at a time; small enough for the CPU cache."""
@@ -44,6 +58,8 @@ class TlsStream:
 
     def __init__(self, inner: ByteStream, context: ssl.SSLContext, *, server_side: bool) -> None:
         self.remote_addr = remote_addr(inner)
+        self.on_read: ReadObserver | None = None
+        """Gets the reads of large records; see :func:`observe_reads`."""
         self._inner = inner
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
@@ -51,6 +67,10 @@ class TlsStream:
         self._received: memoryview | None = None
         self._decrypted = bytearray()
         """Plaintext read ahead by :meth:`send_eof`."""
+        self._encryptor: RecordEncryptor | None = None
+        """Set by a handshake that agrees on large records."""
+        self._decryptor: RecordDecryptor | None = None
+        """Set once the peer's key has arrived."""
         self._lock = anyio.Lock()
         """Guards the handshake, which both the sending and the receiving task may start."""
         self._open = False
@@ -80,6 +100,8 @@ class TlsStream:
         while True:
             try:
                 self._tls.do_handshake()
+                if self._tls.selected_alpn_protocol() == LARGE_RECORDS:
+                    self._write_key()
                 await self._flush()
                 self._open = True
                 return
@@ -89,6 +111,13 @@ class TlsStream:
             except ssl.SSLError as error:
                 await self._send_alert()
                 raise _untrusted(error) from error
+
+    def _write_key(self) -> None:
+        from laminar.net.records import KEY_BYTES, RecordEncryptor
+
+        key = secrets.token_bytes(KEY_BYTES)
+        self._tls.write(key)
+        self._encryptor = RecordEncryptor(key)
 
     async def _send_alert(self) -> None:
         """Send the pending TLS alert, on a best-effort basis."""
@@ -104,8 +133,16 @@ class TlsStream:
         names = certificate.get("subjectAltName", ())
         return frozenset(str(name[1]) for name in names if name[0] == "URI")
 
+    @property
+    def has_large_records(self) -> bool:
+        """Whether the handshake has agreed on large records."""
+        return self._encryptor is not None
+
     async def send_vectored(self, buffers: Sequence[SendBuffer]) -> None:
         await self.handshake()
+        if self._encryptor is not None:
+            await self._send_records(self._encryptor.encrypt(buffers))
+            return
         try:
             for piece in _pieces(buffers):
                 sent = 0
@@ -118,8 +155,48 @@ class TlsStream:
             self.close()
             raise _broken(error) from error
 
+    async def _send_records(self, chunks: Iterable[memoryview]) -> None:
+        try:
+            for chunk in chunks:
+                await self._inner.send_vectored([chunk])
+        except BaseException:
+            self.close()  # part of a record may be sent
+            raise
+
     async def receive_into(self, buffer: memoryview) -> int:
         await self.handshake()
+        if self._encryptor is None:
+            return await self._receive_tls(buffer)
+        try:
+            decryptor = self._decryptor or await self._receive_key()
+            while not ((count := decryptor.read_into(buffer)) or decryptor.ended):
+                await self._receive_ciphertext(decryptor)
+        except StreamBrokenError:
+            self.close()
+            raise
+        return count
+
+    async def _receive_key(self) -> RecordDecryptor:
+        from laminar.net.records import KEY_BYTES, RecordDecryptor
+
+        key = bytearray(KEY_BYTES)
+        if await self._receive_tls(memoryview(key)) != KEY_BYTES:
+            raise StreamBrokenError("the peer offered large records, but sent no key for them")
+        # OpenSSL has taken only the key's record from the buffer.
+        self._decryptor = RecordDecryptor(bytes(key), self._incoming.read())
+        self._received = None
+        return self._decryptor
+
+    async def _receive_ciphertext(self, decryptor: RecordDecryptor) -> None:
+        buffer = decryptor.buffer()
+        count = await self._inner.receive_into(buffer)
+        if count == 0:
+            raise StreamBrokenError("the connection ended without its last encrypted record")
+        decryptor.received(count)
+        if self.on_read is not None:
+            await self.on_read(count, count < len(buffer), decryptor.missing_bytes)
+
+    async def _receive_tls(self, buffer: memoryview) -> int:
         if self._decrypted:
             count = min(len(buffer), len(self._decrypted))
             buffer[:count] = self._decrypted[:count]
@@ -152,6 +229,10 @@ class TlsStream:
 
     async def send_eof(self) -> None:
         await self.handshake()
+        if self._encryptor is not None:
+            await self._send_records([self._encryptor.end()])
+            await self._inner.send_eof()
+            return
         try:
             # Drain first: OpenSSL discards unread data at shutdown, and reports an error.
             ahead = memoryview(bytearray(RECORD_BYTES))
@@ -206,6 +287,17 @@ async def certified(stream: ByteStream) -> frozenset[str] | None:
     return stream.uris
 
 
+def observe_reads(stream: ByteStream, observer: ReadObserver) -> bool:
+    """Report the reads from the network to ``observer``, if ``stream`` hides their timing.
+
+    A stream with large records does, because it returns nothing of an incomplete record.
+    """
+    if not (isinstance(stream, TlsStream) and stream.has_large_records):
+        return False
+    stream.on_read = observer
+    return True
+
+
 class TlsListener:
     """A :class:`~laminar.net.stream.Listener` whose streams are encrypted.
 
@@ -238,6 +330,7 @@ class TlsNetwork:
     def __init__(self, inner: Network, config: TlsConfig) -> None:
         self._inner = inner
         self._certificates = Certificates(config)
+        import_module("laminar.net.records")  # now, because a handshake has a time limit
 
     async def connect(self, addr: str) -> TlsStream:
         """Connect to ``addr`` on the underlying network."""

@@ -2,7 +2,7 @@
 
 import subprocess
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
+from dataclasses import astuple, replace
 
 import anyio
 import pyarrow as pa
@@ -11,6 +11,7 @@ import pytest
 import laminar
 from laminar import Data, End, ShuffleReceiver, ShuffleSender
 from laminar.net.tcp import TcpNetwork
+from laminar.testing.certificates import Authority
 from laminar.wire.messages import SchemaChanged
 from laminar.wire.probe import Prober
 from tests.compat.releases import PEER_RELEASES, release
@@ -20,11 +21,13 @@ from tests.wiring import eventually, limited, numbered, rows_of
 
 KEY = b"k" * 32
 PEER = """
-import sys, anyio, pyarrow as pa
+import dataclasses, sys, anyio, pyarrow as pa
 from laminar import *
 
 async def main():
     config = ShuffleConfig(keys=(b"k" * 32,), backoff_initial_s=0.002, backoff_max_s=0.01)
+    if sys.argv[2:]:
+        config = dataclasses.replace(config, tls=TlsConfig(*sys.argv[2:]))
     async with (
         ShuffleReceiver.bind("old", config=config) as receiver,
         ShuffleSender("old", config=config) as sender,
@@ -59,12 +62,14 @@ async def play(sender, receiver):
 
 
 @asynccontextmanager
-async def with_release_peer(commit, program):
+async def with_release_peer(commit, program, authority=None):
     """A current node, and a function that reads the next line from a peer of ``commit``."""
     old = release(commit)
+    config = replace(SMALL, keys=(KEY,), tls=authority and authority.certify("new"))
+    files = astuple(authority.certify("old"))[:3] if authority else ()
     async with AsyncExitStack() as stack:
-        (node,) = (await cluster(stack, ["new"], replace(SMALL, keys=(KEY,)))).values()
-        command = [*old.python, "-uc", PEER.format(program), node.receiver.local_addr]
+        (node,) = (await cluster(stack, ["new"], config)).values()
+        command = [*old.python, "-uc", PEER.format(program), node.receiver.local_addr, *files]
         with subprocess.Popen(  # noqa: ASYNC220
             command, env=old.environment, stdout=subprocess.PIPE, text=True
         ) as peer:
@@ -80,11 +85,15 @@ async def with_release_peer(commit, program):
                 peer.kill()
 
 
-@pytest.mark.parametrize("commit", PEER_RELEASES)
+@pytest.mark.parametrize(
+    ("commit", "has_tls"),
+    [*((commit, False) for commit in PEER_RELEASES), ("964ac68", True), ("5e09574", True)],
+)
 @limited
 @pytest.mark.slow
-async def test_a_release_exchanges_rows_in_both_directions(commit):
-    async with with_release_peer(commit, EXCHANGES) as (node, _, line):
+async def test_a_release_exchanges_rows_in_both_directions(commit, has_tls, tmp_path):
+    authority = Authority(tmp_path) if has_tls else None
+    async with with_release_peer(commit, EXCHANGES, authority) as (node, _, line):
         async with node.exchange(["new", "old"], "rows") as exchange:
             await exchange.send(numbered(0, 100))
             await exchange.end()

@@ -23,6 +23,8 @@ from laminar.errors import (
     StreamUntrustedError,
 )
 from laminar.model import node_uri
+from laminar.net import records
+from laminar.net.records import KEY_BYTES, RecordEncryptor
 from laminar.net.stream import receive_exactly
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import RECORD_BYTES, TlsNetwork, TlsStream, _pieces, certified
@@ -42,9 +44,9 @@ def authority(folder):
     return Authority(folder)
 
 
-@pytest.fixture(scope="module")
-def client_tls(authority):
-    return authority.certify("a")
+@pytest.fixture(scope="module", params=[True, False], ids=["large records", "TLS only"])
+def client_tls(authority, request):
+    return replace(authority.certify("a"), large_records=request.param)
 
 
 @pytest.fixture(scope="module")
@@ -224,7 +226,7 @@ async def test_eof_without_close_notify_is_a_broken_stream(client_tls, server_tl
         await near.send_vectored([b"hello"])
         assert await receive_exactly(far, 5) == b"hello"
         await network.streams[0].send_eof()
-        with pytest.raises(StreamBrokenError, match="without a TLS close_notify"):
+        with pytest.raises(StreamBrokenError, match=r"without (a TLS close_notify|its last enc)"):
             await far.receive_into(memoryview(bytearray(1)))
 
 
@@ -232,9 +234,11 @@ async def test_eof_without_close_notify_is_a_broken_stream(client_tls, server_tl
 async def test_a_flipped_bit_is_noticed(client_tls, server_tls):
     network = TamperingNetwork()
     async with connected(client_tls, server_tls, network) as (near, far):
+        await far.send_vectored([b"intact"])
+        assert await receive_exactly(near, 6) == b"intact"
         network.tamper = lambda data: data[:-1] + bytes([data[-1] ^ 1])
         await far.send_vectored([b"hello"])
-        with pytest.raises(StreamBrokenError, match="cannot decrypt a TLS record"):
+        with pytest.raises(StreamBrokenError, match=r"cannot decrypt a (TLS )?record"):
             await near.receive_into(memoryview(bytearray(5)))
         assert network.streams[0].closed
 
@@ -290,6 +294,45 @@ async def test_handshake_certifies_both_peers(client_tls, server_tls):
         assert await certified(far) == {node_uri("laminar", "a")}
         assert near._tls.version() == "TLSv1.3"
         assert not far._tls.session_reused
+
+
+@pytest.mark.parametrize("server_offers", [True, False])
+@limited
+async def test_large_records_need_both_sides(client_tls, server_tls, server_offers):
+    seen, server_tls = [], replace(server_tls, large_records=server_offers)
+    network = TamperingNetwork(lambda data: seen.append(data) or data)
+    async with connected(client_tls, server_tls, network) as (near, far):
+        await far.send_vectored([b"x" * 1000])
+        assert await receive_exactly(near, 1000) == b"x" * 1000
+    wire = b"".join(seen)
+    while wire[:3] in (b"\x14\3\3", b"\x16\3\3", b"\x17\3\3"):  # the types of TLS records
+        wire = wire[5 + int.from_bytes(wire[3:5]) :]
+    assert len(wire) == (1020 if server_offers and client_tls.large_records else 0)
+
+
+@limited
+async def test_each_connection_and_direction_has_a_secret_key(authority, server_tls, monkeypatch):
+    keys, seen = [], []
+    monkeypatch.setattr(
+        records, "RecordEncryptor", lambda key: keys.append(key) or RecordEncryptor(key)
+    )
+    for _ in range(2):
+        network = TamperingNetwork(lambda data: seen.append(data) or data)
+        async with connected(authority.certify("a"), server_tls, network) as (near, far):
+            await far.send_vectored([b"x"])
+            assert await receive_exactly(near, 1) == b"x"
+    assert [len(key) for key in set(keys)] == [KEY_BYTES] * 4
+    assert not any(key in b"".join(seen) for key in keys)
+
+
+@limited
+async def test_records_that_arrive_together_with_their_key_are_read(authority, server_tls):
+    """They are left in the buffer from which OpenSSL has read the key."""
+    async with connected(authority.certify("a"), server_tls) as (near, far):
+        await far.send_vectored([b"x" * 30_000])
+        await far.send_eof()
+        assert await receive_exactly(near, 30_000) == b"x" * 30_000
+        assert await near.receive_into(memoryview(bytearray(1))) == 0
 
 
 @limited

@@ -17,6 +17,7 @@ from laminar.errors import (
     StreamClosedError,
     StreamError,
 )
+from laminar.net import records
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork
 from laminar.security.keyring import Keyring
@@ -531,3 +532,28 @@ async def test_wildcard_bind_is_allowed_with_authentication_or_opt_in(authority)
     ):
         async with ShuffleReceiver.bind("b", "0.0.0.0:0", config=replace(QUICK, **how)):
             pass
+
+
+@limited
+async def test_large_frames_are_decrypted_into_place_with_one_call_each(authority, monkeypatch):
+    sizes, decrypt = [], records.RecordDecryptor._decrypt
+    monkeypatch.setattr(records, "SMALL_BYTES", 1 << 20)  # as on a connection that has carried much
+    monkeypatch.setattr(
+        records.RecordDecryptor,
+        "_decrypt",
+        lambda self, target: sizes.append((len(target), target.obj)) or decrypt(self, target),
+    )
+    configs = {name: replace(QUICK, tls=authority.certify(name)) for name in "ab"}
+    batches = [numbered(50_000 * number, 50_000) for number in range(10)]
+    async with (
+        ShuffleReceiver.bind("b", config=configs["b"]) as receiver,
+        ShuffleSender("a", config=configs["a"]) as sender,
+    ):
+        sender.register_peer("b", receiver.local_addr)
+        for batch in batches:
+            await sender.send_to("b", Data(batch))
+        received = [(await receiver.recv())[1].batch for _ in batches]
+    assert received == batches
+    bodies = [body for size, body in sizes if size > 100_000]
+    for batch, body in zip(received, bodies, strict=True):
+        assert body.address < batch["row"].buffers()[1].address < body.address + body.size

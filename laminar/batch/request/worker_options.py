@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypedDict, TypeVar, cast, get_args
 from laminar.batch.request.sizing import Sizing
 from laminar.errors import ConfigError
 from laminar.hosting.clusters.resources import checked_resources
-from laminar.hosting.links.network import JobCompression, NetworkOptions
+from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
 
 T = TypeVar("T")
 
@@ -116,9 +116,10 @@ class HostingOptions:
         "--wire-compression",
         choices=get_args(JobCompression),
     )
-    encryption: bool = _option(
+    encryption: JobEncryption = _option(
         True,
-        "pass False to send rows and code between machines in clear text (default: TLS)",
+        "pass False to send rows and code between machines in clear text, or 'tls-only' to encrypt "
+        "them with the slower records of TLS itself",
         "--no-encryption",
         action="store_false",
         help="send rows and code between machines in clear text (default: TLS)",
@@ -183,7 +184,7 @@ class WorkerKeywords(TypedDict, total=False):
     ports: str | None
     interface: str | None
     wire_compression: JobCompression
-    encryption: bool
+    encryption: JobEncryption
     capacity_timeout_s: float
     resources: Mapping[str, float] | None
 

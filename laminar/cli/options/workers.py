@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 from laminar.batch.request.worker_options import HostingOptions, WorkerOptions
 from laminar.cli.options.common import size
+from laminar.hosting.links.network import TLS_ONLY
 
 Group = TypeVar("Group", bound=HostingOptions)
 
@@ -18,13 +19,22 @@ _PARSERS_BY_METAVAR: Final = {"N": int, "SIZE": size, "SECONDS": float}
 def add_worker_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags for the workers of a batch job."""
     options = [option for option in fields(WorkerOptions) if option not in fields(HostingOptions)]
-    _add_flags(parser, "workers", options)
+    _add_flags(parser.add_argument_group("workers"), options)
     add_hosting_flags(parser)
 
 
 def add_hosting_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that select where workers run, and how they use the network."""
-    _add_flags(parser, "cluster and network", fields(HostingOptions))
+    section = parser.add_argument_group("cluster and network")
+    _add_flags(section, fields(HostingOptions))
+    section.add_argument(
+        "--tls-only",
+        dest="encryption",
+        action="store_const",
+        const=TLS_ONLY,
+        default=True,
+        help="encrypt with the records of TLS itself, instead of faster, larger ones",
+    )
 
 
 def parsed_options(group: type[Group], arguments: argparse.Namespace) -> Group:
@@ -33,8 +43,7 @@ def parsed_options(group: type[Group], arguments: argparse.Namespace) -> Group:
     return group(**{name: getattr(arguments, name) for name in names})
 
 
-def _add_flags(parser: argparse.ArgumentParser, title: str, options: Iterable[Field[Any]]) -> None:
-    section = parser.add_argument_group(title)
+def _add_flags(section: argparse._ArgumentGroup, options: Iterable[Field[Any]]) -> None:
     for option in options:
         if option.metadata["flag"] is None:
             continue

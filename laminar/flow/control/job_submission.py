@@ -24,7 +24,7 @@ from laminar.flow.stream import Job
 from laminar.hosting.clusters.opening import cluster_host, serve_elsewhere
 from laminar.hosting.cores import default_workers, one_per_core
 from laminar.hosting.host import Host
-from laminar.hosting.links.network import JobCompression, NetworkOptions
+from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
 from laminar.hosting.local import LocalHost
 from laminar.hosting.progress_writer import ProgressWriter
 from laminar.node.config import NodeConfig
@@ -70,7 +70,7 @@ def run(
     wire_compression: JobCompression = "auto",
     ports: str | None = None,
     interface: str | None = None,
-    encryption: bool = True,
+    encryption: JobEncryption = True,
     available_now: bool = False,
     allow_duplicates: bool = False,
 ) -> Progress | None:

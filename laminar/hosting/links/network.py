@@ -29,6 +29,10 @@ _SCALED_TIMEOUTS: Final = (
 
 JobCompression: TypeAlias = Literal["auto", "none", "lz4", "zstd"]
 
+JobEncryption: TypeAlias = bool | Literal["tls-only"]
+TLS_ONLY: Final = "tls-only"
+"""Encrypt without ``TlsConfig.large_records``."""
+
 
 @dataclass(frozen=True, slots=True)
 class NetworkOptions:
@@ -39,7 +43,7 @@ class NetworkOptions:
     """The ports to listen on, like ``9000-9100``; by default the system chooses."""
     interface: str | None = None
     """The network interface to listen on; by default that of the route to the other machines."""
-    encryption: bool = True
+    encryption: JobEncryption = True
     reconnect_timeout_s: float = RECONNECT_TIMEOUT_S
     """How long a link may be down. The other timeouts of a link keep their ratio to it."""
 
@@ -55,8 +59,11 @@ class NetworkOptions:
                 raise ConfigError(f"{name} must be a string like {example!r}, got {value!r}")
         if self.ports is not None:
             parse_ports(self.ports)
-        if not isinstance(self.encryption, bool):  # None or "" must not turn it off
-            raise ConfigError(f"encryption must be True or False, got {self.encryption!r}")
+        # None or "" must not turn it off.
+        if not (isinstance(self.encryption, bool) or self.encryption == TLS_ONLY):
+            raise ConfigError(
+                f"encryption must be True or False, or {TLS_ONLY!r}, got {self.encryption!r}"
+            )
 
     def listen(self, host: str) -> str:
         """The address to listen at on ``host``, with the range of ports if there is one."""
@@ -93,6 +100,7 @@ class WorkerNetwork:
             from laminar.security.certificate_authority import derived_tls  # slow to import
 
             tls = derived_tls(key, config.cluster, node)
+            tls = replace(tls, large_records=options.encryption != TLS_ONLY)
         scale = options.reconnect_timeout_s / config.reconnect_timeout_s
         return replace(
             config,

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from typing import TypeAlias
+from functools import partial
+from typing import Final, TypeAlias
 
 import anyio
 
 from laminar.errors import ProtocolError, StreamBrokenError, StreamClosedError, StreamError
 from laminar.net.stream import ByteStream
+from laminar.net.tls import observe_reads
 from laminar.shuffle.inbound.session import InboundSession
+from laminar.support.gil import GIL_MONITOR
 from laminar.wire.close_frame import RECEIVER_DONE, close_frame, send_close_frame
-from laminar.wire.frames import FrameDecoder
+from laminar.wire.frames import FrameDecoder, Kind
 from laminar.wire.messages import Close
 from laminar.wire.watchdog import Watchdog
 
@@ -20,6 +23,8 @@ _log = logging.getLogger(__name__)
 
 Outcome: TypeAlias = Close | ProtocolError | StreamError
 """How a connection ended: a graceful close, a protocol violation or a transport failure."""
+
+_KEEPALIVES: Final = (Kind.PING, Kind.PONG)
 
 
 class InboundConnection:
@@ -106,6 +111,8 @@ class InboundConnection:
     async def _read(self, decoder: FrameDecoder) -> Close:
         """Receive until the peer sends CLOSE."""
         session, stream, watchdog = self.session, self._stream, self.watchdog
+        may_shorten = session.config.shorten_switch_interval
+        is_observed = observe_reads(stream, partial(self._measure_read, decoder))
         while True:
             buffer = decoder.buffer()
             count = await stream.receive_into(buffer)
@@ -114,19 +121,32 @@ class InboundConnection:
             if count == 0:
                 raise StreamBrokenError(f"peer {session.peer} closed the connection")
             watchdog.record_receive()
-            close = session.on_frames(decoder.received(count))
+            frames = decoder.received(count)
+            close = session.on_frames(frames)
             if close is not None:
                 return close
-            pause_s = 0.0
-            if (meter := session.meter) is not None:
-                now, drained = anyio.current_time(), count < len(buffer)
-                rate = meter.record(now, count, drained=drained, partial=not decoder.idle)
-                session.report_rate(rate)
-                pause_s = meter.pause_s(decoder.missing_bytes) if drained else 0.0
+            if not frames or frames[0].kind not in _KEEPALIVES:
+                GIL_MONITOR.record_transfer(may_shorten=may_shorten)
             if self._sleeps is not None and session.has_work:
                 self.wake()
-            if pause_s:
-                await anyio.sleep(pause_s)
+            if session.meter is not None and not is_observed:
+                await self._measure_read(decoder, count, count < len(buffer), decoder.missing_bytes)
+
+    async def _measure_read(
+        self, decoder: FrameDecoder, size: int, drained: bool, missing_bytes: int
+    ) -> None:
+        """Pass a read from the network to the link meter, and pause if the link is slow."""
+        self.watchdog.record_receive()
+        session = self.session
+        if (meter := session.meter) is None:
+            return
+        is_partial = missing_bytes > 0 or not decoder.idle
+        rate = meter.record(anyio.current_time(), size, drained=drained, partial=is_partial)
+        if rate is not None:
+            session.report_rate(rate)
+            self.wake()
+        if drained and (pause_s := meter.pause_s(missing_bytes)):
+            await anyio.sleep(pause_s)
 
     async def _write(self) -> None:
         """Send the welcome, credit and answers, and sleep while there are none."""

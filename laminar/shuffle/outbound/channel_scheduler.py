@@ -14,6 +14,7 @@ from typing import NamedTuple, TypeAlias, cast
 from laminar.arrow.compression.codec import Compressed, Level
 from laminar.arrow.compression.rule import CompressionRule
 from laminar.errors import ProtocolError
+from laminar.net.stream import BOUNDARY
 from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.window import SendBuffer, SentFrame
@@ -22,6 +23,9 @@ from laminar.wire.frames import HEADER, HEADER_BYTES, VERSION_COMPRESSED, Flag, 
 
 TURN_BYTES = 256 * 1024
 """How much one channel may send before the next one gets its turn."""
+
+BOUNDARY_BYTES_MIN = 128 * 1024
+"""The body of a larger frame begins an encrypted record, which is then decrypted into place."""
 
 
 class ToCompress(NamedTuple):
@@ -32,7 +36,7 @@ class ToCompress(NamedTuple):
     level: Level
 
 
-Outgoing: TypeAlias = SendBuffer | ToCompress
+Outgoing: TypeAlias = SendBuffer | memoryview | ToCompress
 
 
 class ChannelScheduler:
@@ -122,6 +126,8 @@ class ChannelScheduler:
                 deferred += frame.size
             else:
                 buffers.extend(frame.buffers)
+                if frame.size >= BOUNDARY_BYTES_MIN:
+                    buffers.insert(1 - len(frame.buffers), BOUNDARY)
                 saved += frame.saved
             taken += frame.size
             frames += 1

@@ -43,6 +43,7 @@ def test_the_keywords_have_the_names_and_types_of_the_fields():
 def test_the_flags_give_the_same_options_as_the_keywords(command):
     parse = build_parser().parse_args
     assert worker_options(parse(command)) == WorkerOptions()
+    assert worker_options(parse([*command, "--tls-only"])) == WorkerOptions(encryption="tls-only")
     assert worker_options(parse([*command, *FLAGS.split()])) == OPTIONS
 
 

@@ -40,6 +40,13 @@ def test_the_options_reach_the_fabric(given, codec):
     )
 
 
+@pytest.mark.parametrize(("encryption", "large_records"), [(True, True), ("tls-only", False)])
+def test_a_job_can_ask_for_the_records_of_tls(encryption, large_records):
+    network = WorkerNetwork(new_key(), options=NetworkOptions(encryption=encryption))
+    tls = WorkerNetwork.read(io.BytesIO(network.encode())).configure(ShuffleConfig(), "a").tls
+    assert (repr(tls), tls.large_records) == ("MemoryTlsConfig()", large_records)
+
+
 @pytest.mark.parametrize(
     ("options", "message"),
     [

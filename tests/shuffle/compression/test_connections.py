@@ -12,6 +12,7 @@ from laminar import BroadcastPartitioner, Data, End, ProtocolError, ShuffleRecei
 from laminar.arrow.codec import BatchEncoder
 from laminar.arrow.compression.codec import HEADER, LANE, SEGMENT, Level, compress
 from laminar.arrow.compression.rule import CompressionRule
+from laminar.net import records
 from laminar.shuffle.compression import bodies
 from laminar.testing.certificates import Authority
 from laminar.testing.faults import Faults
@@ -70,10 +71,16 @@ def test_only_the_sender_needs_the_setting():
     assert simulated(SLOW, configs=(replace(AUTO, compression=None), AUTO)).result == 1
 
 
-def test_a_slow_link_is_compressed_under_tls(tmp_path):
+@pytest.mark.parametrize("large_records", [True, False])
+def test_only_a_slow_link_is_compressed_under_tls(tmp_path, monkeypatch, large_records):
     authority = Authority(tmp_path)
-    configs = [replace(AUTO, tls=authority.certify(name)) for name in "ab"]
+    certified = [replace(authority.certify(name), large_records=large_records) for name in "ab"]
+    configs = [replace(AUTO, tls=tls) for tls in certified]
     assert simulated(SLOW, configs=configs).result < 0.35
+    assert simulated(FAST, configs=configs).result == 1
+    monkeypatch.setattr(records, "SMALL_BYTES", MIB)  # as on a connection that has carried much
+    large_batches = [numbered(60_000 * n, 60_000) for n in range(16)]
+    assert simulated(SLOW, configs=configs, batches=large_batches).result < 0.35
 
 
 def test_a_fast_link_is_not_compressed_however_slow_the_consumer():
