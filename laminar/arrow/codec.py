@@ -30,6 +30,12 @@ from laminar.support.interrupts import raise_if_interrupt
 SMALL_BUFFER_BYTES = 512
 """Buffers up to this mean size are joined: the copy is cheaper than a long vectored write."""
 
+COPIED_COLUMN_BYTES = 4096
+"""A batch with smaller columns is encoded into one buffer. Passing each of its buffers to Python
+would cost more than the copy, and release the GIL each time."""
+
+_MESSAGE_PREFIX_BYTES = 8
+"""The continuation marker and the size that precede the metadata of an IPC message."""
 
 FRAME_COLUMNS = 256
 """Above this many columns the frame size grows in proportion: the per-column overhead equals that
@@ -171,6 +177,8 @@ class BatchEncoder:
         self._sink = _Sink()
         self._known = KnownSchema(pa.schema([]))
         self._untrimmed: list[int] = []
+        self._copied_bytes_max = -1
+        """The size up to which a batch is encoded without the stream's writer."""
         self._writer: pa.ipc.RecordBatchStreamWriter | None = None
 
     def encode(self, batch: pa.RecordBatch, *, same_schema: bool = False) -> EncodedBatch:
@@ -189,7 +197,10 @@ class BatchEncoder:
         self._writer = None  # a partial write must restart the stream
         try:
             batch = trim(batch, columns) if columns else batch
-            writer.write_batch(batch)
+            if not starts and batch.get_total_buffer_size() <= self._copied_bytes_max:
+                self._sink.write(batch.serialize())
+            else:
+                writer.write_batch(batch)
         finally:
             buffers, size = self._sink.take()
         self._writer = writer
@@ -214,6 +225,8 @@ class BatchEncoder:
         check_carried(schema)
         self._known = KnownSchema(schema)
         self._untrimmed = columns_to_trim(schema)
+        needs_writer = self._compressed or has_dictionaries(schema)
+        self._copied_bytes_max = -1 if needs_writer else COPIED_COLUMN_BYTES * len(schema)
         return pa.ipc.new_stream(_file(self._sink, "w"), schema, options=self._options)
 
 
@@ -258,9 +271,10 @@ class BatchDecoder:
             if self._schema is None or starts_stream:
                 batch, size = self._read_next(body, starts_stream)
             else:
-                source = pa.BufferReader(body)
-                batch = pa.ipc.read_record_batch(pa.ipc.read_message(source), self._schema)
-                size = source.tell()
+                message = pa.ipc.read_message(pa.BufferReader(body))
+                batch = pa.ipc.read_record_batch(message, self._schema)
+                # The reader's tell() would release the GIL twice.
+                size = _MESSAGE_PREFIX_BYTES + len(message.metadata) + len(message.body or b"")
             batch.validate(full=self._validate_full)
         except (pa.ArrowException, StopIteration, EOFError, OSError, ValueError) as error:
             raise_if_interrupt(error)
