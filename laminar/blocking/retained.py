@@ -7,7 +7,7 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from typing import Any, Self
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import pyarrow as pa
 
@@ -82,7 +82,7 @@ class _Scans:
         self._thread, self._read, self._timeout_s = thread, read, timeout_s
         self._unused = [read()]
         self.schema = self._unused[0].schema
-        self._readers = WeakSet(self._unused)
+        self._readers = WeakKeyDictionary(dict.fromkeys(self._unused))
         self._closed = False
 
     def batches(self) -> Iterator[pa.RecordBatch]:
@@ -94,6 +94,7 @@ class _Scans:
             reader = self._next_reader()
             while not reader._is_complete:
                 yield from reader._decode(self._fetch(reader))
+                reader._release_delivery()
         except BaseException as error:
             if is_interrupt(error):
                 if self.interrupts is not None:
@@ -123,7 +124,8 @@ class _Scans:
     def _next_reader(self) -> ShuffleReader:
         with suppress(IndexError):
             return self._unused.pop()
-        self._readers.add(reader := self._read())
+        reader = self._read()
+        self._readers[reader] = None
         self._thread.post(reader._start)
         return reader
 
@@ -132,6 +134,9 @@ class _Scans:
         if is_inherited(self._thread):
             return
         with suppress(ClosedError):  # the node is closed, and its reads with it
-            for reader in list(self._readers):
-                if not reader._is_complete:  # which holds nothing
+            # A copy, because another thread may start a scan.
+            for reader in filter(None, (reference() for reference in self._readers.keyrefs())):
+                if reader._is_complete:  # which spares a call to the event loop
+                    reader._release_delivery()
+                else:
                     self._thread.call(reader.aclose)

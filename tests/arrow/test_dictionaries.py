@@ -50,9 +50,11 @@ def test_indices_and_their_cached_dictionaries_give_the_same_batch(schema, nest,
     assert from_indices.schema.equals(schema, check_metadata=True)
     assert as_stream(from_indices) == as_stream(with_header)
 
-    part = excerpt(found._replace(start=1, stop=5), Concatenator(schema))
-    rows = decoder.decode(BlockSlice(part, found.header, 0, 4))
-    assert repr(rows.to_pylist()) == repr(with_header.slice(1, 4).to_pylist())
+    for spans in ([(1, 5)], [(4, 7), (0, 1)]):
+        part = excerpt(found.block, spans, Concatenator(schema))
+        rows = decoder.decode(BlockSlice(part, found.header, 0, 4))
+        expected = [row for start, stop in spans for row in with_header.to_pylist()[start:stop]]
+        assert repr(rows.to_pylist()) == repr(expected)
 
 
 def categories(count, prefix="category"):

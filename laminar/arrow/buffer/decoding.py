@@ -156,12 +156,18 @@ class BlockDecoder:
         return with_schema(batch, self._schema)
 
 
-def excerpt(found: BlockSlice, concatenator: Concatenator) -> Block:
-    """The rows of ``found`` as a block of their own, for the same header.
+def excerpt(block: Block, spans: Sequence[tuple[int, int]], concatenator: Concatenator) -> Block:
+    """The rows of ``block`` in these ranges, as a block of their own for the same header.
 
     Raises as :meth:`Block.load` does.
     """
-    indices = BlockDecoder(concatenator.index_schema).decode(found._replace(header=None))
+    decoder = BlockDecoder(concatenator.index_schema)
+    if len(spans) == 1:
+        indices = decoder.decode(BlockSlice(block, None, *spans[0]))
+    else:
+        starts, stops = np.array(spans, np.int64).T
+        whole = decoder.decode(BlockSlice(block, None, 0, block.rows))
+        indices = gather_rows(whole, ranges(starts, stops - starts))
     return resident(concatenator.trim(indices).serialize(), indices.num_rows, 0)
 
 

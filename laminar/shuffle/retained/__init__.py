@@ -39,6 +39,7 @@ The modules::
     parts       reader: splits a read into parts, and groups parts into requests
     read_plan   reader: tracks the parts of one read, and verifies their row counts
     read_ahead  reader: widens a read to the small partitions that will be read next
+    reads       reader: the reads in progress, and the memory that they use
     fetcher     reader: sends requests, resends them, and detects lost holders
     absent_holders  reader: decides when the outputs of an absent node count as lost
     reader      reader: ``ShuffleReader``, which decodes blocks into record batches

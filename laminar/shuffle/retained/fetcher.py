@@ -11,11 +11,11 @@ and are resent. If a probe cannot be delivered, the link times out and the holde
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from copy import copy
 from itertools import count, takewhile
+from threading import Lock
 from typing import Final, NamedTuple
-from weakref import WeakSet
 
 import anyio
 
@@ -40,10 +40,12 @@ from laminar.shuffle.retained.messages import (
     encode_request,
 )
 from laminar.shuffle.retained.parts import Delivery, Part, group_into_requests, part_size
-from laminar.shuffle.retained.read_ahead import ReadAhead
+from laminar.shuffle.retained.read_ahead import ReadAhead, partition_bytes
 from laminar.shuffle.retained.read_plan import ALL_ROWS, ReadPlan, output_lost_error
+from laminar.shuffle.retained.reads import ActiveReads, Read
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
+from laminar.support.gil import GIL_MONITOR
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
 from laminar.wire.frames import Body
 
@@ -54,53 +56,6 @@ HEADERS_KEPT_S: Final = 60.0
 
 LOSS_CHECK_TIMEOUT_S: Final = 0.5
 """How long a read with a lost output waits to learn which of its other outputs are lost."""
-
-
-class Read:
-    """A read in progress: its plan, its error, and the signal that wakes its consumer."""
-
-    def __init__(self, plan: ReadPlan, ready_rows: list[Delivery] | None = None) -> None:
-        self.plan = plan
-        self.ready_rows = ready_rows or []
-        """All rows of the read, if an earlier read has fetched them. The plan then has none."""
-        self.failure: LaminarError | None = None
-        self.on_progress: Callable[[], object] | None = None
-        """A one-shot callback of :meth:`wake`, for a consumer without a task on the event loop."""
-        self._progress: anyio.Event | None = None
-
-    @property
-    def is_healthy(self) -> bool:
-        """Whether the read has neither failed nor found a lost output."""
-        return self.failure is None and not self.plan.lost
-
-    def take_ready_rows(self) -> list[Delivery]:
-        """Remove and return :attr:`ready_rows`, in any thread."""
-        rows, self.ready_rows = self.ready_rows, []
-        return rows
-
-    def wake(self) -> None:
-        """Notify the consumer that rows may have arrived, or that the read has failed."""
-        callback = self.on_progress
-        if callback is not None:
-            self.on_progress = None
-            callback()
-        if self._progress is not None:
-            self._progress.set()
-            self._progress = None
-
-    async def wait(self) -> None:
-        """Wait for the next call of :meth:`wake`."""
-        if self._progress is None:
-            self._progress = anyio.Event()
-        await self._progress.wait()
-
-    def fail(self, error: LaminarError) -> None:
-        """End the read. The consumer gets the first error at every later call."""
-        if self.failure is None:
-            self.failure = error
-        self.ready_rows = []
-        self.plan.release()
-        self.wake()
 
 
 class _PendingRequest(NamedTuple):
@@ -181,10 +136,10 @@ class Fetcher:
         self.header_cache = HeaderCache(2 * max(self._budget_bytes, DISTINCT_BYTES_MAX))
         """The dictionaries of recent reads, which later reads neither fetch nor decode again."""
         self._read_ahead = ReadAhead(self._budget_bytes // 2)
+        self._read_ahead_lock = Lock()
         self._idle_s = 0.0
         """The time since a read last started or was in progress."""
-        self._reads: WeakSet[Read] = WeakSet()
-        """The active reads. The set is weak, so that an abandoned reader returns its budget."""
+        self._reads = ActiveReads()
         self._holders: dict[NodeId, _Holder] = {}
         self._absent_holders = AbsentHolders(sender.config.reconnect_timeout_s)
         self._closed = False
@@ -202,9 +157,12 @@ class Fetcher:
             raise self._closed_error()
         parts = None
         if wanted is not None and len(wanted) == 1 and rows == ALL_ROWS and outputs:
-            ready_rows, parts = self._read_ahead.plan(outputs, wanted.item())
+            ready_rows, parts = self._plan_read_ahead(outputs, wanted.item())
             if ready_rows and not any(map(self._is_known_to_be_lost, outputs)):
-                return Read(ReadPlan(outputs, wanted, self._bytes_per_read, parts=()), ready_rows)
+                read = Read(ReadPlan(outputs, wanted, self._bytes_per_read, parts=()), ready_rows)
+                read.plan.delivered_bytes = partition_bytes(outputs, wanted.item())
+                self._reads.add(read)
+                return read
         sender = self._sender
         peers = {output.node for output in outputs} - {sender.local_id}
         new_peers = [peer for peer in peers if peer not in sender._links]
@@ -212,6 +170,17 @@ class Fetcher:
             sockets = 2 * len(new_peers) if sender._uses_sockets else 0
             reserve_descriptors(sockets, f"reading from {len(new_peers):,} more nodes")
         return Read(ReadPlan(outputs, wanted, self._bytes_per_read, rows, parts))
+
+    def _plan_read_ahead(
+        self, outputs: Sequence[ShuffleOutput], partition: int
+    ) -> tuple[list[Delivery] | None, list[Part] | None]:
+        """A read that meets another thread here does without, so that no thread ever waits."""
+        if not self._read_ahead_lock.acquire(blocking=False):
+            return None, None
+        try:
+            return self._read_ahead.plan(outputs, partition, self._free_bytes)
+        finally:
+            self._read_ahead_lock.release()
 
     def _is_known_to_be_lost(self, output: ShuffleOutput) -> bool:
         location = output._location
@@ -224,6 +193,7 @@ class Fetcher:
         if self._closed:
             read.fail(self._closed_error())
         else:
+            GIL_MONITOR.record_transfer(may_shorten=self._sender.config.shorten_switch_interval)
             self._idle_s = 0.0
             self._reads.add(read)
             self._prefetch(read)
@@ -248,15 +218,14 @@ class Fetcher:
         while read.is_healthy:
             deliveries = plan.take()
             if plan.done:
-                self._reads.discard(read)
                 return deliveries
             if deliveries:
                 self._prefetch(read)
                 return deliveries
             if not plan.needs_request:
                 break
-            # The consumer is waiting, so its next part is requested even beyond the budget.
-            self._request_parts(read, plan.to_request(0, at_least_one=True))
+            # The consumer is waiting, and may be the one that would free the budget.
+            self._request_parts(read, plan.next_to_request(self._free_bytes()))
             self._prefetch(read)
         return None
 
@@ -281,9 +250,12 @@ class Fetcher:
     # -- requests --------------------------------------------------------------------------
 
     def _prefetch(self, read: Read) -> None:
-        reserved_bytes = sum(active.plan.reserved_bytes for active in self._reads)
-        reserved_bytes += self._read_ahead.reserved_bytes
-        self._request_parts(read, read.plan.to_request(self._budget_bytes - reserved_bytes))
+        # Readers that are opened early, or that pause, leave a quarter to those that wait.
+        free_bytes = self._free_bytes() - self._budget_bytes // 4
+        self._request_parts(read, read.plan.to_request(free_bytes))
+
+    def _free_bytes(self) -> int:
+        return self._budget_bytes - self._reads.used_bytes() - self._read_ahead.reserved_bytes
 
     def _request_parts(self, read: Read, parts: list[Part]) -> None:
         """Answer the parts of this node and of dead nodes at once, and send the others."""
@@ -385,7 +357,7 @@ class Fetcher:
             # Not inlined: a local variable here would keep an abandoned read alive.
             self._check_holders(tick_s)
             self._read_ahead.expire()
-            self._idle_s = 0.0 if self._reads else self._idle_s + tick_s
+            self._idle_s = 0.0 if self._reads.unfinished() else self._idle_s + tick_s
             if self._idle_s >= HEADERS_KEPT_S:
                 self.header_cache.clear()
 
@@ -465,9 +437,8 @@ class Fetcher:
         self._holders.clear()
         self._read_ahead.clear()
         self.header_cache.clear()
-        for read in self._reads:
-            if not read.plan.done:
-                read.fail(self._closed_error())
+        for read in self._reads.unfinished():
+            read.fail(self._closed_error())
 
     def _closed_error(self) -> ClosedError:
         return ClosedError(f"node {self._sender.local_id} is closed: read inside its with block")

@@ -4,16 +4,17 @@ A read has a fixed cost on both nodes, which exceeds that of a few hundred KiB o
 the same outputs advance by a constant *stride*, one of them is therefore widened to the partitions
 that would follow. The next reads take those rows without a request::
 
-    partition read    0    4    8        12    16                20    24    28
-    fetched           0    4    8, 12          16, 20, 24, 28
+    partition read    0    4    8        12    16            20    24    28
+    fetched           0    4    8, 12          16, 20, 24                28, 32, 36, 40, 44
 
-Invariant: a read gets the same rows either way, because outputs never change. A sequence fetches at
-most as many partitions ahead as it has read, and its rows are kept only while its reads continue.
+Invariant: a read gets the same rows either way, because outputs never change. The bytes that a
+sequence has fetched ahead, and that no read has taken, are at most half of the bytes that its reads
+have asked for, in any order. Its rows are kept only while its reads continue.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -64,6 +65,12 @@ class _Sequence:
     stride: int = 0
     steps: int = 0
     """How many reads in a row have advanced by ``stride``."""
+    asked_bytes: int = 0
+    """The size of the partitions that were read."""
+    untaken_bytes: int = 0
+    """The size of the partitions that were fetched ahead, and that no read has taken."""
+    has_overlapped: bool = False
+    """Whether a read began before its window had arrived, as those of several threads do."""
     is_idle: bool = False
     window: _Window = field(default_factory=lambda: _Window(0, 0, {}))
 
@@ -71,7 +78,7 @@ class _Sequence:
 class ReadAhead:
     """The sequences of a node's reads, which together keep up to ``bytes_max``.
 
-    Any thread may call it. A race can cost a read its rows from the window, but changes no rows.
+    One thread at a time may call :meth:`plan`, and any thread the other methods.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -85,33 +92,46 @@ class ReadAhead:
         return sum([sequence.window.reserved_bytes for sequence in self._sequences.values()])
 
     def plan(
-        self, outputs: Sequence[ShuffleOutput], partition: int
+        self, outputs: Sequence[ShuffleOutput], partition: int, free_bytes: Callable[[], int]
     ) -> tuple[list[Delivery] | None, list[Part] | None]:
-        """Record a read. Return its rows if they are here, or else its parts if it is widened."""
+        """Record a read. Return its rows if they are here, or else its parts if it is widened.
+
+        ``free_bytes`` returns the part of the node's budget that no read and no window uses.
+        """
+        if any(output._selected is not None for output in outputs):
+            return None, None
         key = tuple([output._location.id for output in outputs])
         sequence = self._sequences.get(key)
         if sequence is None:
+            sequence = _Sequence(partition)
             newest = list(self._sequences.items())[1 - SEQUENCES_MAX :]
-            self._sequences = dict([*newest, (key, _Sequence(partition))])
-            return None, None
+            self._sequences = dict([*newest, (key, sequence)])
 
+        size_bytes = partition_bytes(outputs, partition)
+        sequence.asked_bytes += size_bytes
         stride = partition - sequence.last_partition
-        if stride == 0:  # an engine may scan a reader twice
+        if stride == 0:  # the first read, or an engine scans a reader twice
             return None, None
         sequence.steps = sequence.steps + 1 if stride == sequence.stride else 1
         sequence.last_partition, sequence.stride, sequence.is_idle = partition, stride, False
         window = sequence.window
-        if not window.missing_outputs and (rows := window.rows.pop(partition, None)):
+        if window.missing_outputs:
+            sequence.has_overlapped |= partition in window.rows
+        elif rows := window.rows.pop(partition, None):
+            sequence.untaken_bytes -= size_bytes
             return rows, None
-        if sequence.steps < 2 or stride < 0:
+        if sequence.steps < 2 or stride < 0 or sequence.has_overlapped:
             return None, None
-        return None, self._widen(sequence, outputs, partition)
+        return None, self._widen(sequence, outputs, self._room_for(sequence, free_bytes()))
 
     def _widen(
-        self, sequence: _Sequence, outputs: Sequence[ShuffleOutput], partition: int
+        self, sequence: _Sequence, outputs: Sequence[ShuffleOutput], window_bytes_max: int
     ) -> list[Part] | None:
         """Replace the window of ``sequence``, if another partition fits, and return its parts."""
-        window_bytes_max = self._room_for(sequence)
+        ahead_bytes_max = sequence.asked_bytes // 2 - sequence.untaken_bytes
+        if ahead_bytes_max <= 0:
+            return None
+        partition = sequence.last_partition
         count = min(sequence.steps, PARTITIONS_AHEAD_MAX)
         stop = min(partition + count * sequence.stride, outputs[0].partitions)
         partitions = np.arange(partition, stop, sequence.stride)
@@ -119,30 +139,38 @@ class ReadAhead:
         own_bytes = 0
         for output in outputs:
             # An output without rows of this partition must not fail the read if it is lost.
-            if output._selected is not None or not output._rows[partition]:
+            if not output._rows[partition]:
                 return None
             sizes.append(_response_sizes(output, partitions, sequence.stride))
-            own_bytes += sizes[-1][0]
+            own_bytes += int(sizes[-1][0])
             if 2 * own_bytes > window_bytes_max:
                 return None
         total_sizes = np.sum(sizes, axis=0)
-        count = int(total_sizes.searchsorted(window_bytes_max, "right"))
+        later_sizes = [output._sizes[partitions[1:]] for output in outputs]
+        ahead_sizes = np.sum(later_sizes, axis=0, dtype=np.int64).cumsum()
+        count = min(
+            int(total_sizes.searchsorted(window_bytes_max, "right")),
+            int(ahead_sizes.searchsorted(ahead_bytes_max, "right")) + 1,
+        )
         if count < 2:
             return None
 
         numbers = partitions[:count].tolist()
         later_rows: dict[int, list[Delivery]] = {number: [] for number in numbers[1:]}
         sequence.window = window = _Window(int(total_sizes[count - 1]), len(outputs), later_rows)
+        sequence.untaken_bytes += int(ahead_sizes[count - 2])
         return [
             _widened_part(output, numbers, int(output_sizes[count - 1]), window)
             for output, output_sizes in zip(outputs, sizes, strict=True)
         ]
 
-    def _room_for(self, sequence: _Sequence) -> int:
+    def _room_for(self, sequence: _Sequence, free_bytes: int) -> int:
         """The next window size of ``sequence``: an equal share, at most half, if free."""
         share_bytes = self._bytes_max // max(2, len(self._sequences))
-        others_bytes = self.reserved_bytes - sequence.window.reserved_bytes
-        return min(share_bytes, self._bytes_max - others_bytes)
+        replaced_bytes = sequence.window.reserved_bytes
+        others_bytes = self.reserved_bytes - replaced_bytes
+        # Until its rows arrive, a window also counts as the parts of its read.
+        return min(share_bytes, self._bytes_max - others_bytes, (free_bytes + replaced_bytes) // 2)
 
     def expire(self) -> None:
         """Forget the sequences without a read since the previous call, and free their rows."""
@@ -154,6 +182,11 @@ class ReadAhead:
     def clear(self) -> None:
         """Forget all sequences."""
         self._sequences = {}
+
+
+def partition_bytes(outputs: Sequence[ShuffleOutput], partition: int) -> int:
+    """Return the size of ``partition`` in ``outputs``, whose handles describe all partitions."""
+    return sum([output._sizes.item(partition) for output in outputs])
 
 
 def _response_sizes(output: ShuffleOutput, partitions: Numbers, stride: int) -> Numbers:

@@ -26,6 +26,9 @@ from laminar.shuffle.retained.parts import Delivery, Part, part_size, split_into
 
 ALL_ROWS: Final = range(sys.maxsize)
 
+ANSWERS_PER_PART_MAX: Final = 16
+"""Without memory for a whole part, a read fetches the part in about so many answers."""
+
 
 class ReadPlan:
     """A read of the ``wanted`` partitions of ``outputs``, about ``prefetch_bytes`` ahead.
@@ -44,6 +47,8 @@ class ReadPlan:
         self.outputs = outputs
         self.reserved_bytes = 0
         """The size of the parts that are requested and not yet delivered."""
+        self.delivered_bytes = 0
+        """The size of the last delivery. The reader resets it once it has yielded those rows."""
         self.lost: dict[ShuffleOutput, str] = {}
         """The outputs that cannot be read, each with the reason."""
         self._prefetch_bytes = prefetch_bytes
@@ -76,11 +81,23 @@ class ReadPlan:
             return None
         return self._requested[0].output
 
-    def to_request(self, free_bytes: int, *, at_least_one: bool = False) -> list[Part]:
-        """Reserve and return the next parts that fit in ``free_bytes``, after any follow-ups.
+    def next_to_request(self, free_bytes: int) -> list[Part]:
+        """Like :meth:`to_request`, but return at least the part whose rows come next.
 
-        With ``at_least_one``, a read that has no requested part gets one even beyond the budget.
+        If that part does not fit in ``free_bytes``, its holder sends it in several small answers.
         """
+        part = self._next_part
+        if part is None or self._requested or self.lost:
+            return self.to_request(0)
+        # A smaller answer would have few rows of each block that several partitions share.
+        shared_bytes = 2 * part.output._location.shared_bytes
+        bytes_max = max(free_bytes, shared_bytes, self._part_bytes // ANSWERS_PER_PART_MAX)
+        if part.request.bytes_max > bytes_max:
+            part.request = replace(part.request, bytes_max=bytes_max)
+        return [self._reserve(part)]
+
+    def to_request(self, free_bytes: int) -> list[Part]:
+        """Reserve and return the next parts that fit in ``free_bytes``, after any follow-ups."""
         parts = self._follow_ups
         self._follow_ups = []
         if self.lost:
@@ -89,18 +106,16 @@ class ReadPlan:
         if self.reserved_bytes > 0 and 2 * free_bytes < self.reserved_bytes:
             return parts  # wait for more room, so that one request can carry many small parts
 
-        while self._next_part is not None:
-            part = self._next_part
-            size = part.request.bytes_max
-            is_forced = at_least_one and self.needs_request
-            if size > free_bytes and not is_forced:
-                break
-            free_bytes -= size
-            self.reserved_bytes += size
-            self._requested.append(part)
-            parts.append(part)
-            self._next_part = next(self._later_parts, None)
+        while (part := self._next_part) is not None and part.request.bytes_max <= free_bytes:
+            free_bytes -= part.request.bytes_max
+            parts.append(self._reserve(part))
         return parts
+
+    def _reserve(self, part: Part) -> Part:
+        self.reserved_bytes += part.request.bytes_max
+        self._requested.append(part)
+        self._next_part = next(self._later_parts, None)
+        return part
 
     def existence_checks(self) -> list[Part]:
         """Return an existence check for each output that is not known to be lost."""
@@ -115,8 +130,8 @@ class ReadPlan:
     def take(self) -> list[Delivery]:
         """Remove and return the next rows that have arrived, up to about one full-size part."""
         deliveries: list[Delivery] = []
-        delivered_bytes = 0
-        while self._requested and not self.lost and delivered_bytes < self._part_bytes:
+        self.delivered_bytes = 0
+        while self._requested and not self.lost and self.delivered_bytes < self._part_bytes:
             part = self._requested[0]
             selection = part.selection
             if selection is None:
@@ -126,7 +141,7 @@ class ReadPlan:
                 break
             if not self._advance(part, selection):
                 break
-            delivered_bytes += part.request.bytes_max
+            self.delivered_bytes += part.request.bytes_max
             deliveries.append((part.output, _trim_to_wanted_rows(part, selection)))
             if selection.complete:
                 if part.on_whole_answer is not None and part.is_first:
@@ -171,7 +186,7 @@ class ReadPlan:
         """Free the prefetched parts. The plan must not be used afterwards."""
         self._requested.clear()
         self._follow_ups.clear()
-        self.reserved_bytes = 0
+        self.reserved_bytes = self.delivered_bytes = 0
 
 
 def _misses_first_wanted_row(part: Part, selection: Selection) -> bool:

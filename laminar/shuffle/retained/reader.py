@@ -18,9 +18,10 @@ from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ClosedError, ProtocolError, SpillError
 from laminar.model import NodeId
 from laminar.shuffle.offload import in_thread
-from laminar.shuffle.retained.fetcher import Fetcher, Read
+from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.parts import Delivery
+from laminar.shuffle.retained.reads import Read
 from laminar.support.time_slice import TimeSlice
 
 JOINED_BYTES_MAX: Final = 128 << 10
@@ -86,6 +87,8 @@ class ShuffleReader:
                 else:
                     self._batches += await in_thread(partial(self._decode, self._undecoded), None)
                 self._undecoded = []
+            if len(self._batches) == 1:
+                self._release_delivery()
             return self._batches.popleft()
 
     async def read_all(self) -> pa.Table:
@@ -106,6 +109,10 @@ class ShuffleReader:
         # Check the failure last: another thread may fail the read, which also empties its plan.
         read = self._read
         return read.plan.done and not read.ready_rows and read.failure is None
+
+    def _release_delivery(self) -> None:
+        """Return the memory of the rows that were fetched last to the budget, in any thread."""
+        self._read.plan.delivered_bytes = 0
 
     def _start(self) -> None:
         self._fetcher.start(self._read)

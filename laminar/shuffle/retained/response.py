@@ -1,8 +1,9 @@
 """Builds a holder's response: selects the blocks of each part, and cuts them into frames.
 
 Blocks are normally sent as they are stored, without decoding. The exception is a block that many
-small partitions share, of which the reader needs little. The reader then gets an *excerpt*: only
-the needed rows, encoded again. A *header* is a block with the dictionaries of other blocks.
+small partitions share, of which the reader needs at most half. The reader then gets an
+*excerpt*: only the needed rows, encoded again. A *header* is a block with the dictionaries of other
+blocks.
 
 Invariant: a block is loaded only when the channel has room for its frame, so a stalled reader costs
 the holder no more memory than its channel's allowance.
@@ -42,9 +43,6 @@ from laminar.shuffle.retained.messages import (
 )
 from laminar.shuffle.window import SendBuffer
 from laminar.wire import control
-
-EXCERPT_GRAINS_MIN: Final = 4
-"""An excerpt must save half of its block, and this many times ``Concatenator.grain_bytes``."""
 
 _NO_DATA: Final = pa.py_buffer(b"")
 
@@ -96,17 +94,17 @@ class ResponseFrame(NamedTuple):
 
 
 class _BlockEntry:
-    """A block of a response, and the range of its rows that the reader needs."""
+    """A block of a response, and the ranges of its rows that the reader needs."""
 
     __slots__ = (
         "block",
         "concatenator",
-        "first_row",
         "header",
+        "is_excerpt",
         "is_spilled",
+        "needed_rows",
         "number",
-        "start",
-        "stop",
+        "positions",
         "stored_block",
     )
 
@@ -117,42 +115,38 @@ class _BlockEntry:
         self.block = block
         """The block to send: at first the stored block, then its loaded copy or an excerpt."""
         self.is_spilled = not isinstance(block.place, pa.Buffer)
-        # The range of needed rows is empty at first, and each slice of the block widens it.
-        self.start = block.rows
-        self.stop = 0
-        self.first_row = 0
-        """The row of the stored block at which the excerpt begins; 0 without an excerpt."""
+        self.needed_rows = 0
+        self.positions: dict[tuple[int, int], int] = {}
+        """For each needed range of rows, the row at which it would begin in an excerpt."""
+        self.is_excerpt = False
         self.header: _BlockEntry | None = None
         self.concatenator: Concatenator | None = None
         """The concatenator for an excerpt; ``None`` for a header, and once an excerpt was tried."""
 
-    @property
-    def is_worth_an_excerpt(self) -> bool:
-        if self.concatenator is None:
-            return False
-        unused_share = 1 - (self.stop - self.start) / self.block.rows
-        if unused_share < 0.5:
-            return False
-        saved_bytes = unused_share * self.block.size_bytes
-        return saved_bytes >= EXCERPT_GRAINS_MIN * self.concatenator.grain_bytes
+    def add_slice(self, block_slice: BlockSlice) -> None:
+        """Record that the reader needs these rows."""
+        span = block_slice.start, block_slice.stop
+        if span not in self.positions:
+            self.positions[span] = self.needed_rows
+            self.needed_rows += block_slice.stop - block_slice.start
 
     def try_excerpt(self, concatenator: Concatenator) -> None:
         """Replace the block by its needed rows."""
         self.concatenator = None
         try:
-            encoded = excerpt(BlockSlice(self.block, None, self.start, self.stop), concatenator)
+            encoded = excerpt(self.block, list(self.positions), concatenator)
         except (ProtocolError, SpillError):
             return  # the stored block is sent, and whichever side loads it reports the failure
         if encoded.stored_bytes <= self.block.stored_bytes:  # the reader accepts no more
             self.block = encoded
-            self.first_row = self.start
+            self.is_excerpt = True
 
     def describe_slice(self, block_slice: BlockSlice) -> SliceDescription:
         """Translate a slice of the stored block to the rows of the block that was sent."""
         header_number = self.header.number if self.header else 0
-        start = block_slice.start - self.first_row
-        stop = block_slice.stop - self.first_row
-        return self.number, header_number, start, stop
+        _, _, start, stop = block_slice
+        first_row = self.positions[start, stop] if self.is_excerpt else start
+        return self.number, header_number, first_row, first_row + stop - start
 
 
 class ResponseWriter:
@@ -194,8 +188,7 @@ class ResponseWriter:
         entries = []
         for block_slice in selection.slices:
             entry = self._entry_of(block_slice.block)
-            entry.start = min(entry.start, block_slice.start)
-            entry.stop = max(entry.stop, block_slice.stop)
+            entry.add_slice(block_slice)
             entry.concatenator = selection.concatenator
             if block_slice.header is not None and entry.header is None:
                 entry.header = self._entry_of(block_slice.header)
@@ -225,7 +218,7 @@ class ResponseWriter:
         entries = self._entries_of_next_frame(frame_bytes)
         _load_blocks(entries, frame_bytes, wait=True)
         for entry in entries:
-            if entry.concatenator and entry.is_worth_an_excerpt:
+            if entry.concatenator and 2 * entry.needed_rows <= entry.block.rows:
                 entry.try_excerpt(entry.concatenator)
             block = entry.block
             size = min(block.stored_bytes - self._block_offset, capacity - used_bytes)

@@ -25,6 +25,6 @@ def test_a_read_that_is_abandoned_while_its_holder_is_unreachable_is_freed():
             output._location = output._location._replace(node="dead")
             node.read(ReadOptions.of(output))
             await anyio.sleep(2 * ShuffleConfig().reconnect_timeout_s)
-            assert not node.fetcher._reads
+            assert not list(node.fetcher._reads)
 
     simulate(0, scenario)

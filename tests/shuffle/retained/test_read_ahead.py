@@ -89,7 +89,7 @@ def test_a_sequence_of_small_reads_takes_few_requests(nodes, answered_parts, str
     for partition in range(0, 100 * stride, stride):
         for outputs in inputs:  # as in a join
             assert ids(b, outputs, partition) == list(range(partition, 4000, 500))
-    assert answered_parts.call_count == 2 * len([1, 1, 2, 4, 8, 16, 32, 64])
+    assert answered_parts.call_count == 2 * len([1, 1, 2, 3, 5, 7, 11, 16, 24, 36])
 
 
 def test_nothing_is_read_ahead_without_a_stride(nodes, answered_parts):

@@ -1,0 +1,157 @@
+"""In any order, overlap or abandonment of reads, a node fetches at most twice what was asked for.
+
+Its memory for fetched rows stays within the prefetch budget, plus two small answers for each read.
+"""
+
+import random
+from collections import deque
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from laminar.arrow.buffer import blocks, partition_buffer
+from laminar.shuffle.retained.read_ahead import ReadAhead
+from tests.arrow_memory import reachable_bytes
+from tests.shuffle.retained.nodes import members
+from tests.wiring import KIB, MIB
+
+ROW_BYTES = 8
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with members("ab") as started:
+        yield started
+
+
+class Shuffle:
+    """Outputs whose values ascend, so that each partition of an output is a range of them."""
+
+    def __init__(self, holder, sizes, outputs=1, **options):
+        self.rows = np.array(sizes) // ROW_BYTES
+        self.starts, self.count = np.cumsum(self.rows) - self.rows, len(sizes)
+        numbers = np.repeat(np.arange(self.count), self.rows)
+        rows = pa.table({"id": np.arange(len(numbers))})
+        self.outputs = [
+            holder.write_shuffle("s", rows, partition=numbers, partitions=self.count, **options)
+            for _ in range(outputs)
+        ]
+
+    def size_bytes(self, partitions):
+        return int(self.rows[partitions].sum()) * ROW_BYTES * len(self.outputs)
+
+    def check(self, batches, partitions):
+        spans = [self.starts[number] + np.arange(self.rows[number]) for number in partitions]
+        found = np.concatenate([batch["id"].to_numpy() for batch in batches])
+        assert np.array_equal(found, np.concatenate(spans * len(self.outputs)))
+
+
+def generated_sizes(rng):
+    usual = rng.choice([10 * KIB, 24 * KIB])
+    shapes = [
+        [usual] * 150,
+        [rng.choice([usual] * 9 + [20 * usual]) for _ in range(150)],
+        [usual] * 60 + [10 * usual] * 40,  # a window after small partitions would be large
+    ]
+    return rng.choice(shapes)
+
+
+def generated_reads(rng, count):
+    """Runs at a stride, which may stop early, repeat, jump back, or be one read."""
+    reads = []
+    while len(reads) < 80:
+        first, stride = rng.choice([0, rng.randrange(count)]), rng.choice([1, 1, 1, 2, 5, -1])
+        run = list(range(first, count if stride > 0 else -1, stride))[: rng.choice([3, 9, 70])]
+        reads += [run] if rng.random() < 0.15 else [[number] for number in run]
+    return reads
+
+
+def fetched_bytes(node, shuffle):
+    """Responses come in order, so one more read waits for those of abandoned reads."""
+    node.read_shuffle(shuffle.outputs, [0, 1]).read_all()
+    return node.statistics().retained.fetched_bytes
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 24))]
+)
+def test_a_node_fetches_at_most_twice_what_its_readers_ask_for(nodes, monkeypatch, seed):
+    rng, (holder, node) = random.Random(seed), nodes
+    monkeypatch.setattr(ReadAhead, "expire", lambda _: None)
+    if seed % 2:  # small partitions share blocks, as in a large output
+        monkeypatch.setattr(partition_buffer, "SHARED_BLOCKS", 1)
+    shuffle = Shuffle(holder, generated_sizes(rng), rng.choice([1, 3]))
+    reads = generated_reads(rng, shuffle.count)
+    threads, opened_early = rng.choice([(1, 0), (1, 1), (1, 5), (4, 0), (4, 1)])
+    fates = rng.choices(
+        ["read", "close", "forget"], rng.choice([[1, 0, 0], [4, 1, 1], [0, 1, 1]]), k=len(reads)
+    )
+    pending = deque(zip(reads, fates, strict=True))
+
+    def finish(reader, partitions, fate):
+        if fate == "read":
+            shuffle.check(list(reader), partitions)
+        elif fate == "close":
+            reader.close()
+
+    def work(_):
+        opened = deque()
+        for partitions, fate in iter(pending.popleft, None):
+            opened.append((node.read_shuffle(shuffle.outputs, partitions), partitions, fate))
+            if len(opened) > opened_early:
+                finish(*opened.popleft())
+        for read in opened:
+            finish(*read)
+
+    pending.extend([None] * threads)
+    before = fetched_bytes(node, shuffle)
+    with ThreadPoolExecutor(threads) as pool:
+        list(pool.map(work, range(threads)))
+    asked = sum(map(shuffle.size_bytes, [*reads, [0, 1]]))
+    assert fetched_bytes(node, shuffle) - before <= 2 * asked
+    holder.drop_shuffle("s")
+
+
+@pytest.mark.parametrize("stride", [1, 4])
+def test_reads_with_gaps_do_not_fetch_the_partitions_between_them(nodes, monkeypatch, stride):
+    holder, node = nodes
+    monkeypatch.setattr(partition_buffer, "SHARED_BLOCKS", 1)
+    shuffle, partitions = Shuffle(holder, [10 * KIB] * 400), list(range(0, 400, stride))
+    for reads in ([partitions], [[number] for number in partitions]):
+        before = fetched_bytes(node, shuffle)
+        for read in reads:
+            shuffle.check(list(node.read_shuffle(shuffle.outputs, read)), read)
+        assert fetched_bytes(node, shuffle) - before <= 1.2 * shuffle.size_bytes(partitions)
+    holder.drop_shuffle("s")
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
+def test_readers_that_pause_stay_within_the_memory_and_get_their_rows(monkeypatch, seed):
+    """As in a merge of many sorted partitions, each reader takes a few batches and waits."""
+    rng, block_bytes, prefetch_bytes = random.Random(seed), 48 * KIB, 8 * MIB
+    monkeypatch.setattr(blocks, "BLOCK_BYTES", block_bytes)
+    with (
+        members("ab", network_memory_bytes=6 * prefetch_bytes) as (holder, node),
+        ExitStack() as stack,
+    ):
+        shuffle = Shuffle(holder, [[600 * KIB, 3 * MIB][seed % 2]] * 60)
+        order = rng.sample(range(60), 60) if seed == 1 else list(range(60))
+        before, fetched = reachable_bytes(), fetched_bytes(node, shuffle)
+
+        def begin(partition):
+            reader = stack.enter_context(node.read_shuffle(shuffle.outputs, partition))
+            return reader, [next(reader) for _ in range(partition % 3)]
+
+        with ThreadPoolExecutor(4 if seed > 1 else 1) as pool:
+            begun = list(pool.map(begin, order))
+        taken = sum(batch.nbytes for _, batches in begun for batch in batches)
+        unread = fetched_bytes(node, shuffle) - fetched - shuffle.size_bytes([0, 1]) - taken
+        small_answer_bytes = 2 * MIB // 16 + block_bytes
+        assert unread <= prefetch_bytes + 60 * 2 * small_answer_bytes
+        assert reachable_bytes() - before - taken <= 6 * prefetch_bytes
+        for partition, (reader, batches) in zip(order, begun, strict=True):
+            shuffle.check([*batches, *reader], [partition])
