@@ -83,6 +83,7 @@ TOPICS = {
     Topic("transport", "Transport"): {
         "repartition": "In-memory shuffle",
         "stream": "Transport throughput",
+        "fabric.busy": "Beside a busy thread",
         "small": "Small messages",
         "bus": "Control bus",
         "barrier": "Barriers",

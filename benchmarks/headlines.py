@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from benchmarks.contest import Outcome
+from benchmarks.fabric.busy import FLIGHT, TUNED_FLIGHT
 from benchmarks.stats import paired_ratios, summarise
 from benchmarks.tables import figures, markdown_table, peers_by_speed, ratio, spread
 
@@ -13,6 +14,7 @@ Sections = Mapping[str, Sequence[Outcome]]
 TITLE_ENDINGS = {
     "parquet": ("by l_orderkey into 16",),
     "batch.random_shuffle": ("GiB of documents",),
+    "fabric.busy": ("busy receiver, TLS",),
     "fabric.join": ("Ray tasks: orders and lineitem SF 1",),
     "batch.sql": ("native engines", "short queries"),
     "batch.sql_tpcds": ("TPC-DS SF 10",),
@@ -39,7 +41,9 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
     tpch_large, tpch_small = shown("batch.sql")
     (tpcds,) = shown("batch.sql_tpcds")
     layouts, loss = shown("batch.sql_clusters")
+    (busy,) = shown("fabric.busy")
     rows = [
+        ("fabric.busy", "An encrypted connection into a process that runs Python", _busy(busy)),
         ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(files)),
         ("batch.random_shuffle", "Shuffle 1.4 GiB of documents at random", _speed(documents, 3)),
         (
@@ -70,6 +74,15 @@ def _speed(outcome: Outcome, peers: int = 1) -> str:
     """Laminar's first contestant against its fastest peers."""
     fastest = peers_by_speed(outcome, outcome.comparisons[0].ours)[:peers]
     return "; ".join(f"{ratio(it.verdict, '')} × the speed of {it.theirs}" for it in fastest)
+
+
+def _busy(outcome: Outcome) -> str:
+    """Against Flight with and without Laminar's switch interval."""
+    verdicts = {comparison.theirs: comparison.verdict for comparison in outcome.comparisons}
+    return (
+        f"{ratio(verdicts[FLIGHT], '')} × the speed of {FLIGHT}; "
+        f"{ratio(verdicts[TUNED_FLIGHT], '')} × if its program shortens the switch interval too"
+    )
 
 
 def _speed_against(outcome: Outcome, other: Outcome) -> str:

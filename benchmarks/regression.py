@@ -18,6 +18,7 @@ from benchmarks import consensus, data, parquet, release, stream
 from benchmarks.batch import join, sql, sql_clusters
 from benchmarks.contest import Contest, Contestant, Sample, log, run_contest
 from benchmarks.fabric import join as task_join
+from benchmarks.large import share
 from benchmarks.process import PeerMissing, descendants, terminate_all
 from benchmarks.report import to_text
 from benchmarks.sender_receiver import sender_receiver
@@ -30,6 +31,8 @@ TARGET = 0.97
 LOSS_QUERY = 13
 QUERIES = long.EVENTS | {"unique": 40_000_000, "timer": 40_000_000}
 """The number of events of each; the last two put their rows into event-time order."""
+SHARES = dict(zip(("16gib", "1tib", "8tib"), share.SHAPES, strict=True))
+"""One node's share of a large shuffle, per GiB."""
 DEFAULT_PARTS = ("connection", "files", "q5", "q8", "unique")
 
 
@@ -40,6 +43,9 @@ def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
         for rows in stream.STREAM_MIB:
             title = f"One connection, batches of {rows:,} rows"
             yield contest(title, "MiB/s", partial(_connection, settings, rows))
+    elif part in SHARES:
+        node = partial(_share, settings, SHARES[part])
+        yield replace(contest(SHARES[part].title, "CPU seconds", node), warm_ups=0)
     elif part == "workers":
         for name, size in sql_clusters.LAYOUTS.items():
             layout = partial(_layout, settings, size)
@@ -72,6 +78,11 @@ def _connection(settings: Settings, rows: int, code: Path) -> Contestant:
     rate, volume = stream.workload(settings, rows)
     options = {"backend": "asyncio", "inside": release.importing(code), **volume}
     return sender_receiver(OURS, "laminar:stream", settings.logs, rate, **options)
+
+
+def _share(settings: Settings, shape: share.Shape, code: Path) -> Contestant:
+    trial = partial(share.our_trial, settings, shape, release.importing(code))
+    return Contestant.from_trial(OURS, trial)
 
 
 def _files(settings: Settings, code: Path) -> Contestant:
@@ -144,7 +155,7 @@ SIMPLE_PARTS = {
     ),
     "consensus": Part("Replicated log", "writes/s", consensus.writes_of),
 }
-PARTS = ("connection", "workers", *SIMPLE_PARTS, *QUERIES)
+PARTS = ("connection", "workers", *SHARES, *SIMPLE_PARTS, *QUERIES)
 
 
 def arguments() -> argparse.Namespace:

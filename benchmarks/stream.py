@@ -35,7 +35,7 @@ trial."""
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """One contest for each size of batch."""
-    certificates = _certificates(settings)
+    folder = certificates(settings)
     for rows in STREAM_MIB:
         rate, volume = workload(settings, rows)
         size, count = stream_bytes(rows), volume["count"]
@@ -53,7 +53,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
                 logs,
                 rate,
                 backend="asyncio",
-                certificates=str(certificates),
+                certificates=str(folder),
                 **volume,
             ),
             sender_receiver("Arrow Flight DoPut", "flight:stream", logs, rate, **volume),
@@ -83,7 +83,8 @@ def workload(settings: Settings, rows: int) -> tuple[Callable[[float], float], d
     return lambda seconds: count * size / MIB / seconds, volume
 
 
-def _certificates(settings: Settings) -> Path:
+def certificates(settings: Settings) -> Path:
+    """A folder with the certificates of the nodes a and b, and of their authority."""
     folder = settings.scratch / "certificates"
     folder.mkdir(parents=True, exist_ok=True)
     authority = Authority(folder)

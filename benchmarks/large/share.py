@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, NamedTuple
@@ -52,11 +52,9 @@ the keys of each partition that is read.
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """Without a warm-up, because a trial has its own processes."""
-    source = data.lineitem(settings.cache, scaled(settings, 1))
-    rows = {"source": str(source), "task_bytes": 1 << 20 if settings.quick else TASK_BYTES}
-    plain = Contestant.from_trial(PLAIN, partial(_plain, settings, rows))
+    plain = Contestant.from_trial(PLAIN, partial(_plain, settings, _rows(settings)))
     for shape in SHAPES:
-        ours = Contestant.from_trial(OURS, partial(_ours, settings, rows, shape), ours=True)
+        ours = Contestant.from_trial(OURS, partial(our_trial, settings, shape), ours=True)
         yield Contest(
             title=shape.title,
             unit="CPU seconds per GiB",
@@ -68,6 +66,11 @@ def contests(settings: Settings) -> Iterator[Contest]:
         )
 
 
+def _rows(settings: Settings) -> dict[str, Any]:
+    source = data.lineitem(settings.cache, scaled(settings, 1))
+    return {"source": str(source), "task_bytes": 1 << 20 if settings.quick else TASK_BYTES}
+
+
 def _plain(settings: Settings, rows: dict[str, Any]) -> Sample:
     scratch = str(settings.scratch)
     costs = measured(
@@ -76,15 +79,16 @@ def _plain(settings: Settings, rows: dict[str, Any]) -> Sample:
     return Sample(sum(costs.values()), costs)
 
 
-def _ours(settings: Settings, rows: dict[str, Any], shape: Shape) -> Sample:
+def our_trial(settings: Settings, shape: Shape, inside: Sequence[str] = ()) -> Sample:
+    """Write, merge and read one node's share. ``inside`` is a prefix for both commands."""
     partitions, key = (shape.gib << 30) // TASK_BYTES, os.urandom(32).hex()
     job = {"outputs": partitions // shape.nodes, "partitions": partitions, "merges": shape.merges}
     with ExitStack() as stack:
-        scratch = str(settings.scratch)
-        holder = Child("node_share:hold", settings.logs, key=key, scratch=scratch, **job, **rows)
+        job |= {"scratch": str(settings.scratch), **_rows(settings)}
+        holder = Child("node_share:hold", settings.logs, inside=inside, key=key, **job)
         stack.callback(holder.stop)
         held = holder.expect(TIMEOUT_SECONDS)
-        reader = Child("node_share:read", settings.logs, key=key, pid=holder.pid)
+        reader = Child("node_share:read", settings.logs, inside=inside, key=key, pid=holder.pid)
         stack.callback(reader.stop)
         reader.send(**held)
         read = reader.expect(TIMEOUT_SECONDS)

@@ -65,7 +65,7 @@ def test_the_pages_and_the_readme_are_those_of_the_saved_results():
         assert "No result" not in text
         if path.parent.name == "benchmarks":
             assert not re.search(r"\b(targets?|(earlier|previous) release)\b", text)
-    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 11
+    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 12
 
 
 @pytest.mark.slow

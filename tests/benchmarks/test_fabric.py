@@ -2,8 +2,9 @@
 
 import pytest
 
+from benchmarks.contest import run_contest
 from benchmarks.errors import ChildError
-from benchmarks.fabric import peers, star
+from benchmarks.fabric import busy, peers, star
 from benchmarks.fabric.rows import COLLECTIVE, RETAINED
 from benchmarks.settings import Settings
 
@@ -23,3 +24,10 @@ def test_round_with_undelivered_rows_fails(tmp_path):
         nodes.call(nodes.hub, "write")
         with pytest.raises(ChildError, match="but received"):
             nodes.finish_round()
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
+def test_all_contestants_beside_a_busy_thread_pass_their_checks(tmp_path):
+    for contest in busy.contests(Settings(tmp_path, tmp_path, 1, quick=True)):
+        assert list(run_contest(contest, 1).samples) == [entry.name for entry in contest.groups[0]]
