@@ -22,6 +22,7 @@ LIMITS = [
         "compression",
         "validate",
         "schema_change",
+        "shorten_switch_interval",
     }
 ]
 
@@ -35,6 +36,13 @@ def test_the_defaults_are_valid_and_frozen():
 def test_every_limit_has_its_unit_in_its_name():
     assert LIMITS
     assert all(name.endswith(("_bytes", "_max", "_s")) for name in LIMITS)
+
+
+def test_a_switch_given_as_text_is_refused():
+    with pytest.raises(ConfigError, match="shorten_switch_interval must be True or False"):
+        ShuffleConfig(shorten_switch_interval="false")
+    with pytest.raises(ConfigError, match="large_records must be True or False"):
+        TlsConfig("cert.pem", "key.pem", "ca.pem", large_records="false")
 
 
 @pytest.mark.parametrize("value", [0, -1])

@@ -79,6 +79,12 @@ def check_positive(config: DataclassInstance) -> None:
             raise ConfigError(f"{limit.name} must be greater than 0, got {value!r}")
 
 
+def check_boolean(config: DataclassInstance, name: str) -> None:
+    """Raise :class:`~laminar.errors.ConfigError` for a value like ``"false"``, which is true."""
+    if (value := getattr(config, name)) not in (True, False):
+        raise ConfigError(f"{name} must be True or False, got {value!r}")
+
+
 def check_order(config: DataclassInstance, *names: str) -> None:
     """Raise :class:`~laminar.errors.ConfigError` unless the limits grow in this order."""
     for smaller, larger in pairwise(names):

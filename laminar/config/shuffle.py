@@ -14,6 +14,7 @@ from laminar.config.checks import (
     Compression,
     Validation,
     WireCompression,
+    check_boolean,
     check_keys,
     check_order,
     check_positive,
@@ -71,6 +72,9 @@ class TlsConfig:
     large_records: bool = True
     """After the handshake, use AES-GCM records of up to 2 MiB, which are much faster than those of
     TLS. A connection stays plain TLS if either side sets this to false, or is older than 0.7.0."""
+
+    def __post_init__(self) -> None:
+        check_boolean(self, "large_records")
 
 
 @defaults_when_unpickled
@@ -234,6 +238,7 @@ class ShuffleConfig:
             )
         if self.validate not in (None, "full", "layout"):
             raise ConfigError(f"validate must be None, 'full' or 'layout', got {self.validate!r}")
+        check_boolean(self, "shorten_switch_interval")
         check_keys(self.keys)
 
     @property

@@ -16,6 +16,7 @@ from laminar.shuffle.statistics import (
     RetainedStatistics,
     SenderStatistics,
 )
+from laminar.support.gil_statistics import GilStatistics
 from laminar.support.reloading import ReloadStatistics
 
 SENT = OutboundChannelStatistics(
@@ -81,6 +82,7 @@ FULL = NodeStatistics(
         {"b": PEER, "c": CONNECTED}, {"version": 71}, 72, ReloadStatistics(73, 74, ""), 202
     ),
     retained=RetainedStatistics(211, 212, 213, 214, 215, 216),
+    gil=GilStatistics(221, 222, 223),
     bus=BusStatistics({"b": BusPeerStatistics(1, 76, 77, 78)}, {"backpressure": 79}),
     keys=ReloadStatistics(91, 92, None),
     discovery=DiscoveryStatistics(GOSSIP, SealStatistics(81, 82, 83, {}, {}), {"send": 84}),

@@ -77,6 +77,8 @@ VALUES = [
     ("retained_served_bytes_total", (), 214),
     ("retained_fetched_bytes_total", (), 215),
     ("retained_failed_reads_total", (), 216),
+    ("gil_waits_total", (), 222),
+    ("gil_wait_seconds", (), 223),
     ("keys_reload_failures_total", (), 92),
     ("tls_reload_failures_total", (), 74),
     ("gossip_sent_bytes_total", (), 43),
@@ -146,6 +148,8 @@ def test_absent_components_export_no_metrics():
         "laminar_retained_served_bytes_total",
         "laminar_retained_fetched_bytes_total",
         "laminar_retained_failed_reads_total",
+        "laminar_gil_waits_total",
+        "laminar_gil_wait_seconds",
     }
     silent = ("laminar_shuffle_send_silence_seconds", *C)
     assert silent not in samples(FULL)  # there is no connection
