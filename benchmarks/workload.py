@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 import numpy as np
@@ -38,6 +39,7 @@ def check_last(sent: list[pa.RecordBatch], count: int, received: pa.RecordBatch)
         raise ChildError(f"batch {count} differs from the one that was sent")
 
 
+@cache
 def stream_bytes(rows: int) -> int:
     """What one batch of :func:`stream_batches` holds, in bytes."""
     return stream_batches(rows)[0].nbytes

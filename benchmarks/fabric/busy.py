@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from benchmarks import stream
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError
+from benchmarks.peers.busy import STREAM_ROWS
 from benchmarks.process import Child
 from benchmarks.settings import Settings
 from benchmarks.workload import stream_bytes
@@ -32,7 +33,6 @@ TRIAL_SECONDS = 3.0
 HOST_SECONDS = 6.0
 ALONE_SECONDS = 1.0
 TIMEOUT_SECONDS = 120.0
-STREAM_ROWS = 10_000
 
 TRANSFERS = {
     "One connection into a busy receiver": ("stream", "server"),

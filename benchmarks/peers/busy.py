@@ -112,14 +112,16 @@ def _await_start(link: Link, side: Side) -> None:
 # -- streams: the server's result completes the client's -------------------------------------------
 
 
-def _report_received(link: Link, batches: int, last: pa.RecordBatch) -> None:
+def _report_received(
+    link: Link, sent: list[pa.RecordBatch], batches: int, last: pa.RecordBatch
+) -> None:
     ended = time.monotonic()
-    check_last(stream_batches(STREAM_ROWS), batches - WARM_BATCHES, last)
+    check_last(sent, batches - WARM_BATCHES, last)
     link.report(ended=ended, received=batches - WARM_BATCHES)
 
 
 def laminar_stream_server(link: Link, **options: Any) -> None:
-    side = Side(**options)
+    side, sent = Side(**options), stream_batches(STREAM_ROWS)
 
     async def main() -> None:
         async with laminar.ShuffleReceiver.bind("b", config=side.config("b")) as receiver:
@@ -129,7 +131,7 @@ def laminar_stream_server(link: Link, **options: Any) -> None:
                 batches, last = batches + 1, message.batch
                 if batches == WARM_BATCHES:
                     side.start_busy_thread()
-            _report_received(link, batches, last)
+            _report_received(link, sent, batches, last)
             await anyio.to_thread.run_sync(link.receive)
 
     anyio.run(main)
@@ -156,7 +158,7 @@ def laminar_stream_client(link: Link, *, address: str, **options: Any) -> None:
 
 
 def flight_stream_server(link: Link, **options: Any) -> None:
-    side = Side(**options)
+    side, sent = Side(**options), stream_batches(STREAM_ROWS)
 
     class Server(flight.FlightServerBase):
         def do_put(self, context: Any, descriptor: Any, reader: Any, writer: Any) -> None:
@@ -166,7 +168,7 @@ def flight_stream_server(link: Link, **options: Any) -> None:
                 if batches == WARM_BATCHES:
                     side.start_busy_thread()
                     writer.write(pa.py_buffer(b"warm"))
-            _report_received(link, batches, last)
+            _report_received(link, sent, batches, last)
 
     with side.flight_server(Server) as server:
         link.report(address=server.port)

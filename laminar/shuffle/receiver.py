@@ -149,6 +149,7 @@ class ShuffleReceiver:
     async def __aenter__(self) -> Self:
         if self._tasks is not None:
             raise ClosedError("a ShuffleReceiver can be entered only once")
+        self._stack.callback(GIL_MONITOR.restore)
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._inboxes.close("")
         self._tasks.start_soon(watch_memory, self.config, self._peers, self._inboxes)
@@ -184,7 +185,6 @@ class ShuffleReceiver:
             if self._tasks is not None:
                 self._tasks.cancel_scope.cancel()
             self._inboxes.close("the receiver is closed")
-            GIL_MONITOR.restore()
             try:
                 await leave(self._stack, exc)
             finally:

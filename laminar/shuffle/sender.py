@@ -128,6 +128,7 @@ class ShuffleSender:
     async def __aenter__(self) -> Self:
         if self._tasks is not None:
             raise ClosedError("a ShuffleSender can be entered only once")
+        self._stack.callback(GIL_MONITOR.restore)
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         return refuse_after_fork(self, "sender")
 
@@ -146,7 +147,6 @@ class ShuffleSender:
         finally:  # also when that is cancelled
             self.closed = True
             self._links.clear()
-            GIL_MONITOR.restore()
             if self._tasks is not None:
                 self._tasks.cancel_scope.cancel()
             await leave(self._stack, exc)
