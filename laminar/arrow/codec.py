@@ -34,6 +34,9 @@ COPIED_COLUMN_BYTES = 4096
 """A batch with smaller columns is encoded into one buffer. Passing each of its buffers to Python
 would cost more than the copy, and release the GIL each time."""
 
+COPIED_BYTES_MAX = 1 << 20
+"""A larger copy does not fit in the CPU's cache."""
+
 _MESSAGE_PREFIX_BYTES = 8
 """The continuation marker and the size that precede the metadata of an IPC message."""
 
@@ -226,7 +229,8 @@ class BatchEncoder:
         self._known = KnownSchema(schema)
         self._untrimmed = columns_to_trim(schema)
         needs_writer = self._compressed or has_dictionaries(schema)
-        self._copied_bytes_max = -1 if needs_writer else COPIED_COLUMN_BYTES * len(schema)
+        copied_bytes_max = min(COPIED_COLUMN_BYTES * len(schema), COPIED_BYTES_MAX)
+        self._copied_bytes_max = -1 if needs_writer else copied_bytes_max
         return pa.ipc.new_stream(_file(self._sink, "w"), schema, options=self._options)
 
 

@@ -195,10 +195,9 @@ class _Cursor:
 
     def iterate(self) -> Iterator[pa.RecordBatch]:
         """An iterator that threads may share. After the end, its first step is refused."""
-        if self._pass.ended:
-            return iter(self.advance, None)
-        self._advancing.discard(current_thread())  # the iterator tells it of the end
-        return self._pass
+        if not self._pass.ended:
+            self._advancing.discard(current_thread())  # the iterator tells it of the end
+        return _Iteration(self._pass, self.advance)
 
     def take_all(self) -> list[pa.RecordBatch]:
         """The remaining batches, or after the end those of a new pass."""
@@ -225,6 +224,20 @@ class _Cursor:
         taken = self._pass.taken
         start = 0 if self._pass.ended else taken
         return islice(self._batches(), start, None)
+
+
+class _Iteration(Iterator[pa.RecordBatch]):
+    """Takes batches from a pass. If that has ended before the first step, it calls ``refuse``."""
+
+    def __init__(self, batches: _Batches, refuse: Callable[[], pa.RecordBatch]) -> None:
+        self._batches, self._refuse = batches, refuse
+        self._has_begun = False
+
+    def __next__(self) -> pa.RecordBatch:
+        if self._batches.ended and not self._has_begun:
+            return self._refuse()
+        self._has_begun = True
+        return next(self._batches)
 
 
 class _IpcStream(io.RawIOBase):

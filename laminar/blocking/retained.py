@@ -93,8 +93,10 @@ class _Scans:
         try:
             reader = self._next_reader()
             while not reader._is_complete:
-                yield from reader._decode(self._fetch(reader))
-                reader._release_delivery()
+                reader._batches += reader._decode(self._fetch(reader))
+                while reader._batches:
+                    with suppress(IndexError):  # another thread has just closed the reader
+                        yield reader._pop_batch()
         except BaseException as error:
             if is_interrupt(error):
                 if self.interrupts is not None:

@@ -64,6 +64,8 @@ class GilMonitor:
         if now < self._spaced_until and self._calls_to_skip > 0:
             self._calls_to_skip -= 1
             return
+        if self._timer is None:  # the host may have saved the short interval, and set it again
+            self.restore()
         wait_s = measure_wait_s()
         now = monotonic()
         self._checks += 1

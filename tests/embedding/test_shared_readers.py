@@ -183,3 +183,19 @@ may_resume.set()
 @pytest.mark.slow
 def test_a_child_does_not_wait_for_a_thread_of_its_parent(tmp_path):
     assert output_of(FORK_DURING_A_READ, tmp_path) == ["1000"]
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        iter,
+        lambda rows: rows.cast(rows.schema),
+        lambda rows: pa.RecordBatchReader.from_batches(rows.schema, rows),
+    ],
+)
+def test_an_iterator_that_is_first_used_after_the_end_is_refused(wrap):
+    reader = RepeatableReader(ROWS.schema, lambda: iter(ROWS.to_batches()), ClosedError)
+    late = wrap(reader)
+    assert reader.read_all() == ROWS
+    with pytest.raises(ClosedError, match="already read to its end"):
+        list(late)

@@ -135,7 +135,7 @@ def test_the_interval_is_restored_if_the_timer_cannot_start(process, monkeypatch
 def test_a_host_that_saves_and_sets_the_short_interval_gets_the_default_back(process):
     sys.setswitchinterval(SHORT_INTERVAL_S)
     sys.setswitchinterval(sys.getswitchinterval())
-    process.monitor.restore()
+    process.monitor.record_transfer(may_shorten=True)
     assert sys.getswitchinterval() == DEFAULT_INTERVAL_S
 
 

@@ -32,6 +32,10 @@ SEQUENCES_MAX: Final = 4
 
 PARTITIONS_AHEAD_MAX: Final = 64
 
+OVERLAP_PAUSE_READS: Final = 12
+"""A read that begins before its window has arrived wastes it. Reads of several threads usually do,
+so a sequence then pauses for this many reads."""
+
 
 @dataclass(slots=True)
 class _Window:
@@ -69,8 +73,8 @@ class _Sequence:
     """The size of the partitions that were read."""
     untaken_bytes: int = 0
     """The size of the partitions that were fetched ahead, and that no read has taken."""
-    has_overlapped: bool = False
-    """Whether a read began before its window had arrived, as those of several threads do."""
+    paused_reads: int = 0
+    """How many further reads are not widened."""
     is_idle: bool = False
     window: _Window = field(default_factory=lambda: _Window(0, 0, {}))
 
@@ -115,12 +119,14 @@ class ReadAhead:
         sequence.steps = sequence.steps + 1 if stride == sequence.stride else 1
         sequence.last_partition, sequence.stride, sequence.is_idle = partition, stride, False
         window = sequence.window
-        if window.missing_outputs:
-            sequence.has_overlapped |= partition in window.rows
+        if window.missing_outputs and partition in window.rows:
+            sequence.window, sequence.paused_reads = _Window(0, 0, {}), OVERLAP_PAUSE_READS
         elif rows := window.rows.pop(partition, None):
             sequence.untaken_bytes -= size_bytes
             return rows, None
-        if sequence.steps < 2 or stride < 0 or sequence.has_overlapped:
+        if sequence.paused_reads:
+            sequence.paused_reads, sequence.steps = sequence.paused_reads - 1, 0
+        if sequence.steps < 2 or stride < 0:
             return None, None
         return None, self._widen(sequence, outputs, self._room_for(sequence, free_bytes()))
 

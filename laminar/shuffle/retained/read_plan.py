@@ -88,16 +88,18 @@ class ReadPlan:
         """
         part = self._next_part
         if part is None or self._requested or self.lost:
-            return self.to_request(0)
+            return self.to_request(max(0, free_bytes))
         # A smaller answer would have few rows of each block that several partitions share.
         shared_bytes = 2 * part.output._location.shared_bytes
         bytes_max = max(free_bytes, shared_bytes, self._part_bytes // ANSWERS_PER_PART_MAX)
         if part.request.bytes_max > bytes_max:
             part.request = replace(part.request, bytes_max=bytes_max)
-        return [self._reserve(part)]
+        return [self._reserve(part), *self.to_request(bytes_max - part.request.bytes_max)]
 
     def to_request(self, free_bytes: int) -> list[Part]:
         """Reserve and return the next parts that fit in ``free_bytes``, after any follow-ups."""
+        if free_bytes < 0:  # even a follow-up can wait until its rows are needed
+            return []
         parts = self._follow_ups
         self._follow_ups = []
         if self.lost:

@@ -65,10 +65,11 @@ class ShuffleReader:
 
     async def aclose(self) -> None:
         """Stop prefetching, and free the prefetched rows. Idempotent."""
-        self._undecoded = []
-        self._batches.clear()
+        # Fail first: a blocking caller that finds no batch must not take the read for complete.
         error = ClosedError("this reader is closed: call read_shuffle again")
         self._fetcher.abort(self._read, error)
+        self._undecoded = []
+        self._batches.clear()
 
     def __aiter__(self) -> Self:
         return self
@@ -87,9 +88,7 @@ class ShuffleReader:
                 else:
                     self._batches += await in_thread(partial(self._decode, self._undecoded), None)
                 self._undecoded = []
-            if len(self._batches) == 1:
-                self._release_delivery()
-            return self._batches.popleft()
+            return self._pop_batch()
 
     async def read_all(self) -> pa.Table:
         """Read the remaining rows into a table. A cancelled call leaves them in the reader."""
@@ -109,6 +108,13 @@ class ShuffleReader:
         # Check the failure last: another thread may fail the read, which also empties its plan.
         read = self._read
         return read.plan.done and not read.ready_rows and read.failure is None
+
+    def _pop_batch(self) -> pa.RecordBatch:
+        """Remove the next decoded batch. Raises ``IndexError`` if there is none."""
+        batch = self._batches.popleft()
+        if not self._batches:
+            self._release_delivery()
+        return batch
 
     def _release_delivery(self) -> None:
         """Return the memory of the rows that were fetched last to the budget, in any thread."""

@@ -1,12 +1,13 @@
 """In any order, overlap or abandonment of reads, a node fetches at most twice what was asked for.
 
-Its memory for fetched rows stays within the prefetch budget, plus two small answers for each read.
+Its memory for fetched rows stays within the prefetch budget, plus one small answer for each read.
 """
 
 import random
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from unittest.mock import patch
 
 import numpy as np
 import pyarrow as pa
@@ -151,7 +152,55 @@ def test_readers_that_pause_stay_within_the_memory_and_get_their_rows(monkeypatc
         taken = sum(batch.nbytes for _, batches in begun for batch in batches)
         unread = fetched_bytes(node, shuffle) - fetched - shuffle.size_bytes([0, 1]) - taken
         small_answer_bytes = 2 * MIB // 16 + block_bytes
-        assert unread <= prefetch_bytes + 60 * 2 * small_answer_bytes
+        assert unread <= prefetch_bytes + 60 * small_answer_bytes
         assert reachable_bytes() - before - taken <= 6 * prefetch_bytes
         for partition, (reader, batches) in zip(order, begun, strict=True):
             shuffle.check([*batches, *reader], [partition])
+
+
+@pytest.fixture
+def requests(nodes):
+    """The method by which the holder answers each request."""
+    server = nodes[0]._retained._server
+    with patch.object(server, "_respond", wraps=server._respond) as respond:
+        yield respond
+
+
+@pytest.mark.parametrize("abandoned", [2, 3, 4])
+def test_read_ahead_resumes_after_an_abandoned_read(nodes, monkeypatch, requests, abandoned):
+    holder, node = nodes
+    monkeypatch.setattr(ReadAhead, "expire", lambda _: None)
+    shuffle = Shuffle(holder, [KIB] * 200)
+    for partition in range(200):
+        with node.read_shuffle(shuffle.outputs, partition) as reader:
+            if partition != abandoned:
+                shuffle.check(list(reader), [partition])
+    assert requests.call_count < 40
+    holder.drop_shuffle("s")
+
+
+@pytest.mark.slow
+def test_beside_paused_readers_a_request_still_covers_many_outputs(nodes, requests):
+    holder, node = nodes
+    large, small = Shuffle(holder, [20 * MIB]), Shuffle(holder, [10 * KIB] * 2, outputs=100)
+    with ExitStack() as stack:
+        for _ in range(3):
+            next(stack.enter_context(node.read_shuffle(large.outputs)))
+        requests.reset_mock()
+        small.check(list(node.read_shuffle(small.outputs, 0)), [0])
+        assert requests.call_count < 20
+    holder.drop_shuffle("s")
+
+
+@pytest.mark.slow
+def test_a_closed_reader_keeps_no_rows(nodes):
+    holder, node = nodes
+    shuffle = Shuffle(holder, [20 * MIB, KIB, KIB])
+    before, readers = reachable_bytes(), []
+    for _ in range(5):
+        with node.read_shuffle(shuffle.outputs, 0) as reader:
+            readers.append(reader)
+            next(reader)
+    node.read_shuffle(shuffle.outputs, 1).read_all()  # its response follows the abandoned ones
+    assert reachable_bytes() - before < 3 * MIB
+    holder.drop_shuffle("s")
