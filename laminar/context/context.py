@@ -48,7 +48,7 @@ from laminar.query.script import Parameters
 from laminar.support.exits import at_exit, cancel_at_exit
 from laminar.support.forks import inherited_error, unless_forked
 from laminar.support.interrupts import passes_interrupts
-from laminar.support.threads import CLEAN_UP_MAX_S, Caller
+from laminar.support.threads import Caller
 
 if TYPE_CHECKING:
     from laminar.batch.report.server import DashboardServer
@@ -161,7 +161,7 @@ class Context(FunctionMethods):
         is_inside_call = any(caller.is_current() for caller in callers)
         if not (is_inside_call or self._state.job_runner.pools.is_background_thread()):
             for caller in callers:
-                caller.returned.wait(CLEAN_UP_MAX_S)
+                caller.wait_until_returned()
 
     def cancel(self) -> None:
         """End the running call, if there is one. For any thread, and for a signal handler.

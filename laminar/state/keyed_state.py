@@ -170,13 +170,17 @@ class KeyedState:
         else:
             self._check_types(schema)
 
-    @_exclusive
     def get(self, keys: ArrowData) -> pa.Table:
         """Return one row per row of ``keys``, in order; non-key columns of ``keys`` are ignored.
 
         Missing keys have null values.
         """
-        arrays = self._columns(single_batch(keys), len(self.by))
+        # Outside the lock: an engine's threads may use the state to produce a lazy input.
+        return self._get(single_batch(keys))
+
+    @_exclusive
+    def _get(self, keys: pa.RecordBatch) -> pa.Table:
+        arrays = self._columns(keys, len(self.by))
         if not len(self.schema):
             return pa.table(arrays, names=list(self.by))
         _, slots = self._find(arrays)
@@ -184,16 +188,19 @@ class KeyedState:
         fields = [field.with_nullable(True) for field in self.schema]
         return pa.table([*arrays, *values], schema=pa.schema(fields))
 
-    @_exclusive
     def contains(self, keys: ArrowData) -> npt.NDArray[np.bool_]:
         """Whether each key has a row, in the order of ``keys``."""
-        _, slots = self._find(self._columns(single_batch(keys), len(self.by)))
-        return slots >= 0
+        batch = single_batch(keys)
+        with self._lock:
+            _, slots = self._find(self._columns(batch, len(self.by)))
+            return slots >= 0
 
-    @_exclusive
     def put(self, rows: ArrowData) -> None:
         """Upsert ``rows``. If a key occurs more than once, its last row wins."""
-        batch = single_batch(without_undeclared_index(rows, self.schema or None))
+        self._put(single_batch(without_undeclared_index(rows, self.schema or None)))
+
+    @_exclusive
+    def _put(self, batch: pa.RecordBatch) -> None:
         self.expect(batch.schema)
         columns = self._columns(batch, len(self.schema))
         keys, values = columns[: len(self.by)], columns[len(self.by) :]
@@ -204,10 +211,13 @@ class KeyedState:
             slots[absent] = self._add(hashes[absent], [_picked(key, absent) for key in keys])
         self._table.set(slots, values)
 
-    @_exclusive
     def delete(self, keys: ArrowData) -> None:
         """Delete these keys, ignoring missing ones."""
-        _, slots = self._find(self._columns(single_batch(keys), len(self.by)))
+        self._delete(single_batch(keys))
+
+    @_exclusive
+    def _delete(self, keys: pa.RecordBatch) -> None:
+        _, slots = self._find(self._columns(keys, len(self.by)))
         slots = np.sort(slots)  # np.unique builds a hash set, which is many times slower
         self._remove(slots[np.diff(slots, prepend=-1) > 0])  # neither repeated nor missing (-1)
 

@@ -87,6 +87,8 @@ class GilMonitor:
             sys.setswitchinterval(SHORT_INTERVAL_S)
             self._next_check_at = monotonic() + SHORTENED_S
             timer.start()
+            if self._timer is not timer:  # another thread has cancelled it
+                self.restore()
         except RuntimeError as error:  # the interpreter is exiting, or has too many threads
             self.restore()
             _log.debug("the switch interval stays at its default: %s", error)

@@ -45,8 +45,15 @@ class Caller:
         self._requests: SimpleQueue[Callable[[], object]] = SimpleQueue()
         self.is_interrupted = False
         """Whether the caller raises an exception, whatever the work returns."""
+        self._unanswered: set[Reply[Any]] = set()
         self.returned: Reply[None] = Reply()
         """Sent by the calling thread when its call returns or raises."""
+
+    def wait_until_returned(self) -> None:
+        """Wait for a cancelled call, unless the user's code blocks it, as a waiting reader does."""
+        for _ in range(round(CLEAN_UP_MAX_S / ABANDON_S)):
+            if self.returned.wait(ABANDON_S) or self._unanswered:
+                return
 
     def is_current(self) -> bool:
         """Whether this code runs in the calling thread, as a callback or signal handler does."""
@@ -87,10 +94,14 @@ class Caller:
         if self.is_current():
             return function()
         reply: Reply[_T] = Reply()
+        self._unanswered.add(reply)
         self._requests.put(partial(_answer, function, reply))
-        while not reply.wait(ABANDON_S):
-            if self.is_interrupted:  # it has left, or the interrupt has lost this request
-                raise _Interrupted
+        try:
+            while not reply.wait(ABANDON_S):
+                if self.is_interrupted:  # it has left, or the interrupt has lost this request
+                    raise _Interrupted
+        finally:
+            self._unanswered.remove(reply)
         return reply.result()
 
     def wait_for(self, work: Callable[[], _T]) -> _T:

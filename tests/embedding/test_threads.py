@@ -117,6 +117,38 @@ def test_threads_update_one_keyed_state():
     assert (len(state), len(clone.rows())) == (0, len(KEYS))
 
 
+@pytest.mark.parametrize("method", ["get", "contains", "put", "delete"])
+def test_another_thread_can_use_a_keyed_state_to_produce_its_input(method):
+    def batches():
+        found.append(thread.submit(state.contains, ROWS[:2]).result(60).tolist())
+        yield from ROWS[:2].to_batches()
+
+    state, found = KeyedState(["k"]), []
+    state.put(ROWS[:1])
+    with ThreadPoolExecutor(1) as thread:
+        getattr(state, method)(pa.RecordBatchReader.from_batches(ROWS.schema, batches()))
+    assert (found, len(state)) == ([[True, False]], {"put": 2, "delete": 0}.get(method, 1))
+
+
+@pytest.mark.slow
+def test_closing_a_context_does_not_wait_for_an_input_that_is_blocked(monkeypatch):
+    monkeypatch.setattr("laminar.support.threads.CLEAN_UP_MAX_S", 1000)
+    is_waiting, may_continue = threading.Event(), threading.Event()
+
+    def batches():
+        yield from ROWS.to_batches()
+        is_waiting.set()
+        may_continue.wait()
+
+    rows = pa.RecordBatchReader.from_batches(ROWS.schema, batches())
+    with ThreadPoolExecutor(1) as thread, laminar.Context(workers=1) as context:
+        call = thread.submit(context.sql, "select count(*) from t", {"t": rows})
+        assert is_waiting.wait(60)
+        context.close()
+        may_continue.set()
+        assert isinstance(call.exception(60), ClosedError)
+
+
 @pytest.mark.slow
 def test_threads_share_a_context_its_result_and_the_input_of_a_function():
     def in_four_threads(t):

@@ -89,8 +89,9 @@ class ReadPlan:
         part = self._next_part
         if part is None or self._requested or self.lost:
             return self.to_request(max(0, free_bytes))
-        # A smaller answer would have few rows of each block that several partitions share.
-        shared_bytes = 2 * part.output._location.shared_bytes
+        # A smaller answer would mostly repeat dictionaries, and blocks that partitions share.
+        location = part.output._location
+        shared_bytes = 2 * (location.shared_bytes + location.header_bytes)
         bytes_max = max(free_bytes, shared_bytes, self._part_bytes // ANSWERS_PER_PART_MAX)
         if part.request.bytes_max > bytes_max:
             part.request = replace(part.request, bytes_max=bytes_max)

@@ -204,3 +204,19 @@ def test_a_closed_reader_keeps_no_rows(nodes):
     node.read_shuffle(shuffle.outputs, 1).read_all()  # its response follows the abandoned ones
     assert reachable_bytes() - before < 3 * MIB
     holder.drop_shuffle("s")
+
+
+@pytest.mark.slow
+def test_small_answers_do_not_repeat_dictionaries_that_the_cache_cannot_keep(monkeypatch):
+    monkeypatch.setattr(blocks, "BLOCK_BYTES", 32 * KIB)
+    indices = np.arange(100_000, dtype=np.int32) % 30_000
+    tables = [
+        pa.table({"id": pa.DictionaryArray.from_arrays(indices, np.arange(30_000) + number)})
+        for number in range(16)
+    ]
+    with members("ab", network_memory_bytes=12 * MIB) as (holder, node):
+        node._retained.fetcher.header_cache._bytes_max = 0
+        readers = [iter(node.read_shuffle(holder.write_shuffle("s", rows))) for rows in tables]
+        turns = list(zip(*readers, strict=True))
+        assert list(map(pa.Table.from_batches, zip(*turns, strict=True))) == tables
+        assert node.statistics().retained.fetched_bytes <= 2 * sum(rows.nbytes for rows in tables)
