@@ -127,7 +127,9 @@ def test_barriers_shorten_the_interval(names):
         assert [len(list(exchange)) for exchange in exchanges] == [len(names)] * len(names)
 
 
-@pytest.mark.parametrize(("wait_s", "advice"), [(0.005, "runs Python"), (2.0, "in C code")])
+@pytest.mark.parametrize(
+    ("wait_s", "advice"), [(0.005, "another thread has held it"), (2.0, "in C code")]
+)
 @limited
 async def test_statistics_metrics_and_the_doctor_report_a_wait(monkeypatch, wait_s, advice):
     async def notes():

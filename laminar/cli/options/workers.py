@@ -26,8 +26,10 @@ def add_worker_flags(parser: argparse.ArgumentParser) -> None:
 def add_hosting_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that select where workers run, and how they use the network."""
     section = parser.add_argument_group("cluster and network")
-    _add_flags(section, fields(HostingOptions))
-    section.add_argument(
+    encryption = section.add_mutually_exclusive_group()
+    for option in fields(HostingOptions):
+        _add_flags(encryption if option.name == "encryption" else section, [option])
+    encryption.add_argument(
         "--tls-only",
         dest="encryption",
         action="store_const",

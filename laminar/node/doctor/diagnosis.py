@@ -162,7 +162,7 @@ def diagnose(findings: Findings, expected: int | Collection[str] | None) -> list
 def _gil_wait(node: NodeId, wait_s: float) -> Verdict:
     text = f"transfers have waited up to {wait_s * 1000:,.0f} ms for the GIL in the last minute"
     advice = (
-        "another thread runs Python; Laminar limits the cost unless shorten_switch_interval is "
+        "another thread has held it; Laminar limits the cost unless shorten_switch_interval is "
         "off or the program sets its own switch interval"
     )
     if wait_s > NATIVE_WAIT_S_MIN:

@@ -169,7 +169,10 @@ class Fetcher:
         if new_peers:
             sockets = 2 * len(new_peers) if sender._uses_sockets else 0
             reserve_descriptors(sockets, f"reading from {len(new_peers):,} more nodes")
-        return Read(ReadPlan(outputs, wanted, self._bytes_per_read, rows, parts))
+        open_reads = len(self._reads) + 1
+        read = Read(ReadPlan(outputs, wanted, self._bytes_per_read, rows, parts, open_reads))
+        self._reads.add(read)
+        return read
 
     def _plan_read_ahead(
         self, outputs: Sequence[ShuffleOutput], partition: int
@@ -195,7 +198,6 @@ class Fetcher:
         else:
             GIL_MONITOR.record_transfer(may_shorten=self._sender.config.shorten_switch_interval)
             self._idle_s = 0.0
-            self._reads.add(read)
             self._prefetch(read)
 
     async def take(self, read: Read) -> list[Delivery]:
@@ -224,8 +226,8 @@ class Fetcher:
                 return deliveries
             if not plan.needs_request:
                 break
-            # The consumer is waiting, and may be the one that would free the budget.
-            self._request_parts(read, plan.next_to_request(self._free_bytes()))
+            # The consumer is waiting, so its next part is requested even beyond the budget.
+            self._request_parts(read, plan.to_request(0, at_least_one=True))
             self._prefetch(read)
         return None
 
@@ -250,9 +252,7 @@ class Fetcher:
     # -- requests --------------------------------------------------------------------------
 
     def _prefetch(self, read: Read) -> None:
-        # Readers that are opened early, or that pause, leave a quarter to those that wait.
-        free_bytes = self._free_bytes() - self._budget_bytes // 4
-        self._request_parts(read, read.plan.to_request(free_bytes))
+        self._request_parts(read, read.plan.to_request(self._free_bytes()))
 
     def _free_bytes(self) -> int:
         return self._budget_bytes - self._reads.used_bytes() - self._read_ahead.reserved_bytes

@@ -33,6 +33,9 @@ switches, which take as long as copying 1 MiB."""
 PARTS_AHEAD_MIN: Final = 2
 PARTS_AHEAD_MAX: Final = 4
 
+PART_REDUCTION_MAX: Final = 8
+"""With the default budget, the smallest part then has one block."""
+
 PART_PARTITIONS_MAX: Final = 1024
 
 Delivery: TypeAlias = tuple[ShuffleOutput, list[BlockSlice]]
@@ -82,11 +85,15 @@ class _OpenRequest:
     size_bytes: int = 0
 
 
-def part_size(prefetch_bytes: int) -> int:
-    """Return the target size of the parts of a read that prefetches ``prefetch_bytes``."""
+def part_size(prefetch_bytes: int, open_reads: int = 1) -> int:
+    """Return the target size of the parts of a read that prefetches ``prefetch_bytes``.
+
+    Each of the ``open_reads`` may hold a part whatever the budget, so many reads get smaller ones.
+    """
     smallest = max(1, prefetch_bytes // PARTS_AHEAD_MAX)
     largest = prefetch_bytes // PARTS_AHEAD_MIN
-    return max(smallest, min(PART_BYTES, largest))
+    usual = max(smallest, min(PART_BYTES, largest))
+    return max(1, usual // PART_REDUCTION_MAX, min(usual, prefetch_bytes // open_reads))
 
 
 def split_into_parts(

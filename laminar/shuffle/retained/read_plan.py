@@ -26,14 +26,12 @@ from laminar.shuffle.retained.parts import Delivery, Part, part_size, split_into
 
 ALL_ROWS: Final = range(sys.maxsize)
 
-ANSWERS_PER_PART_MAX: Final = 16
-"""Without memory for a whole part, a read fetches the part in about so many answers."""
-
 
 class ReadPlan:
     """A read of the ``wanted`` partitions of ``outputs``, about ``prefetch_bytes`` ahead.
 
     ``rows`` restricts the read to the rows at these positions. ``parts`` replace the usual ones.
+    ``open_reads`` is the number of reads on the node, including this one.
     """
 
     def __init__(
@@ -43,6 +41,7 @@ class ReadPlan:
         prefetch_bytes: int,
         rows: range = ALL_ROWS,
         parts: Iterable[Part] | None = None,
+        open_reads: int = 1,
     ) -> None:
         self.outputs = outputs
         self.reserved_bytes = 0
@@ -52,7 +51,7 @@ class ReadPlan:
         self.lost: dict[ShuffleOutput, str] = {}
         """The outputs that cannot be read, each with the reason."""
         self._prefetch_bytes = prefetch_bytes
-        self._part_bytes = part_size(prefetch_bytes)
+        self._part_bytes = part_size(prefetch_bytes, open_reads)
         if parts is None:
             parts = split_into_parts(outputs, wanted, rows, self._part_bytes)
         self._later_parts = iter(parts)
@@ -81,44 +80,34 @@ class ReadPlan:
             return None
         return self._requested[0].output
 
-    def next_to_request(self, free_bytes: int) -> list[Part]:
-        """Like :meth:`to_request`, but return at least the part whose rows come next.
+    def to_request(self, free_bytes: int, *, at_least_one: bool = False) -> list[Part]:
+        """Reserve and return the next parts that fit in ``free_bytes``, after any follow-ups.
 
-        If that part does not fit in ``free_bytes``, its holder sends it in several small answers.
+        With ``at_least_one``, a read that has no requested part gets one even beyond the budget,
+        or as many small ones as have the size of one.
         """
-        part = self._next_part
-        if part is None or self._requested or self.lost:
-            return self.to_request(max(0, free_bytes))
-        # A smaller answer would mostly repeat dictionaries, and blocks that partitions share.
-        location = part.output._location
-        shared_bytes = 2 * (location.shared_bytes + location.header_bytes)
-        bytes_max = max(free_bytes, shared_bytes, self._part_bytes // ANSWERS_PER_PART_MAX)
-        if part.request.bytes_max > bytes_max:
-            part.request = replace(part.request, bytes_max=bytes_max)
-        return [self._reserve(part), *self.to_request(bytes_max - part.request.bytes_max)]
-
-    def to_request(self, free_bytes: int) -> list[Part]:
-        """Reserve and return the next parts that fit in ``free_bytes``, after any follow-ups."""
-        if free_bytes < 0:  # even a follow-up can wait until its rows are needed
-            return []
         parts = self._follow_ups
         self._follow_ups = []
         if self.lost:
             return parts
+        if at_least_one and not self._requested:
+            free_bytes = max(free_bytes, self._part_bytes)
         free_bytes = min(free_bytes, self._prefetch_bytes - self.reserved_bytes)
         if self.reserved_bytes > 0 and 2 * free_bytes < self.reserved_bytes:
             return parts  # wait for more room, so that one request can carry many small parts
 
-        while (part := self._next_part) is not None and part.request.bytes_max <= free_bytes:
-            free_bytes -= part.request.bytes_max
-            parts.append(self._reserve(part))
+        while self._next_part is not None:
+            part = self._next_part
+            size = part.request.bytes_max
+            is_forced = at_least_one and self.needs_request
+            if size > free_bytes and not is_forced:
+                break
+            free_bytes -= size
+            self.reserved_bytes += size
+            self._requested.append(part)
+            parts.append(part)
+            self._next_part = next(self._later_parts, None)
         return parts
-
-    def _reserve(self, part: Part) -> Part:
-        self.reserved_bytes += part.request.bytes_max
-        self._requested.append(part)
-        self._next_part = next(self._later_parts, None)
-        return part
 
     def existence_checks(self) -> list[Part]:
         """Return an existence check for each output that is not known to be lost."""

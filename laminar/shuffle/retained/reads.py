@@ -73,6 +73,9 @@ class ActiveReads:
         """Stop counting ``read``."""
         self._reads.pop(read, None)
 
+    def __len__(self) -> int:
+        return len(self._reads)
+
     def __iter__(self) -> Iterator[Read]:
         for reference in self._reads.keyrefs():  # a copy, so other threads may add reads
             if (read := reference()) is not None:

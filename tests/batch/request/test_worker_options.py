@@ -44,6 +44,8 @@ def test_the_flags_give_the_same_options_as_the_keywords(command):
     parse = build_parser().parse_args
     assert worker_options(parse(command)) == WorkerOptions()
     assert worker_options(parse([*command, "--tls-only"])) == WorkerOptions(encryption="tls-only")
+    with pytest.raises(SystemExit):
+        parse([*command, "--tls-only", "--no-encryption"])
     assert worker_options(parse([*command, *FLAGS.split()])) == OPTIONS
 
 

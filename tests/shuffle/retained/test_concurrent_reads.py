@@ -1,6 +1,6 @@
 """In any order, overlap or abandonment of reads, a node fetches at most twice what was asked for.
 
-Its memory for fetched rows stays within the prefetch budget, plus one small answer for each read.
+Its memory for fetched rows stays within the prefetch budget, plus one small part for each read.
 """
 
 import random
@@ -151,8 +151,7 @@ def test_readers_that_pause_stay_within_the_memory_and_get_their_rows(monkeypatc
             begun = list(pool.map(begin, order))
         taken = sum(batch.nbytes for _, batches in begun for batch in batches)
         unread = fetched_bytes(node, shuffle) - fetched - shuffle.size_bytes([0, 1]) - taken
-        small_answer_bytes = 2 * MIB // 16 + block_bytes
-        assert unread <= prefetch_bytes + 60 * small_answer_bytes
+        assert unread <= prefetch_bytes + 60 * (512 * KIB + block_bytes)
         assert reachable_bytes() - before - taken <= 6 * prefetch_bytes
         for partition, (reader, batches) in zip(order, begun, strict=True):
             shuffle.check([*batches, *reader], [partition])
@@ -188,7 +187,7 @@ def test_beside_paused_readers_a_request_still_covers_many_outputs(nodes, reques
             next(stack.enter_context(node.read_shuffle(large.outputs)))
         requests.reset_mock()
         small.check(list(node.read_shuffle(small.outputs, 0)), [0])
-        assert requests.call_count < 20
+        assert requests.call_count < 10
     holder.drop_shuffle("s")
 
 
@@ -207,7 +206,7 @@ def test_a_closed_reader_keeps_no_rows(nodes):
 
 
 @pytest.mark.slow
-def test_small_answers_do_not_repeat_dictionaries_that_the_cache_cannot_keep(monkeypatch):
+def test_small_parts_do_not_repeat_dictionaries_that_the_cache_cannot_keep(monkeypatch):
     monkeypatch.setattr(blocks, "BLOCK_BYTES", 32 * KIB)
     indices = np.arange(100_000, dtype=np.int32) % 30_000
     tables = [
