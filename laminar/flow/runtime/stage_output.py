@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
+import anyio.from_thread
 import msgspec
 import pyarrow as pa
 
@@ -54,11 +55,13 @@ class ToSink:
         prepare = done.prepare
         if BarrierFlags.STOP in barrier.barrier.flags:
             prepare = getattr(done, "finish", prepare)
-        if self._receipt is not None:  # earlier transactions are committed before this checkpoint
-            self._transactions.remember(barrier, {self._receipt_key: self._receipt})
-        self._transactions.prepare(barrier, partial(self._prepare, prepare))
+        self._transactions.prepare(barrier, partial(self._prepare, barrier, prepare))
 
-    def _prepare(self, prepare: Callable[[], Json]) -> Json:
+    def _prepare(self, barrier: Barrier, prepare: Callable[[], Json]) -> Json:
+        # Not at the barrier, which may arrive while the previous transaction is being prepared.
+        if self._receipt is not None:  # earlier transactions are committed before this checkpoint
+            receipts = {self._receipt_key: self._receipt}
+            anyio.from_thread.run_sync(self._transactions.remember, barrier, receipts)
         prepared = prepare()
         self._update_receipt([prepared])
         return prepared

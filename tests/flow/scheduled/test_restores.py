@@ -180,6 +180,19 @@ def test_a_restored_or_missing_output_is_refused_until_the_loss_is_accepted(kind
     job.check("aabcc")
 
 
+def test_an_older_output_is_refused_although_the_last_checkpoints_overlapped(request):
+    """The final barrier follows the one before at once, while that transaction is prepared."""
+    job = Loader("delta", request)
+    job.run("a")
+    for value, interval_s in zip("bcd", [0.002, 0.005, 0.02], strict=True):
+        shutil.copytree("out", value)
+        job.run(value, checkpoint_every_s=interval_s)
+        swap("out", value)
+        job.refused("lacks rows")
+        swap("out", value)
+    job.check("abcd")
+
+
 @pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["parquet", "delta"])
 def test_an_output_that_lacks_only_recovered_files_is_refused(kind, request, tmp_path):
