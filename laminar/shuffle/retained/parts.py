@@ -85,15 +85,21 @@ class _OpenRequest:
     size_bytes: int = 0
 
 
-def part_size(prefetch_bytes: int, open_reads: int = 1) -> int:
-    """Return the target size of the parts of a read that prefetches ``prefetch_bytes``.
-
-    Each of the ``open_reads`` may hold a part whatever the budget, so many reads get smaller ones.
-    """
+def part_size(prefetch_bytes: int) -> int:
+    """Return the target size of the parts of a read that prefetches ``prefetch_bytes``."""
     smallest = max(1, prefetch_bytes // PARTS_AHEAD_MAX)
     largest = prefetch_bytes // PARTS_AHEAD_MIN
-    usual = max(smallest, min(PART_BYTES, largest))
-    return max(1, usual // PART_REDUCTION_MAX, min(usual, prefetch_bytes // open_reads))
+    return max(smallest, min(PART_BYTES, largest))
+
+
+def part_size_among(open_reads: int, prefetch_bytes: int, outputs: Sequence[ShuffleOutput]) -> int:
+    """Reduce :func:`part_size`, because each open read may hold a part whatever the budget."""
+    usual, share = part_size(prefetch_bytes), prefetch_bytes // open_reads
+    if share >= usual:
+        return usual
+    # Each part may need all dictionaries of its output.
+    header_bytes = max((output._location.header_bytes for output in outputs), default=0)
+    return min(usual, max(1, share, usual // PART_REDUCTION_MAX, 2 * header_bytes))
 
 
 def split_into_parts(

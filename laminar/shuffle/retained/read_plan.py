@@ -22,7 +22,7 @@ from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import NAMED_MAX, OutputLostError
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.messages import Selection
-from laminar.shuffle.retained.parts import Delivery, Part, part_size, split_into_parts
+from laminar.shuffle.retained.parts import Delivery, Part, part_size_among, split_into_parts
 
 ALL_ROWS: Final = range(sys.maxsize)
 
@@ -51,7 +51,7 @@ class ReadPlan:
         self.lost: dict[ShuffleOutput, str] = {}
         """The outputs that cannot be read, each with the reason."""
         self._prefetch_bytes = prefetch_bytes
-        self._part_bytes = part_size(prefetch_bytes, open_reads)
+        self._part_bytes = part_size_among(open_reads, prefetch_bytes, outputs)
         if parts is None:
             parts = split_into_parts(outputs, wanted, rows, self._part_bytes)
         self._later_parts = iter(parts)

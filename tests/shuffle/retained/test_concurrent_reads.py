@@ -14,6 +14,7 @@ import pyarrow as pa
 import pytest
 
 from laminar.arrow.buffer import blocks, partition_buffer
+from laminar.shuffle.retained.parts import part_size_among
 from laminar.shuffle.retained.read_ahead import ReadAhead
 from tests.arrow_memory import reachable_bytes
 from tests.shuffle.retained.nodes import members
@@ -219,3 +220,21 @@ def test_small_parts_do_not_repeat_dictionaries_that_the_cache_cannot_keep(monke
         turns = list(zip(*readers, strict=True))
         assert list(map(pa.Table.from_batches, zip(*turns, strict=True))) == tables
         assert node.statistics().retained.fetched_bytes <= 2 * sum(rows.nbytes for rows in tables)
+
+
+@pytest.mark.parametrize(
+    ("open_reads", "header_bytes", "part_bytes"),
+    [
+        (4, 0, 4 * MIB),
+        (8, 0, 2 * MIB),
+        (99, 0, MIB // 2),
+        (99, MIB, 2 * MIB),
+        (99, 9 * MIB, 4 * MIB),
+    ],
+)
+def test_parts_shrink_among_many_reads_unless_they_need_dictionaries(
+    nodes, open_reads, header_bytes, part_bytes
+):
+    (output,) = Shuffle(nodes[0], [KIB]).outputs
+    output._location = output._location._replace(header_bytes=header_bytes)
+    assert part_size_among(open_reads, 16 * MIB, [output]) == part_bytes
