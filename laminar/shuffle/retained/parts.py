@@ -97,9 +97,9 @@ def part_size_among(open_reads: int, prefetch_bytes: int, outputs: Sequence[Shuf
     usual, share = part_size(prefetch_bytes), prefetch_bytes // open_reads
     if share >= usual:
         return usual
-    # Each part may need all dictionaries of its output.
+    # Each part may need all dictionaries of its output, which should stay a small share of it.
     header_bytes = max((output._location.header_bytes for output in outputs), default=0)
-    return min(usual, max(1, share, usual // PART_REDUCTION_MAX, 2 * header_bytes))
+    return min(usual, max(1, share, usual // PART_REDUCTION_MAX, 8 * header_bytes))
 
 
 def split_into_parts(

@@ -228,7 +228,7 @@ def test_small_parts_do_not_repeat_dictionaries_that_the_cache_cannot_keep(monke
         (4, 0, 4 * MIB),
         (8, 0, 2 * MIB),
         (99, 0, MIB // 2),
-        (99, MIB, 2 * MIB),
+        (99, MIB // 4, 2 * MIB),
         (99, 9 * MIB, 4 * MIB),
     ],
 )
