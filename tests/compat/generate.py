@@ -41,8 +41,14 @@ NAMES = (
 # Without this, a shuffle of a small input finishes before its first resume checkpoint.
 SLOW_WORKERS = """
 import time
-from laminar.io.read import readers
-from laminar.repartition.coordinator import checkpoints
+try:
+    from laminar.io.read import readers
+    try:
+        from laminar.repartition.coordinator import checkpoints
+    except ImportError:  # before 0.6.0
+        from laminar.repartition.coordinator import saves as checkpoints
+except ImportError:  # 964ac68
+    from laminar.repartition import readers, saves as checkpoints
 checkpoints.SHARE = 0
 batches = readers.Reader.batches
 def slowly(reader, *splits, **options):
