@@ -29,7 +29,7 @@ TUNED_FLIGHT = "Arrow Flight, Laminar's switch interval"
 NO_NODE = "no node"
 THREAD_SPEED = "busy thread, % of its speed"
 
-TRIAL_SECONDS = 3.0
+TRIAL_SECONDS = 2.0
 HOST_SECONDS = 6.0
 ALONE_SECONDS = 1.0
 TIMEOUT_SECONDS = 120.0
@@ -125,7 +125,7 @@ def _trial(settings: Settings, entry: str, busy: str | None, options: dict[str, 
             server.send(go=True)
         time.sleep(ALONE_SECONDS / 10)
         before = _read_counter(counter)
-        time.sleep(ALONE_SECONDS)
+        time.sleep(ALONE_SECONDS if busy else 0)
         alone, before = rounds_per_s(before), _read_counter(counter)
         client.send(go=True)
         result = client.expect(TIMEOUT_SECONDS)
