@@ -182,6 +182,7 @@ class BatchEncoder:
         self._untrimmed: list[int] = []
         self._copied_bytes_max = -1
         """The size up to which a batch is encoded without the stream's writer."""
+        self._last_size = 0
         self._writer: pa.ipc.RecordBatchStreamWriter | None = None
 
     def encode(self, batch: pa.RecordBatch, *, same_schema: bool = False) -> EncodedBatch:
@@ -200,13 +201,15 @@ class BatchEncoder:
         self._writer = None  # a partial write must restart the stream
         try:
             batch = trim(batch, columns) if columns else batch
-            if not starts and batch.get_total_buffer_size() <= self._copied_bytes_max:
+            # Measuring each large batch would slow a stream down.
+            may_be_small = not starts and self._last_size <= self._copied_bytes_max
+            if may_be_small and batch.get_total_buffer_size() <= self._copied_bytes_max:
                 self._sink.write(batch.serialize())
             else:
                 writer.write_batch(batch)
         finally:
             buffers, size = self._sink.take()
-        self._writer = writer
+        self._writer, self._last_size = writer, size
         largest = size
         if self._compressed:
             largest = max(size, inflated_bytes(b"".join(buffers)))
