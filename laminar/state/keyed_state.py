@@ -9,10 +9,9 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import wraps
 from itertools import chain
 from threading import RLock
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -35,8 +34,6 @@ from laminar.state.slots import SlotTable
 from laminar.state.snapshot import AssignedParts, ChunkRef, StateParts
 from laminar.storage.store import Store
 from laminar.support.forks import is_free, refuse_after_fork
-
-_Method = TypeVar("_Method", bound=Callable[..., Any])
 
 DELTAS_MAX: Final = 64
 """Maximum incremental snapshots between full ones, which bounds the chunks that a restore reads."""
@@ -78,17 +75,6 @@ class _Found(NamedTuple):
     slots: Slots
 
 
-def _exclusive(method: _Method) -> _Method:
-    """Hold the state's lock during ``method``. Even a lookup changes the state's cache."""
-
-    @wraps(method)
-    def call(self: KeyedState, *args: object, **kwargs: object) -> object:
-        with self._lock:
-            return method(self, *args, **kwargs)
-
-    return cast("_Method", call)
-
-
 class KeyedState:
     """An in-memory table with one row per key of the columns ``by``.
 
@@ -124,7 +110,7 @@ class KeyedState:
         self._create_lock()
 
     def _create_lock(self) -> None:
-        self._lock = RLock()
+        self._lock = RLock()  # for lookups too, because they change the cache
         refuse_after_fork(self, "keyed state", unless=lambda state: is_free(state._lock))
 
     def __getstate__(self) -> dict[str, object]:
@@ -142,33 +128,36 @@ class KeyedState:
         """The memory that the rows and their index use."""
         return self._table.nbytes + self._index.nbytes
 
-    @_exclusive
     def expect(self, schema: pa.Schema) -> None:
         """Declare the columns, in any order. Raises if the state already has different ones."""
         schema = pa.schema([field.with_type(kept_type(field.type)) for field in schema])
-        if not len(self.schema):
-            keys = [schema.field(column_index(schema, name)) for name in self.by]
-            for key in keys:
-                check_key_type(key.type, key.name)
-            ordered = pa.schema([*keys, *(field for field in schema if field.name not in self.by)])
-            check_carried(ordered)
-            for field in ordered:
-                if any_type(field.type, _is_encoded):
-                    raise SchemaError(
-                        f"column {field.name!r} ({field.type}) has nested dictionaries or run-end "
-                        "encoding, which state does not support: cast it"
-                    )
-            if len(set(ordered.names)) < len(ordered):
-                raise SchemaError(f"duplicate column names: {', '.join(schema.names)}")
-            self.schema = ordered
-            self._table = SlotTable([field.type for field in ordered], len(keys))
-        elif sorted(schema.names) != sorted(self.schema.names):
-            raise SchemaError(
-                f"the state has the columns {', '.join(self.schema.names)}, not "
-                f"{', '.join(schema.names)}"
-            )
-        else:
-            self._check_types(schema)
+        with self._lock:
+            if not len(self.schema):
+                self._declare(schema)
+            elif sorted(schema.names) != sorted(self.schema.names):
+                raise SchemaError(
+                    f"the state has the columns {', '.join(self.schema.names)}, not "
+                    f"{', '.join(schema.names)}"
+                )
+            else:
+                self._check_types(schema)
+
+    def _declare(self, schema: pa.Schema) -> None:
+        keys = [schema.field(column_index(schema, name)) for name in self.by]
+        for key in keys:
+            check_key_type(key.type, key.name)
+        ordered = pa.schema([*keys, *(field for field in schema if field.name not in self.by)])
+        check_carried(ordered)
+        for field in ordered:
+            if any_type(field.type, _is_encoded):
+                raise SchemaError(
+                    f"column {field.name!r} ({field.type}) has nested dictionaries or run-end "
+                    "encoding, which state does not support: cast it"
+                )
+        if len(set(ordered.names)) < len(ordered):
+            raise SchemaError(f"duplicate column names: {', '.join(schema.names)}")
+        self.schema = ordered
+        self._table = SlotTable([field.type for field in ordered], len(keys))
 
     def get(self, keys: ArrowData) -> pa.Table:
         """Return one row per row of ``keys``, in order; non-key columns of ``keys`` are ignored.
@@ -176,17 +165,15 @@ class KeyedState:
         Missing keys have null values.
         """
         # Outside the lock: an engine's threads may use the state to produce a lazy input.
-        return self._get(single_batch(keys))
-
-    @_exclusive
-    def _get(self, keys: pa.RecordBatch) -> pa.Table:
-        arrays = self._columns(keys, len(self.by))
-        if not len(self.schema):
-            return pa.table(arrays, names=list(self.by))
-        _, slots = self._find(arrays)
-        values = [column.get(slots) for column in self._table.values]
-        fields = [field.with_nullable(True) for field in self.schema]
-        return pa.table([*arrays, *values], schema=pa.schema(fields))
+        batch = single_batch(keys)
+        with self._lock:
+            arrays = self._columns(batch, len(self.by))
+            if not len(self.schema):
+                return pa.table(arrays, names=list(self.by))
+            _, slots = self._find(arrays)
+            values = [column.get(slots) for column in self._table.values]
+            fields = [field.with_nullable(True) for field in self.schema]
+            return pa.table([*arrays, *values], schema=pa.schema(fields))
 
     def contains(self, keys: ArrowData) -> npt.NDArray[np.bool_]:
         """Whether each key has a row, in the order of ``keys``."""
@@ -197,67 +184,62 @@ class KeyedState:
 
     def put(self, rows: ArrowData) -> None:
         """Upsert ``rows``. If a key occurs more than once, its last row wins."""
-        self._put(single_batch(without_undeclared_index(rows, self.schema or None)))
-
-    @_exclusive
-    def _put(self, batch: pa.RecordBatch) -> None:
-        self.expect(batch.schema)
-        columns = self._columns(batch, len(self.schema))
-        keys, values = columns[: len(self.by)], columns[len(self.by) :]
-        hashes, slots = self._find(keys)
-        absent = np.flatnonzero(slots < 0)
-        if len(absent):
-            slots = slots.copy()
-            slots[absent] = self._add(hashes[absent], [_picked(key, absent) for key in keys])
-        self._table.set(slots, values)
+        batch = single_batch(without_undeclared_index(rows, self.schema or None))
+        with self._lock:
+            self.expect(batch.schema)
+            columns = self._columns(batch, len(self.schema))
+            keys, values = columns[: len(self.by)], columns[len(self.by) :]
+            hashes, slots = self._find(keys)
+            absent = np.flatnonzero(slots < 0)
+            if len(absent):
+                slots = slots.copy()
+                slots[absent] = self._add(hashes[absent], [_picked(key, absent) for key in keys])
+            self._table.set(slots, values)
 
     def delete(self, keys: ArrowData) -> None:
         """Delete these keys, ignoring missing ones."""
-        self._delete(single_batch(keys))
+        batch = single_batch(keys)
+        with self._lock:
+            _, slots = self._find(self._columns(batch, len(self.by)))
+            slots = np.sort(slots)  # np.unique builds a hash set, which is many times slower
+            self._remove(slots[np.diff(slots, prepend=-1) > 0])  # neither repeated nor missing (-1)
 
-    @_exclusive
-    def _delete(self, keys: pa.RecordBatch) -> None:
-        _, slots = self._find(self._columns(keys, len(self.by)))
-        slots = np.sort(slots)  # np.unique builds a hash set, which is many times slower
-        self._remove(slots[np.diff(slots, prepend=-1) > 0])  # neither repeated nor missing (-1)
-
-    @_exclusive
     def rows(self) -> pa.Table:
         """All rows, in no particular order."""
-        return self._rows(self._table.slots())
+        with self._lock:
+            return self._rows(self._table.slots())
 
-    @_exclusive
     def scan(self, predicate: pc.Expression) -> pa.Table:
         """The rows for which ``predicate`` is true, such as ``pc.field("window") < end``."""
-        if not len(self):
-            return self.rows()
-        return self._rows(self._table.select(self.schema.names, predicate))
+        with self._lock:
+            if not len(self):
+                return self.rows()
+            return self._rows(self._table.select(self.schema.names, predicate))
 
-    @_exclusive
     def capture(self) -> CapturedState:
         """Take a snapshot for a checkpoint: usually incremental, periodically full."""
-        if not len(self.schema):
-            return CapturedState(())
-        changed, removed = self._table.begin()
-        before = self._captured[-1].deltas if self._captured else ()
-        count = len(changed) + sum(len(slots) for slots, *_ in removed)
-        rows = count + sum(delta.count for delta in before)
-        if before and (len(before) >= DELTAS_MAX or rows > 2 * len(self)):
-            before, removed, changed = (), [], self._table.slots()
-            count = len(changed)
-        if count:
-            self._captures += 1
-            self.reserve(len(changed) * self._table.row_bytes + min(WRITE_BYTES, self.nbytes))
-            columns = [column.frozen(changed) for column in self._table]
-            schema = self.schema.with_metadata({_METADATA: self._identity})
-            gone = [keys for *_, keys in removed]
-            delta = Delta(self._captures, schema, self.placed_by, columns, count, gone)
-            before = (*before, delta)
-        self._captured.append(CapturedState(before))
-        self._forget()
-        return self._captured[-1]
+        with self._lock:
+            if not len(self.schema):
+                return CapturedState(())
+            changed, removed = self._table.begin()
+            before = self._captured[-1].deltas if self._captured else ()
+            count = len(changed) + sum(len(slots) for slots, *_ in removed)
+            rows = count + sum(delta.count for delta in before)
+            if before and (len(before) >= DELTAS_MAX or rows > 2 * len(self)):
+                before, removed, changed = (), [], self._table.slots()
+                count = len(changed)
+            if count:
+                self._captures += 1
+                self.reserve(len(changed) * self._table.row_bytes + min(WRITE_BYTES, self.nbytes))
+                columns = [column.frozen(changed) for column in self._table]
+                schema = self.schema.with_metadata({_METADATA: self._identity})
+                gone = [keys for *_, keys in removed]
+                delta = Delta(self._captures, schema, self.placed_by, columns, count, gone)
+                before = (*before, delta)
+            self._captured.append(CapturedState(before))
+            self._forget()
+            return self._captured[-1]
 
-    @_exclusive
     def restore(self, parts: StateParts, store: Store) -> None:
         """Replace the state with a checkpoint's: from each list of chunks, the rows of its vnodes.
 
@@ -265,25 +247,26 @@ class KeyedState:
         error the state is empty. Raises :class:`~laminar.errors.CorruptObjectError` for corrupt
         chunks, and :class:`~laminar.errors.SchemaError` for those of a different state.
         """
-        if isinstance(parts, AssignedParts):
-            parts.held_by(self)
-        try:
-            others = [part for part in parts if not self._go_back(*part)]
-            if len(others) == len(parts):
+        with self._lock:
+            if isinstance(parts, AssignedParts):
+                parts.held_by(self)
+            try:
+                others = [part for part in parts if not self._go_back(*part)]
+                if len(others) == len(parts):
+                    self._clear()
+                if others:
+                    self._captured = []
+                    self._table.undos = []
+                restored = self._read(others, store)
+                # Only a running job keeps the chunks of its last checkpoint until the next one.
+                if isinstance(parts, AssignedParts) and len(others) == len(parts) and len(self):
+                    objects = {chunk.name for chunks, _, _ in parts for chunk in chunks}
+                    if len(objects) <= RESTORED_OBJECTS_MAX:
+                        self._table.start_undo()
+                        self._captured = [CapturedState((restored,))]
+            except BaseException:
                 self._clear()
-            if others:
-                self._captured = []
-                self._table.undos = []
-            restored = self._read(others, store)
-            # Only a running job keeps the chunks of its last checkpoint until the next one.
-            if isinstance(parts, AssignedParts) and len(others) == len(parts) and len(self):
-                objects = {chunk.name for chunks, _, _ in parts for chunk in chunks}
-                if len(objects) <= RESTORED_OBJECTS_MAX:
-                    self._table.start_undo()
-                    self._captured = [CapturedState((restored,))]
-        except BaseException:
-            self._clear()
-            raise
+                raise
 
     def _read(self, parts: StateParts, store: Store) -> RestoredDelta:
         restored = RestoredDelta(store, self.placed_by)
