@@ -19,11 +19,10 @@ from threading import Timer
 from time import monotonic, sleep
 from typing import Final
 
-from laminar.support.gil_statistics import GilStatistics
+from laminar.support.gil_statistics import DEFAULT_INTERVAL_S, GilStatistics
 
 _log = logging.getLogger(__name__)
 
-DEFAULT_INTERVAL_S: Final = 0.005
 SHORT_INTERVAL_S: Final = 0.000023
 """An unusual value, so that it cannot be mistaken for a choice of the host."""
 

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
+
+DEFAULT_INTERVAL_S: Final = 0.005
+"""Python's switch interval."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,5 +19,5 @@ class GilStatistics:
     """The checks that waited at least a millisecond for another thread."""
     recent_wait_s: float = 0.0
     """The longest wait of the last minute; 0 if there was none."""
-    switch_interval_s: float = 0.005
+    switch_interval_s: float = DEFAULT_INTERVAL_S
     """The current value of ``sys.getswitchinterval()``."""

@@ -36,6 +36,9 @@ PARTS_AHEAD_MAX: Final = 4
 PART_REDUCTION_MAX: Final = 8
 """With the default budget, the smallest part then has one block."""
 
+PART_TO_HEADER_RATIO_MIN: Final = 8
+"""Each part may need all dictionaries of its output, which should stay a small share of it."""
+
 PART_PARTITIONS_MAX: Final = 1024
 
 Delivery: TypeAlias = tuple[ShuffleOutput, list[BlockSlice]]
@@ -97,9 +100,9 @@ def part_size_among(open_reads: int, prefetch_bytes: int, outputs: Sequence[Shuf
     usual, share = part_size(prefetch_bytes), prefetch_bytes // open_reads
     if share >= usual:
         return usual
-    # Each part may need all dictionaries of its output, which should stay a small share of it.
     header_bytes = max((output._location.header_bytes for output in outputs), default=0)
-    return min(usual, max(1, share, usual // PART_REDUCTION_MAX, 8 * header_bytes))
+    smallest = max(1, usual // PART_REDUCTION_MAX, PART_TO_HEADER_RATIO_MIN * header_bytes)
+    return min(usual, max(share, smallest))
 
 
 def split_into_parts(
