@@ -36,6 +36,7 @@ TIMEOUT_SECONDS = 120.0
 
 TRANSFERS = {
     "One connection into a busy receiver": ("stream", "server"),
+    "One connection from a busy sender": ("stream", "client"),
     "Fetching from a busy holder": ("fetch", "server"),
     "Fetching into a busy reader": ("fetch", "client"),
 }

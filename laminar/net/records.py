@@ -15,12 +15,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from itertools import groupby
 from typing import Final
 
 import pyarrow as pa
 from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from laminar.errors import StreamBrokenError
@@ -38,9 +36,6 @@ RECORD_BYTES_MAX: Final = 2 << 20
 SMALL_BYTES: Final = 16 << 10
 """The size of a connection's first records, and of the buffer that an idle connection keeps."""
 
-JOINED_BYTES_MAX: Final = 32 << 10
-"""Smaller buffers are joined and encrypted together, because each call releases the GIL."""
-
 CHUNK_BYTES: Final = 256 << 10
 """Records are sent once they have this size, so that the peer decrypts them meanwhile."""
 
@@ -51,7 +46,7 @@ class RecordEncryptor:
     """Encrypts one direction of a connection with ``key``, which must not be used again."""
 
     def __init__(self, key: bytes) -> None:
-        self._cipher, self._algorithm = AESGCM(key), algorithms.AES(key)
+        self._cipher = AESGCM(key)
         self._records = 0
         # A record is of no use until it is complete. Records grow with the bytes before them, so
         # that a connection which breaks early delivers most of what it has carried.
@@ -103,16 +98,7 @@ class RecordEncryptor:
         self._records += 1
         self._record_bytes_max = min(RECORD_BYTES_MAX, self._record_bytes_max + size // 4)
         record[: HEADER.size] = header
-        rest = record[HEADER.size :]
-        if size < JOINED_BYTES_MAX:
-            self._cipher.encrypt_into(nonce, b"".join(pieces), header, rest)
-            return
-        context = Cipher(self._algorithm, modes.GCM(nonce)).encryptor()
-        context.authenticate_additional_data(header)
-        for is_small, group in groupby(pieces, lambda piece: len(piece) < JOINED_BYTES_MAX):
-            for piece in [b"".join(group)] if is_small else group:
-                rest = rest[context.update_into(piece, rest) :]
-        rest[:] = context.finalize() + context.tag
+        self._cipher.encrypt_into(nonce, _joined(pieces, size), header, record[HEADER.size :])
 
 
 class RecordDecryptor:
@@ -200,6 +186,17 @@ class RecordDecryptor:
         self._records += 1
         self._start += len(record)
         self.ended = not plaintext
+
+
+def _joined(pieces: list[memoryview], size: int) -> memoryview:
+    """A copy costs less than a call of the cipher for each piece, which would release the GIL."""
+    if len(pieces) == 1:
+        return pieces[0]
+    joined, start = _allocate(size), 0
+    for piece in pieces:
+        joined[start : start + len(piece)] = piece
+        start += len(piece)
+    return joined
 
 
 def _allocate(size: int) -> memoryview:
