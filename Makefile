@@ -61,7 +61,8 @@ LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects sql testing uvloop
 LOWEST_TESTS := tests/io tests/partition/test_hashing.py tests/partition/test_buckets.py \
     tests/partition/test_hash_encodings.py \
     tests/partition/test_gather.py tests/arrow/test_codec.py tests/compute/test_query_inspection.py \
-    tests/dependencies/test_parser_texts.py tests/admin/test_metrics.py tests/wire/test_control.py \
+    tests/dependencies/test_parser_texts.py tests/dependencies/test_xxhash.py \
+    tests/admin/test_metrics.py tests/wire/test_control.py \
     tests/security/test_datagram_seal.py tests/security/test_certificate_authority.py \
     tests/testing/test_network.py tests/net/test_tcp.py tests/cluster/etcd/test_client.py \
     tests/flow/kafka/test_connectors.py tests/storage/cloud

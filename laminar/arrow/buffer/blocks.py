@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 import pyarrow as pa
-from xxhash import xxh3_64_intdigest
+from xxhash import xxh3_64
 
 from laminar.arrow.buffer.segments import Numbers, PartitionIndex
 from laminar.arrow.codec import split_rows, stream_buffers
@@ -40,6 +40,9 @@ END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 
 BLOCK_OVERHEAD_BYTES: Final = 320
 """The memory of a resident block beside its bytes."""
+
+HASHED_BYTES_MAX: Final = 64 << 10
+"""xxhash releases the GIL for more. Getting it back takes longer than hashing a whole block."""
 
 
 class Storage(Protocol):
@@ -92,7 +95,7 @@ class Block(NamedTuple):
         data = self.stored(0, self.stored_bytes)
         if self.stored_bytes < self.size_bytes and original_size(data) == self.size_bytes:
             data = decompress(data)
-        if xxh3_64_intdigest(memoryview(data)) != self.checksum:
+        if _checksum_of(data) != self.checksum:
             raise ProtocolError("checksum", "a block does not have its checksum")
         return data
 
@@ -273,7 +276,14 @@ def encode(
 
 def resident(data: pa.Buffer, rows: int, header: int) -> Block:
     """The block that consists of ``data``."""
-    return Block(data, 0, data.size, data.size, xxh3_64_intdigest(memoryview(data)), rows, header)
+    return Block(data, 0, data.size, data.size, _checksum_of(data), rows, header)
+
+
+def _checksum_of(data: pa.Buffer) -> int:
+    view, digest = memoryview(data), xxh3_64()
+    for start in range(0, len(view), HASHED_BYTES_MAX):
+        digest.update(view[start : start + HASHED_BYTES_MAX])
+    return digest.intdigest()
 
 
 def _header_of(batch: pa.RecordBatch, batch_bytes: int) -> pa.Buffer:
