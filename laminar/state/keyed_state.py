@@ -322,7 +322,10 @@ class KeyedState:
         found = self._found
         if found is None or not all(map(pa.Array.equals, keys, found.keys)):
             hashes = hash_columns(keys)
-            found = self._found = _Found(keys, hashes, self._index.find(hashes, self._same(keys)))
+            slots = self._index.find(hashes, self._same(keys))
+            # The keys may share the memory of a DataFrame that the caller changes in place.
+            copies = [pa.concat_arrays([key]) for key in keys]
+            found = self._found = _Found(copies, hashes, slots)
         return found.hashes, found.slots
 
     def _same(self, keys: Sequence[pa.Array[Any]]) -> Same:

@@ -254,6 +254,29 @@ def unmixed(values):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("dtype", [np.int64, np.float64, "datetime64[us]"])
+def test_a_caller_may_change_its_arrays_in_place_between_calls(dtype, seed):
+    rng, state, model = Random(seed), KeyedState(["key"]), {}
+    keys, values = np.zeros(3, dtype), np.zeros(3, np.int64)
+    rows = pa.table({"key": keys, "value": values})  # which shares their memory
+    state.expect(rows.schema)
+    for _ in range(200):
+        numbers = rng.choices(range(8), k=3)
+        keys[:], values[:] = np.array(numbers).astype(dtype), rng.choices(range(1000), k=3)
+        call = rng.choice(["get", "contains", "put", "put", "delete"])
+        result = getattr(state, call)(rows)
+        if call == "get":
+            assert result["value"].to_pylist() == [model.get(number) for number in numbers]
+        elif call == "contains":
+            assert result.tolist() == [number in model for number in numbers]
+        elif call == "put":
+            model.update(zip(numbers, values.tolist(), strict=True))
+        else:
+            model = {number: value for number, value in model.items() if number not in numbers}
+        assert len(state) == len(model)
+
+
 def test_equal_hashes_are_not_equal_keys():
     """Two columns of integers, of which the second is chosen so that all hashes are the same."""
     golden = 0x9E3779B97F4A7C15
