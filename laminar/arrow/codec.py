@@ -201,8 +201,8 @@ class BatchEncoder:
         self._writer = None  # a partial write must restart the stream
         try:
             batch = trim(batch, columns) if columns else batch
-            # Measuring each large batch would slow a stream down.
-            may_be_small = not starts and self._last_size <= self._copied_bytes_max
+            # Measuring each large batch would slow a stream down. A body also has metadata.
+            may_be_small = not starts and self._last_size <= 2 * self._copied_bytes_max
             if may_be_small and batch.get_total_buffer_size() <= self._copied_bytes_max:
                 self._sink.write(batch.serialize())
             else:

@@ -272,6 +272,13 @@ class TestZeroCopy:
         assert len(buffers) <= 3
         assert SMALL_BUFFER_BYTES < 5000
 
+    @pytest.mark.parametrize(("columns", "rows"), [(1, 512), (4, 300), (1000, 131), (2000, 60)])
+    def test_a_batch_within_the_limits_is_copied_into_one_buffer(self, columns, rows):
+        batch = pa.record_batch({str(n): np.arange(rows) + n for n in range(columns)})
+        encoder = BatchEncoder(LIMIT)
+        buffer_counts = [len(encoder.encode(batch).buffers) for _ in range(4)]
+        assert buffer_counts[2:] == [1, 1]
+
 
 class TestViews:
     """A slice of a view column shares all its parent's data, which must not be sent with it."""
