@@ -54,9 +54,8 @@ class RecordEncryptor:
 
     def encrypt(self, buffers: Sequence[SendBuffer]) -> Iterator[memoryview]:
         """Yield the records of ``buffers`` in chunks. Each chunk overwrites the one before."""
-        views = [memoryview(buffer).cast("B") for buffer in buffers]
         chunk, filled = _NOTHING, 0
-        for pieces in self._cut(views):
+        for pieces in self._cut(buffers):
             record_bytes = sum(map(len, pieces)) + OVERHEAD_BYTES
             if filled + record_bytes > len(chunk):
                 earlier = chunk[:filled]
@@ -76,29 +75,30 @@ class RecordEncryptor:
         self._encrypt([], record)
         return record
 
-    def _cut(self, views: list[memoryview]) -> Iterator[list[memoryview]]:
+    def _cut(self, buffers: Sequence[SendBuffer]) -> Iterator[list[SendBuffer]]:
         """Yield the plaintext of each record, which ends when it is full or at a ``BOUNDARY``."""
-        pieces: list[memoryview] = []
+        pieces: list[SendBuffer] = []
         free_bytes = self._record_bytes_max
-        for view in views:
-            rest = view
-            while len(rest) > free_bytes or (pieces and not rest):
-                yield [*pieces, rest[:free_bytes]]
-                rest = rest[free_bytes:]
-                pieces, free_bytes = [], self._record_bytes_max
-            if rest:
+        for buffer in buffers:
+            rest, size = buffer, len(buffer)
+            while size > free_bytes or (pieces and not size):
+                view = memoryview(rest)
+                yield [*pieces, view[:free_bytes]]
+                rest = view[free_bytes:]
+                pieces, size, free_bytes = [], len(rest), self._record_bytes_max
+            if size:
                 pieces.append(rest)
-                free_bytes -= len(rest)
+                free_bytes -= size
         if pieces:
             yield pieces
 
-    def _encrypt(self, pieces: list[memoryview], record: memoryview) -> None:
+    def _encrypt(self, pieces: list[SendBuffer], record: memoryview) -> None:
         size = len(record) - OVERHEAD_BYTES
         header, nonce = HEADER.pack(size), self._records.to_bytes(NONCE_BYTES)
         self._records += 1
         self._record_bytes_max = min(RECORD_BYTES_MAX, self._record_bytes_max + size // 4)
         record[: HEADER.size] = header
-        self._cipher.encrypt_into(nonce, _joined(pieces, size), header, record[HEADER.size :])
+        self._cipher.encrypt_into(nonce, _joined(pieces), header, record[HEADER.size :])
 
 
 class RecordDecryptor:
@@ -188,15 +188,11 @@ class RecordDecryptor:
         self.ended = not plaintext
 
 
-def _joined(pieces: list[memoryview], size: int) -> memoryview:
+def _joined(pieces: list[SendBuffer]) -> bytes | memoryview:
     """A copy costs less than a call of the cipher for each piece, which would release the GIL."""
     if len(pieces) == 1:
-        return pieces[0]
-    joined, start = _allocate(size), 0
-    for piece in pieces:
-        joined[start : start + len(piece)] = piece
-        start += len(piece)
-    return joined
+        return memoryview(pieces[0]).cast("B")
+    return b"".join(pieces)
 
 
 def _allocate(size: int) -> memoryview:
