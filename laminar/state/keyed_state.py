@@ -323,8 +323,8 @@ class KeyedState:
         if found is None or not all(map(pa.Array.equals, keys, found.keys)):
             hashes = hash_columns(keys)
             slots = self._index.find(hashes, self._same(keys))
-            # The keys may share the memory of a DataFrame that the caller changes in place.
-            copies = [pa.concat_arrays([key]) for key in keys]
+            # Keys other than text may share the memory of a DataFrame, which can change in place.
+            copies = [key if view_type(key.type) else pa.concat_arrays([key]) for key in keys]
             found = self._found = _Found(copies, hashes, slots)
         return found.hashes, found.slots
 
