@@ -80,7 +80,9 @@ class RecordEncryptor:
         pieces: list[SendBuffer] = []
         free_bytes = self._record_bytes_max
         for buffer in buffers:
-            rest, size = buffer, len(buffer)
+            # A view of each of thousands of Arrow buffers would cost more than their encryption.
+            rest = buffer if isinstance(buffer, pa.Buffer) else memoryview(buffer).cast("B")
+            size = len(rest)
             while size > free_bytes or (pieces and not size):
                 view = memoryview(rest)
                 yield [*pieces, view[:free_bytes]]

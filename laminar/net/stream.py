@@ -15,7 +15,7 @@ from laminar.errors import StreamBrokenError
 from laminar.net.address import parse_addr
 
 SendBuffer: TypeAlias = bytes | bytearray | memoryview | pa.Buffer
-"""A buffer whose length is its size in bytes, and which is not changed while it is being sent."""
+"""Anything with the buffer protocol that is not changed while it is being sent."""
 
 BOUNDARY: Final = memoryview(b"")
 """A hint among the buffers of a send: the peer reads what follows into a buffer of its own."""

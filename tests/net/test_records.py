@@ -25,13 +25,19 @@ def records_of(encryptor, buffers):
     return records
 
 
+def view_of_pairs(data):
+    """A view whose length is half its size in bytes, if that size is even."""
+    return memoryview(data).cast("B" if len(data) % 2 else "H")
+
+
 def sent(rng, sizes=SIZES):
     """The bytes of some writes, and their records up to the end of the stream."""
     encryptor, plaintext, records = RecordEncryptor(KEY), b"", []
     for _ in range(4):
         contents = [rng.randbytes(size) for size in rng.choices(sizes, k=rng.randint(1, 6))]
         plaintext += b"".join(contents)
-        buffers = [rng.choice([bytes, memoryview, pa.py_buffer])(data) for data in contents]
+        kinds = [bytes, bytearray, memoryview, pa.py_buffer, view_of_pairs]
+        buffers = [rng.choice(kinds)(data) for data in contents]
         records += records_of(encryptor, buffers)
     return plaintext, [*records, bytes(encryptor.end())]
 
