@@ -36,7 +36,7 @@ RECORD_BYTES_MAX: Final = 2 << 20
 SMALL_BYTES: Final = 16 << 10
 """The size of a connection's first records, and of the buffer that an idle connection keeps."""
 
-CHUNK_BYTES: Final = 256 << 10
+CHUNK_BYTES: Final = 512 << 10
 """Records are sent once they have this size, so that the peer decrypts them meanwhile."""
 
 _NOTHING: Final = memoryview(b"")
