@@ -22,7 +22,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from laminar.errors import StreamBrokenError
-from laminar.net.stream import SendBuffer
+from laminar.net.stream import SendBuffer, join_buffers
 
 KEY_BYTES: Final = 32
 NONCE_BYTES: Final = 12
@@ -100,7 +100,8 @@ class RecordEncryptor:
         self._records += 1
         self._record_bytes_max = min(RECORD_BYTES_MAX, self._record_bytes_max + size // 4)
         record[: HEADER.size] = header
-        self._cipher.encrypt_into(nonce, _joined(pieces), header, record[HEADER.size :])
+        # A copy costs less than a call of the cipher for each piece, which would release the GIL.
+        self._cipher.encrypt_into(nonce, join_buffers(pieces), header, record[HEADER.size :])
 
 
 class RecordDecryptor:
@@ -188,13 +189,6 @@ class RecordDecryptor:
         self._records += 1
         self._start += len(record)
         self.ended = not plaintext
-
-
-def _joined(pieces: list[SendBuffer]) -> bytes | memoryview:
-    """A copy costs less than a call of the cipher for each piece, which would release the GIL."""
-    if len(pieces) == 1:
-        return memoryview(pieces[0]).cast("B")
-    return b"".join(pieces)
 
 
 def _allocate(size: int) -> memoryview:

@@ -96,6 +96,12 @@ def remote_host(stream: ByteStream) -> str:
     return host if port else ""
 
 
+def join_buffers(buffers: Sequence[SendBuffer]) -> memoryview:
+    """Return the bytes of ``buffers`` as one view. A single buffer is not copied."""
+    joined = buffers[0] if len(buffers) == 1 else b"".join(buffers)
+    return memoryview(joined).cast("B")
+
+
 async def receive_exactly(stream: ByteStream, size: int) -> bytes:
     """Receive ``size`` bytes.
 

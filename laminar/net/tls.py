@@ -33,6 +33,7 @@ from laminar.net.stream import (
     Network,
     ReadObserver,
     SendBuffer,
+    join_buffers,
     remote_addr,
     stalled_at,
 )
@@ -353,7 +354,7 @@ def _pieces(buffers: Sequence[SendBuffer]) -> Iterator[memoryview]:
     for buffer in buffers:
         view = memoryview(buffer).cast("B")
         if run and size + len(view) > RECORD_BYTES:
-            yield _joined(run)
+            yield join_buffers(run)
             run, size = [], 0
         if len(view) >= RECORD_BYTES:
             yield view
@@ -361,11 +362,7 @@ def _pieces(buffers: Sequence[SendBuffer]) -> Iterator[memoryview]:
             run.append(view)
             size += len(view)
     if run:
-        yield _joined(run)
-
-
-def _joined(run: list[memoryview]) -> memoryview:
-    return run[0] if len(run) == 1 else memoryview(b"".join(run))
+        yield join_buffers(run)
 
 
 def _untrusted(error: ssl.SSLError) -> StreamUntrustedError:
