@@ -253,7 +253,6 @@ def unmixed(values):
     return unshifted(unshifted(x, 27) * inverse[1] % most, 30)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("dtype", [np.int64, np.float64, "datetime64[us]"])
 def test_a_caller_may_change_its_arrays_in_place_between_calls(dtype, seed):
@@ -277,6 +276,7 @@ def test_a_caller_may_change_its_arrays_in_place_between_calls(dtype, seed):
         assert len(state) == len(model)
 
 
+@pytest.mark.slow
 def test_equal_hashes_are_not_equal_keys():
     """Two columns of integers, of which the second is chosen so that all hashes are the same."""
     golden = 0x9E3779B97F4A7C15
