@@ -39,6 +39,11 @@ SETTINGS: Final = {
     "optimizer.enable_leaf_expression_pushdown": "false",
     "optimizer.enable_topk_aggregation": "false",
     "optimizer.enable_window_limits": "false",
+    # DataFusion takes a missing bound or null count for a known one, and knows nothing of NaN.
+    # Laminar skips row groups itself, and ``filters.indexes`` permits what is safe within them.
+    "execution.collect_statistics": "false",
+    "execution.parquet.enable_page_index": "false",
+    "execution.parquet.bloom_filter_on_read": "false",
     # The check fails valid queries if only the logical plan knows that a column is not null.
     "execution.skip_physical_aggregate_schema_check": "true",
     # Corrections add levels to a query, whose own text is limited to 50.
@@ -52,8 +57,6 @@ SETTINGS: Final = {
     "execution.skip_partial_aggregation_probe_ratio_threshold": "0.93",
     "execution.skip_partial_aggregation_probe_rows_threshold": "500000",
     "optimizer.enable_round_robin_repartition": "false",
-    # Each thread that reads footers keeps its last hundred reads: see worker.freed_memory.
-    "execution.meta_fetch_concurrency": "2",
     "execution.parquet.metadata_size_hint": str(64 << 10),
 }
 

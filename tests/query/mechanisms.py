@@ -134,6 +134,7 @@ def mechanisms(stages, added):
         "key filter": any(b"filter key" in it.message.encode() for it in operators),
         "grouped sets": any(b"any set" in it.message.encode() for it in operators),
         "row filter": any(map(scans.has_row_filter, operators)),
+        "indexes": any(scans._INDEX_OPTIONS in it.message.encode() for it in operators),
         "pruning": any("skipped" in line for stage in added for line in stage.skipped),
         "join order": any(it.is_placed and it.kind is Kind.HASH_JOIN for it in operators),
         "Bloom filter": any(stage.filters for stage in stages),

@@ -95,6 +95,7 @@ class FileFacts:
     """The schema of a Parquet file whose values any reader decodes alike; otherwise None."""
     wrong_bounds: frozenset[str] = frozenset()
     """The stored columns whose minimum and maximum must be ignored."""
+    has_trusted_indexes: bool = False
     has_long_delta_blocks: bool = False
     row_groups: int = 0
     footer: bytes = b""

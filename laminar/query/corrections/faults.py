@@ -21,7 +21,7 @@ class Fault(Enum):
     FILE_NAME = "the path of input_file_name()"
     SUBQUERY = "a subquery's nulls, empty groups or correlation"
     DISTINCT_AGGREGATE = "aggregates with DISTINCT, or with several orders"
-    AGGREGATE = "an aggregate's precision, statistics or order"
+    AGGREGATE = "an aggregate's precision or order"
     WINDOW = "a window function"
     FLOATS = "NaN, infinity and signed zeros"
     INTERVALS = "the comparison of intervals"

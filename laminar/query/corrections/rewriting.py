@@ -191,7 +191,6 @@ _RULES: Final = (
     nested_order.order_by_ranks,
     _for_each_node(comparisons.correct_comparison),
     calls.correct_calls,
-    totals.hide_inner_statistics,
     canonical_keys.canonicalize_keys,
     nested_order.order_first_lists,
     null_safe_joins.expand_null_safe_keys,

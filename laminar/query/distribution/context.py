@@ -43,6 +43,9 @@ class ScanPruner(Protocol):
     def can_filter_rows(self, scan: Operator, names: Collection[str]) -> bool:
         """Whether a Parquet scan can test these columns, and skip the rows that fail."""
 
+    def has_trusted_indexes(self, scan: Operator) -> bool:
+        """Whether the page indexes and Bloom filters of a scan's files are known to be right."""
+
 
 @dataclass(slots=True)
 class QueryContext:

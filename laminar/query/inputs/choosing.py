@@ -102,9 +102,6 @@ class QueryInput:
             table = self._cache.get(key, self._spec, self.files, self._cautious, self._inspect)
         if "input_file_name" in self._query_text:  # DataFusion would give the path of a link
             table = replace(table, is_plain=False, has_file_column=True)
-        # DataFusion's scan trusts all statistics, but only that scan can number the rows of a file.
-        if table.has_wrong_bounds and "file_row_index" not in self._query_text:
-            table = replace(table, is_plain=False)
         self._dirty_columns |= table.dirty_columns
         if self._has_final_types:
             table = replace(table, dirty_columns=frozenset())

@@ -5,6 +5,7 @@ file or a row group::
 
     x = 5          ->   low(x) <= 5 AND high(x) >= 5
     x < 5          ->   low(x) < 5 OR high(x) < 5
+    x LIKE 'ab%'   ->   high(x) >= 'ab' AND low(x) < 'ac'
     x IS NULL      ->   nulls(x)
     f(day) = 1     ->   (f(low(day)) = 1) IS TRUE      if each part has one value of day
 
@@ -14,6 +15,7 @@ evaluates both the predicate and the condition, so they agree on every cast.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
@@ -22,7 +24,8 @@ import pyarrow as pa
 from laminar.io.conversion.exact import is_number
 from laminar.query.plan import expressions
 from laminar.query.plan.expressions import UNKNOWN, UTC_NAMES, Column, Parsed, binary, boolean
-from laminar.query.plan.fields import Node
+from laminar.query.plan.fields import LikeExpr, Node
+from laminar.query.plan.literals import literal, text_of
 from laminar.query.plan.operators import Expression
 
 LIST_VALUES_MAX: Final = 256
@@ -31,6 +34,9 @@ evaluates a chain of ``OR`` recursively."""
 
 STATISTICS: Final = ("low", "high", "nulls")
 """The columns that the table of statistics has for each column of the input, in order."""
+
+_END_OF_PREFIX: Final = re.compile(r"[%_\\\ud7ff\U0010ffff]")
+"""A wildcard, an escape, or a character that no valid character follows."""
 
 _NEGATED: Final = {
     "Eq": "NotEq",
@@ -81,6 +87,8 @@ class PredicateBuilder:
         if parsed.node is Node.IN_LIST and len(operands) <= LIST_VALUES_MAX:
             must_be_listed = parsed.is_negated != outcome
             return self._for_list(operands[0], operands[1:], must_be_listed)
+        if parsed.node is Node.LIKE and parsed.is_negated != outcome:
+            return self._for_pattern(parsed)
         if parsed.node is Node.COLUMN:
             return self._compare_bounds(condition, "Eq", boolean(outcome))
         must_be_null = (parsed.node, outcome) in ((Node.IS_NULL, True), (Node.IS_NOT_NULL, False))
@@ -116,6 +124,24 @@ class PredicateBuilder:
         if must_be_listed:
             return _any_of([self._compare_bounds(value, "Eq", item) for item in items])
         return _all_of([self._compare_bounds(value, "NotEq", item) for item in items])
+
+    def _for_pattern(self, like: Parsed) -> Expression:
+        """Build the predicate for a matching ``LIKE``, from the text that its pattern starts with."""
+        value, pattern = like.operands
+        found = text_of(pattern)
+        if found is None or like.message.integer(LikeExpr.CASE_INSENSITIVE):
+            return UNKNOWN
+        text, text_type = found
+        prefix = _END_OF_PREFIX.split(text, maxsplit=1)[0]
+        if not prefix:
+            return UNKNOWN
+        successor = prefix[:-1] + chr(ord(prefix[-1]) + 1)
+        return _all_of(
+            [
+                self._compare_bounds(value, "GtEq", literal(prefix, text_type)),
+                self._compare_bounds(value, "Lt", literal(successor, text_type)),
+            ]
+        )
 
     def _compare_bounds(self, value: Expression, operator: str, constant: Expression) -> Expression:
         """Build the predicate for ``value <operator> constant``."""

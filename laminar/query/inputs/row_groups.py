@@ -62,6 +62,10 @@ class RowGroupPruner:
             return False
         return set(table.schema.names).difference(dict(table.files[0].constants)).issuperset(names)
 
+    def has_trusted_indexes(self, scan: Operator) -> bool:
+        table = table_of(scan, self.tables)
+        return table is not None and table.has_trusted_indexes
+
     def _retains_many_pages(self, scan: Operator, table: Table) -> bool:
         """Whether a batch of scattered string views could hold more pages than memory allows."""
         memory = self.engine.memory
@@ -80,7 +84,7 @@ class RowGroupPruner:
         scan = replace(scan, table=table.number)
         pieces = table.pieces
         if table.is_local_parquet and len(pieces) <= 1:
-            return scan  # DataFusion tests that row group at less cost
+            return scan  # the test costs more than it is likely to save
         if table.is_plain:  # DataFusion has already applied the conditions on folders
             sources = {table.source_of(file.path) for file in scans.files_of(scan)}
             pieces = [(split, piece) for split, piece in pieces if split.source in sources]

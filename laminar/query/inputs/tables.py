@@ -206,15 +206,15 @@ class Table:
         return self.is_plain and local_path(self.files[0].source) is not None
 
     @cached_property
-    def has_wrong_bounds(self) -> bool:
-        """Whether the statistics of a file would mislead DataFusion."""
-        return any(file.wrong_bounds for file in self.facts.values())
+    def has_trusted_indexes(self) -> bool:
+        """Whether DataFusion may use the page indexes and Bloom filters of all files."""
+        return all(file.has_trusted_indexes for file in self.facts.values())
 
     @cached_property
     def can_skip_rows(self) -> bool:
-        """Whether DataFusion can be trusted to skip pages and single rows of the files."""
+        """Whether DataFusion can be trusted to skip single rows of the files."""
         has_long_blocks = any(file.has_long_delta_blocks for file in self.facts.values())
-        return self.is_plain and not has_long_blocks and not self.has_wrong_bounds
+        return self.is_plain and not has_long_blocks
 
     def source_of(self, path: str) -> str:
         """Return the original file behind a path in the scan of a plain table."""
@@ -403,7 +403,12 @@ class Table:
         quoted_name = f'"{self.private_name}"'
         engine.context.deregister_table(quoted_name)
         engine.context.register_parquet(
-            quoted_name, url, folder_types, schema=stored, file_sort_order=_NO_ORDER
+            quoted_name,
+            url,
+            folder_types,
+            parquet_pruning=False,  # this argument overrides the session's setting
+            schema=stored,
+            file_sort_order=_NO_ORDER,
         )
 
     # -- conversion to Arrow IPC -----------------------------------------------------------------

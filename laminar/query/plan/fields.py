@@ -253,7 +253,9 @@ class TableParquetOptions:
 
 
 class ParquetOptions:
+    ENABLE_PAGE_INDEX = 1
     PUSHDOWN_FILTERS = 5
+    BLOOM_FILTER_ON_READ = 26
 
 
 class FileScanExecConf:
@@ -275,7 +277,6 @@ class PartitionedFile:
     PATH = 1
     SIZE = 2
     RANGE = 5
-    STATISTICS = 6
 
 
 class FileRange:
@@ -412,6 +413,7 @@ class InList:
 
 class LikeExpr:
     NEGATED = 1
+    CASE_INSENSITIVE = 2
     EXPR = 3
     PATTERN = 4
 

@@ -122,6 +122,18 @@ def literal(value: Value, data_type: pa.DataType) -> Expression:
     return Message.of((Node.LITERAL, scalar)).encode()
 
 
+def text_of(expression: Expression) -> tuple[str, pa.DataType] | None:
+    """Return the value and the type of a text literal; None for other expressions."""
+    encoded = b"".join(Message.decode(expression).repeated(Node.LITERAL))
+    if encoded.startswith((_FLOAT32_TAG, _FLOAT64_TAG)):
+        return None
+    scalar = Message.decode(encoded)
+    for data_type in pa.string(), pa.large_string(), pa.string_view():
+        if scalar.has(_VALUE_FIELDS[data_type]):
+            return scalar.text(_VALUE_FIELDS[data_type]), data_type
+    return None
+
+
 def number_of(expression: Expression) -> float | None:
     """Return the value of a literal that Arrow stores as a number; None for other expressions."""
     encoded = b"".join(Message.decode(expression).repeated(Node.LITERAL))

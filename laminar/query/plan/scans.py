@@ -41,6 +41,9 @@ from laminar.query.plan.operators import FILE_SCANS, STORE, Expression, Operator
 from laminar.query.plan.protobuf import Message, signed
 
 _ROW_FILTER_OPTION: Final = Message.of((ParquetOptions.PUSHDOWN_FILTERS, True)).encode()
+_INDEX_OPTIONS: Final = Message.of(
+    (ParquetOptions.ENABLE_PAGE_INDEX, True), (ParquetOptions.BLOOM_FILTER_ON_READ, True)
+).encode()
 
 
 class ScannedFile(NamedTuple):
@@ -181,20 +184,33 @@ def with_predicates(scan: Operator, predicates: Sequence[Expression]) -> Operato
 
 def with_row_filter(scan: Operator, predicates: Sequence[Expression]) -> Operator:
     """Make a Parquet scan test ``predicates`` in order, and decode only the rows that pass."""
-    table_options = scan.message.message(ParquetScanExec.PARQUET_OPTIONS)
-    # The options may have floats, which cannot be decoded. A later field replaces an earlier one.
-    options = b"".join(table_options.repeated(TableParquetOptions.GLOBAL)) + _ROW_FILTER_OPTION
-    table_options = table_options.replace(TableParquetOptions.GLOBAL, options)
-    message = scan.message.replace(ParquetScanExec.PARQUET_OPTIONS, table_options)
-    return with_predicates(replace(scan, message=message), predicates)
+    return with_predicates(_with_options(scan, _ROW_FILTER_OPTION), predicates)
 
 
 def has_row_filter(scan: Operator) -> bool:
     """Whether a scan is the result of :func:`with_row_filter`."""
     if scan.kind is not Kind.PARQUET_SCAN:
         return False
+    return _options_of(scan).removesuffix(_INDEX_OPTIONS).endswith(_ROW_FILTER_OPTION)
+
+
+def with_indexes(scan: Operator, predicates: Sequence[Expression]) -> Operator:
+    """Make a Parquet scan test ``predicates`` on page indexes and Bloom filters."""
+    return with_predicates(_with_options(scan, _INDEX_OPTIONS), predicates)
+
+
+def _options_of(scan: Operator) -> bytes:
+    """The encoded ``ParquetOptions``. They may have floats, which cannot be decoded."""
     table_options = scan.message.message(ParquetScanExec.PARQUET_OPTIONS)
-    return b"".join(table_options.repeated(TableParquetOptions.GLOBAL)).endswith(_ROW_FILTER_OPTION)
+    return b"".join(table_options.repeated(TableParquetOptions.GLOBAL))
+
+
+def _with_options(scan: Operator, options: bytes) -> Operator:
+    """Append encoded options. A later field replaces an earlier one."""
+    table_options = scan.message.message(ParquetScanExec.PARQUET_OPTIONS)
+    table_options = table_options.replace(TableParquetOptions.GLOBAL, _options_of(scan) + options)
+    message = scan.message.replace(ParquetScanExec.PARQUET_OPTIONS, table_options)
+    return replace(scan, message=message)
 
 
 # -- files and partitions ------------------------------------------------------------------------

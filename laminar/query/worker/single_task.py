@@ -34,8 +34,6 @@ def run_script(engine: Engine, plan: QueryPlan, spills: list[int]) -> Iterator[p
 
     The spilled bytes of each query are appended to ``spills`` after its last batch.
     """
-    # Parquet's statistics omit NaN, and there is no serialized plan to remove them from.
-    engine.context.sql("set datafusion.execution.collect_statistics = false")
     for table in plan.tables.values():
         _register_table(engine, table)
     if not plan.logical:  # logical plans already contain the views

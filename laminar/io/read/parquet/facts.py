@@ -22,7 +22,11 @@ from laminar.io.read.parquet.footer import (
 )
 from laminar.io.read.parquet.pages import HEADER_BYTES, page_header, pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
-from laminar.io.read.parquet.writers import columns_with_wrong_bounds, has_long_delta_blocks
+from laminar.io.read.parquet.writers import (
+    columns_with_wrong_bounds,
+    has_long_delta_blocks,
+    has_trusted_indexes,
+)
 from laminar.io.read.sources import Ranges, SourceFile
 from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
 from laminar.io.read.where.bounds import holds_only, ranges_of_groups
@@ -88,6 +92,7 @@ def inspect_parquet(
             row_groups=metadata.num_row_groups,
             stored_schema=schema if file.is_standard else None,
             wrong_bounds=wrong_bounds,
+            has_trusted_indexes=has_trusted_indexes(metadata) and not wrong_bounds,
             has_long_delta_blocks=has_long_delta_blocks(metadata),
         )
 

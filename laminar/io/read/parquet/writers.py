@@ -12,6 +12,7 @@ _ORDERS_TEXT_BY_SIGNED_BYTES: Final = re.compile(
     r"parquet-mr version 1\.\d\b|parquet-cpp version 1\.[012]\b"
 )
 _WRITES_SHORT_DELTA_BLOCKS: Final = ("parquet-cpp", "parquet-mr", "parquet-rs")
+_WRITES_TESTED_INDEXES: Final = ("parquet-cpp", "parquet-mr", "DuckDB", "Polars", "delta-rs")
 
 
 def columns_with_wrong_bounds(metadata: Any) -> set[str]:
@@ -24,6 +25,12 @@ def columns_with_wrong_bounds(metadata: Any) -> set[str]:
         columns = map(metadata.schema.column, range(metadata.num_columns))
         return {column.path for column in columns if column.physical_type.endswith("BYTE_ARRAY")}
     return set()
+
+
+def has_trusted_indexes(metadata: Any) -> bool:
+    """Whether the tests show that the page indexes and Bloom filters of the writer are right."""
+    writer: str = metadata.created_by or ""
+    return writer.startswith(_WRITES_TESTED_INDEXES)
 
 
 def has_long_delta_blocks(metadata: Any) -> bool:

@@ -10,16 +10,14 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-import pyarrow as pa
-
-from laminar.io.read.where.bounds import is_ordered
 from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.estimation.conditions import DEFAULT_SELECTIVITY, selectivity
+from laminar.query.distribution.filters.indexes import use_indexes
 from laminar.query.plan import columns, expressions, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan.expressions import Column, Parsed
+from laminar.query.plan.expressions import Column
 from laminar.query.plan.fallibility import can_fail
-from laminar.query.plan.fields import Kind, Node
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.literals import OTHER_TYPE
 from laminar.query.plan.operators import Expression, Operator, Plan
 
@@ -36,9 +34,6 @@ SCAN_ROWS_MIN: Final = 40_000
 def offer(query: QueryContext, scan: Operator, conditions: Sequence[Expression]) -> Operator:
     """Let a scan skip the rows that fail ``conditions``, if they are few enough to be worth it."""
     if not conditions or not all(can_test(query, scan, test) for test in conditions):
-        return scan
-    types = [column.type for column in columns.file_columns(scan)]
-    if not all(_is_safe_for_statistics(condition, types) for condition in conditions):
         return scan
     table = query.pruner.estimate(scan)
     if table.rows < SCAN_ROWS_MIN or selectivity(table, conditions) > SELECTIVITY_MAX:
@@ -67,15 +62,14 @@ def test_first(query: QueryContext, scan: Operator, conditions: Sequence[Express
 
 
 def add_row_filters(query: QueryContext, plan: Plan) -> Plan:
-    """Turn on late materialization in the scans of a stage where it is likely to pay off."""
+    """Let the scans of a stage use their indexes, and late materialization where it may pay off."""
     if not isinstance(plan, Operator):
         return plan
     if plan.kind not in ops.FILE_SCANS:
         return plan.with_inputs(*(add_row_filters(query, child) for child in plan.inputs))
-    if scans.has_row_filter(plan):
-        return plan
-    conditions = _choose_conditions(query, plan)
-    return test_first(query, plan, conditions) if conditions else plan
+    if not scans.has_row_filter(plan) and (conditions := _choose_conditions(query, plan)):
+        plan = test_first(query, plan, conditions)
+    return use_indexes(query, plan)
 
 
 def _choose_conditions(query: QueryContext, scan: Operator) -> list[Expression]:
@@ -113,14 +107,3 @@ def is_worthwhile(passing_share: float, tested_bytes: float, other_bytes: float)
     if other_bytes >= WIDE_ROW_BYTES:
         return passing_share <= DEFAULT_SELECTIVITY
     return passing_share <= SELECTIVITY_MAX and other_bytes >= 2 * tested_bytes
-
-
-def _is_safe_for_statistics(value: Expression, types: Sequence[pa.DataType]) -> bool:
-    """Whether DataFusion prunes correctly by ``value``. It is wrong about NaN and many casts."""
-    if (column := expressions.as_column(value)) is not None:
-        return is_ordered(types[column.position])
-    parsed = Parsed.of(value)
-    if parsed.node is Node.CAST and not pa.types.is_integer(parsed.target_type):
-        return False
-    is_simple = parsed.node in (Node.BINARY, Node.IN_LIST, Node.LITERAL, Node.CAST)
-    return is_simple and all(_is_safe_for_statistics(child, types) for child in parsed.children)

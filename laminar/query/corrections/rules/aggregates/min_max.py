@@ -1,4 +1,4 @@
-"""Corrects ``min`` and ``max`` of floats, intervals and casts, for :mod:`.calls`."""
+"""Corrects ``min`` and ``max`` of floats and intervals, for :mod:`.calls`."""
 
 from __future__ import annotations
 
@@ -12,10 +12,7 @@ from laminar.query.corrections.algebra.calls import Call, Compute, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.equality.canonical import canonical, float_literal
-from laminar.query.corrections.rules.lineage import lineage
-from laminar.query.corrections.rules.scalars.casts import CASTS
 
 
 def correct_min_max(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) -> Expr:
@@ -23,17 +20,10 @@ def correct_min_max(call: Call, is_grouped: bool, compute: Compute, catalog: Cat
 
     ``is_grouped`` is true in an aggregation with keys, and false in a window.
 
-    Without ``GROUP BY``, DataFusion takes the result from a file's statistics if it can. Those omit
-    NaN, so the maximum of 4 and NaN is 4::
+    DataFusion takes a NaN with a sign bit for the least value::
 
         before: max(x)
         after:  max(canonical(x))
-
-    DataFusion also casts the statistics. For the texts 9, 250 and 3, these calls together give
-    250 and 9 instead of 3 and 250::
-
-        before: min(CAST(s AS INT)), max(CAST(s AS INT))
-        after:  min(unsimplified(CAST(s AS INT))), max(unsimplified(CAST(s AS INT)))
     """
     [value] = call.args
     data_type = catalog.type_of(value)
@@ -48,11 +38,6 @@ def correct_min_max(call: Call, is_grouped: bool, compute: Compute, catalog: Cat
         if is_grouped:
             return _min_max_of_grouped_floats(call, data_type, compute)
         return compute(replace(call, args=(canonical(value, catalog),)))
-
-    may_use_statistics = not is_grouped and call.frame is None
-    if may_use_statistics and any(node.op in CASTS for node in lineage(value)):
-        catalog.faults.add(Fault.AGGREGATE)
-        return compute(replace(call, args=(unsimplified(value),)))
     return compute(call)
 
 

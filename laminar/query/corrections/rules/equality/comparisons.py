@@ -69,11 +69,6 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
     corrected = node.with_args(_comparable_floats(node.args, catalog))
     if is_choice and catalog.type_of(corrected) != catalog.type_of(node):
         return ex.cast(corrected, catalog.type_name(catalog.type_of(node)))
-    has_literal_upper_bound = node.op in ("<", "<=", "=") and node.args[1].op == "NUMBER"
-    if has_literal_upper_bound and pat.is_float64(operand_types[0]):
-        # Statistics skip row groups only by the original condition. Keeping it is safe here,
-        # because NaN fails the corrected condition anyway.
-        return ex.all_of([corrected, node])
     return corrected
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.relations import (
@@ -15,24 +14,6 @@ from laminar.query.corrections.algebra.relations import (
 )
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import behind_join, unknown
-
-
-def hide_inner_statistics(rows: Relation, catalog: Catalog) -> Relation:
-    """Separate a total that has a ``FILTER`` from any total below it.
-
-    DataFusion gives the outer total the result that statistics give for the inner one. If the
-    largest ``c`` is 3, this query returns 3 instead of null::
-
-        before: SELECT max(m) FILTER (WHERE m > 99) FROM (SELECT max(c) AS m FROM t)
-        after:  SELECT max(m) FILTER (WHERE m > 99) FROM behind_join(SELECT max(c) AS m FROM t)
-    """
-    if not isinstance(rows, Aggregate) or rows.keys:
-        return rows
-    has_filter = any(call.condition != ex.TRUE for _, call in rows.calls)
-    if not has_filter or not any(map(_is_total, rel.walk(rows.input))):
-        return rows
-    catalog.faults.add(Fault.AGGREGATE)
-    return rows.with_inputs(behind_join(rows.input))
 
 
 def guard_totals(root: Relation, catalog: Catalog) -> Relation:

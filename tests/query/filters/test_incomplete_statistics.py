@@ -1,0 +1,139 @@
+"""Invariant: a query gives the same rows as without statistics, page indexes and Bloom filters."""
+
+import random
+
+import duckdb
+import polars as pl
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from deltalake import BloomFilterProperties, ColumnProperties, WriterProperties, write_deltalake
+
+from tests.query.filters.incomplete_statistics import (
+    GROUP_ROWS,
+    LONG_TEXT,
+    PAGE_ROWS,
+    differences,
+    generate_rows,
+    weaken_statistics,
+)
+from tests.query.mechanisms import with_scan_filters
+from tests.query.workers import rows_of, run
+
+
+def write_with_pyarrow(rows, path, rng):
+    filtered = [name for name in rows.column_names if name != "b"]
+    pq.write_table(
+        rows,
+        path,
+        row_group_size=GROUP_ROWS,
+        max_rows_per_page=PAGE_ROWS,
+        write_batch_size=PAGE_ROWS,
+        write_page_index=True,
+        bloom_filter_options={name: {"ndv": 100} for name in filtered},
+        store_decimal_as_integer=rng.random() < 0.5,
+    )
+
+
+def write_with_duckdb(rows, path, rng):
+    with duckdb.connect() as connection:
+        connection.from_arrow(rows).create("t")
+        options = f"row_group_size {GROUP_ROWS}, parquet_version {rng.choice(['v1', 'v2'])}"
+        connection.sql(f"copy t to '{path}' ({options})")
+
+
+def write_with_polars(rows, path, rng):
+    statistics = {name: rng.random() < 0.8 for name in ("min", "max", "null_count")}
+    pl.DataFrame(rows).write_parquet(
+        path, row_group_size=GROUP_ROWS, data_page_size=1024, statistics=statistics
+    )
+
+
+def write_with_deltalake(rows, path, _):
+    columns = ColumnProperties(
+        statistics_enabled="PAGE", bloom_filter_properties=BloomFilterProperties(True, ndv=100)
+    )
+    properties = WriterProperties(
+        max_row_group_size=GROUP_ROWS,
+        data_page_row_count_limit=PAGE_ROWS,
+        write_batch_size=PAGE_ROWS,
+        default_column_properties=columns,
+    )
+    table = path.parent.parent / "delta"
+    signed = rows.set_column(rows.column_names.index("u"), "u", rows["u"].cast(pa.int64()))
+    write_deltalake(table, signed, writer_properties=properties)
+    [file] = table.glob("*.parquet")
+    file.rename(path)
+
+
+WRITERS = [write_with_pyarrow, write_with_duckdb, write_with_polars, write_with_deltalake]
+SEEDS = [pytest.param(0, marks=pytest.mark.slow)]
+SEEDS += [pytest.param(seed, marks=pytest.mark.nightly) for seed in range(1, 40)]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("write", WRITERS)
+def test_statistics_change_no_result(write, seed, tmp_path, monkeypatch):
+    rng = random.Random(f"{write.__name__} {seed}")
+    rows = generate_rows(rng)
+    path = tmp_path / "t" / "0.parquet"
+    path.parent.mkdir()
+    write(rows, path, rng)
+    if seed % 4 != 3:
+        weaken_statistics(path, rng)
+    if seed % 2 == 0:
+        with_scan_filters(monkeypatch)
+    assert list(differences(rows, path.parent, rng)) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("select error from t order by id", ["", "", "Timeout", LONG_TEXT]),
+        ("select id from t where error <> '' order by id", [2, 3]),
+        ("select max(error) from t", [LONG_TEXT]),
+    ],
+)
+def test_a_row_group_whose_maximum_is_too_long_to_record(text, expected, tmp_path):
+    rows = pa.table({"id": range(4), "error": ["", "", "Timeout", LONG_TEXT]})
+    pq.write_table(rows, tmp_path / "0.parquet", row_group_size=2)
+    assert run(text, {"t": tmp_path}, workers=1).table[0].to_pylist() == expected
+
+
+@pytest.mark.parametrize(
+    ("pattern", "expected", "is_pruned"),
+    [
+        ("like 'b%'", ["b", "b_"], True),
+        (r"like 'b\_'", ["b_"], True),
+        ("like 'c\U0010ffff%'", ["c\U0010ffff!"], True),
+        ("like '_'", ["B", "a", "b", "c"], False),
+        ("ilike 'b'", ["B", "b"], False),
+        ("not like 'b%'", ["B", "a", "c", "c\U0010ffff!"], False),
+    ],
+)
+def test_the_prefix_of_a_pattern_skips_row_groups(pattern, expected, is_pruned, tmp_path):
+    rows = pa.table({"s": ["B", "a", "b", "b_", "c", "c\U0010ffff!"]})
+    pq.write_table(rows, tmp_path / "0.parquet", row_group_size=2)
+    outcome = run(f"select s from t where s {pattern} order by s", {"t": tmp_path}, workers=1)
+    assert outcome.table[0].to_pylist() == expected
+    assert ("pruning" in outcome.mechanisms) == is_pruned
+
+
+@pytest.mark.parametrize(
+    ("condition", "writer", "is_indexed"),
+    [
+        ("id = 1", b"parquet-cpp", True),
+        ("id in (1, 5, 6, 7) or s < 'a'", b"parquet-cpp", True),
+        ("id = 1", b"another-one", False),
+        ("f < 1.5", b"parquet-cpp", False),
+        ("s is distinct from 'c'", b"parquet-cpp", False),
+        ("id + 1 = 2", b"parquet-cpp", False),
+    ],
+)
+def test_only_tested_conditions_and_writers_use_indexes(condition, writer, is_indexed, tmp_path):
+    path = tmp_path / "0.parquet"
+    pq.write_table(pa.table({"id": [1, 2], "s": ["b", "c"], "f": [1.0, 2.0]}), path)
+    path.write_bytes(path.read_bytes().replace(b"parquet-cpp", writer))
+    outcome = run(f"select id from t where {condition}", {"t": tmp_path}, workers=1)
+    assert rows_of(outcome.table) == [(1,)]
+    assert ("indexes" in outcome.mechanisms) == is_indexed
