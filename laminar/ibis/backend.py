@@ -29,6 +29,7 @@ from laminar.ibis.compiler import Compiler
 from laminar.ibis.databases import CATALOG, DEFAULT_DATABASE, Databases
 from laminar.ibis.functions import functions_of
 from laminar.ibis.operations.intervals import is_day_count_column
+from laminar.io.nested import map_fields, storage
 from laminar.query.corrections.algebra.expressions import quoted
 
 
@@ -131,7 +132,8 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         yield self.raw_sql(query)
 
     def _get_schema_using_query(self, query: str) -> ibis.Schema:
-        return ibis.schema(self.context.schema(query, udfs=self._functions_of_views(query)))
+        schema = self.context.schema(query, udfs=self._functions_of_views(query))
+        return ibis.schema([(field.name, _ibis_type(field)) for field in schema])
 
     def _register_udfs(self, expr: ibis.Expr) -> None:
         """Nothing is registered: functions travel with each query."""
@@ -299,6 +301,17 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         self._unused.append(name)
 
 
+def _ibis_type(field: pa.Field[Any]) -> Any:
+    """Ibis does not know Arrow's type for UUIDs. Within lists and structs, they become bytes."""
+
+    def as_bytes(_: object, part: pa.Field[Any]) -> pa.Field[Any]:
+        return part.with_type(pa.binary()) if storage(part.type) == pa.binary(16) else part
+
+    if field.type == pa.uuid():
+        return ibis.dtype("uuid", nullable=field.nullable)
+    return ibis.schema(map_fields(pa.schema([field]), as_bytes))[field.name]
+
+
 def _as_table(data: Any) -> ibis.Table:
     if isinstance(data, pa.RecordBatchReader | pa.RecordBatch):
         data = pa.table(data)
@@ -311,6 +324,9 @@ def _with_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 
 def _cast(values: Any, kind: pa.DataType) -> Any:
     """Ibis's type decides the digits of a fraction, but a value that is too large is an error."""
+    if pa.types.is_string(kind) and storage(values.type) == pa.binary(16):  # Ibis's UUIDs are text
+        stored = values.cast(pa.binary(16)).to_pylist()
+        return pa.array([data and str(uuid.UUID(bytes=data)) for data in stored], kind)
     if pa.types.is_decimal(kind) and pa.types.is_decimal(values.type):
         values = pc.round(values, kind.scale, round_mode="half_towards_infinity")
     if pa.types.is_interval(kind) and pa.types.is_integer(values.type):  # a difference of dates

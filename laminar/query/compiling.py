@@ -37,6 +37,8 @@ _CORRECTABLE_ERRORS: Final = (
     "Internal error",
     "FETCH clause",
     "require unique expression names",
+    # See ``binding.conversions``.
+    *("FixedSizeBinary(16)", "Time32(", "Time64(", "temporal operation", "error parsing time"),
 )
 """Parts of DataFusion's errors for constructs that the rewrite supports."""
 

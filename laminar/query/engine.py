@@ -39,9 +39,7 @@ SETTINGS: Final = {
     "optimizer.enable_leaf_expression_pushdown": "false",
     "optimizer.enable_topk_aggregation": "false",
     "optimizer.enable_window_limits": "false",
-    # DataFusion takes a missing bound or null count for a known one, and knows nothing of NaN.
-    # Laminar skips row groups itself, and ``filters.indexes`` permits what is safe within them.
-    "execution.collect_statistics": "false",
+    # ``filters.indexes`` turns these on for the conditions and files for which they are safe.
     "execution.parquet.enable_page_index": "false",
     "execution.parquet.bloom_filter_on_read": "false",
     # The check fails valid queries if only the logical plan knows that a column is not null.
@@ -57,6 +55,8 @@ SETTINGS: Final = {
     "execution.skip_partial_aggregation_probe_ratio_threshold": "0.93",
     "execution.skip_partial_aggregation_probe_rows_threshold": "500000",
     "optimizer.enable_round_robin_repartition": "false",
+    # Each thread that reads footers keeps its last hundred reads: see worker.freed_memory.
+    "execution.meta_fetch_concurrency": "2",
     "execution.parquet.metadata_size_hint": str(64 << 10),
 }
 

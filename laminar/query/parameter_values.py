@@ -4,6 +4,7 @@ import logging
 from collections.abc import ValuesView
 from datetime import datetime, time
 from typing import Any
+from uuid import UUID
 
 import numpy as np
 import pyarrow as pa
@@ -37,12 +38,14 @@ def _plain(value: Any) -> Any:
         return list(map(_plain, value)) if value.ndim else None
     if kind in ("m", "M"):
         unit, _ = np.datetime_data(value.dtype)
+        if (kind, unit, value.ndim) == ("M", "D", 0):  # pyarrow converts only arrays of days
+            return pa.array(np.array([value], "M8[D]"))[0]
         return value.astype(f"{kind}8[{unit}]")
     if isinstance(value, dict):
         return {key: _plain(item) for key, item in value.items()}
     is_collection = isinstance(value, list | tuple | set | ValuesView) or kind == "O"
     if is_collection and not isinstance(value, pa.MonthDayNano):  # an interval is a tuple too
-        return list(map(_plain, value))
+        return [item.bytes if isinstance(item, UUID) else _plain(item) for item in value]
     return None if type(value).__name__ == "NaTType" else value  # pyarrow makes it the year 1
 
 

@@ -50,6 +50,7 @@ from laminar.query.inputs.choosing import (
     used_inputs,
     uses_clock,
 )
+from laminar.query.inputs.plain_files import write_placeholders
 from laminar.query.inputs.profiles import row_groups_fit, widest_row_bytes
 from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.inputs.tables import Table, table_of
@@ -328,7 +329,7 @@ def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine
     for table in tables:
         with engine_errors(f"input {table.name!r}"):
             if table.is_plain:
-                table.link(engine)
+                write_placeholders(table, engine)
             partitions = engine.partitions if len(table.plan.splits) > 1 else 1
             table.register(engine, [()] * partitions)
         for name in table.names:

@@ -88,9 +88,12 @@ class Session:
 
 
 def _to_time_zone(value: pa.Scalar[Any], zone: str | None) -> pa.Scalar[Any]:
-    if zone and pa.types.is_timestamp(value.type) and value.type.tz:
-        return value.cast(pa.timestamp(value.type.unit, zone))
-    return value
+    is_list = pa.types.is_list(value.type)
+    kind = value.type.value_type if is_list else value.type
+    if not (zone and pa.types.is_timestamp(kind) and kind.tz):
+        return value
+    in_zone = pa.timestamp(kind.unit, zone)
+    return value.cast(pa.list_(in_zone) if is_list else in_zone)
 
 
 def check_time_zone(name: str) -> None:

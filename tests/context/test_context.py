@@ -330,3 +330,14 @@ def test_pyarrow_knows_pandas_in_a_function_although_the_worker_started_without(
     with laminar.Context({"t": pa.table({"k": [1]})}, workers=1) as context:
         result = context.map_partitions(nulls, by="k", partitions=1).read_all()
     assert result["nulls"].to_pylist() == [1]
+
+
+def test_a_call_can_turn_off_the_union_by_name_of_its_context(tmp_path):
+    pq.write_table(pa.table({"a": [1]}), tmp_path / "0.parquet")
+    pq.write_table(pa.table({"a": [2], "b": [3]}), tmp_path / "1.parquet")
+    with laminar.Context({"t": tmp_path}, workers=1, union_by_name=True) as context:
+        assert value(context, "select sum(b) from t") == 3
+        with pytest.raises(InputError, match="union-by-name"):
+            context.sql("select sum(b) from t", union_by_name=False)
+        with pytest.raises(InputError, match="union-by-name"):
+            context.map_batches(lambda batch: batch, "t", union_by_name=False)

@@ -3,6 +3,7 @@ import gc
 import math
 import os
 from decimal import Decimal
+from uuid import UUID
 
 import ibis
 import pyarrow as pa
@@ -173,3 +174,16 @@ def test_a_pyarrow_dataset_becomes_a_table(connection):
     table = connection.create_table("from_dataset", pyarrow.dataset.dataset(pa.table(ROWS)))
     assert values(table.n) == ROWS["n"]
     connection.drop_table("from_dataset")
+
+
+def test_a_column_of_uuids_is_opened_compared_and_returned(connection, tmp_path):
+    first, second = UUID(int=7), UUID(int=2**127)
+    ids = pa.array([first.bytes, second.bytes, None], pa.binary(16)).cast(pa.uuid())
+    nested = pa.StructArray.from_arrays([ids], ["id"])
+    pq.write_table(pa.table({"id": ids, "n": [1, 2, 3], "owner": nested}), tmp_path / "0.parquet")
+    users = connection.read_parquet(tmp_path, table_name="users")
+    assert users.id.type().is_uuid()
+    assert values(users.id) == values(users.id.cast("string")) == [str(first), str(second), None]
+    assert values(users.filter(users.id == second).n) == [2]
+    assert values(users.owner["id"]) == [first.bytes, second.bytes, None]
+    connection.drop_table("users")

@@ -1,12 +1,14 @@
 """Each tool writes every type it has, with its defaults, and reads the same values back."""
 
 import datetime as dt
+import random
 from decimal import Decimal
 
 import duckdb
 import numpy as np
 import pandas as pd
 import polars as pl
+import pyarrow.parquet as pq
 import pytest
 from polars.testing import assert_frame_equal
 
@@ -14,6 +16,7 @@ import laminar
 from laminar import flow
 from laminar.errors import InputError
 from tests.inputs.test_outputs import write_outputs
+from tests.query.filters import incomplete_statistics
 
 pytestmark = pytest.mark.interop
 
@@ -102,6 +105,28 @@ def test_spark_legacy_calendar(spark, tmp_path):
     assert spark_rows(spark.read.parquet(str(tmp_path / "out")))[1] == spark_rows(frame)[1]
     with pytest.raises(InputError, match="'d' has values before 1900 in Spark's legacy calendar"):
         laminar.run_shuffle([tmp_path / "old", tmp_path / "new"], out=tmp_path / "both", **options)
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.nightly) for n in range(1, 9))]
+)
+def test_the_statistics_and_indexes_of_spark_change_no_result(seed, spark, tmp_path):
+    rng = random.Random(seed)
+    rows = incomplete_statistics.generate_rows(rng)
+    pq.write_table(rows, tmp_path / "rows.parquet")
+    options = {
+        "parquet.block.row.count.limit": incomplete_statistics.GROUP_ROWS,
+        "parquet.page.row.count.limit": incomplete_statistics.PAGE_ROWS,
+        "parquet.bloom.filter.enabled": True,
+        "parquet.bloom.filter.max.bytes": 1024,
+        "parquet.enable.dictionary": False,  # a dictionary would replace the Bloom filter
+    }
+    frame = spark.read.parquet(str(tmp_path / "rows.parquet")).coalesce(1)
+    frame.write.options(**options).parquet(str(tmp_path / "t"))
+    [path] = (tmp_path / "t").glob("*.parquet")
+    assert pq.read_metadata(path).num_row_groups == incomplete_statistics.GROUPS
+    incomplete_statistics.weaken_statistics(path, rng)
+    assert list(incomplete_statistics.differences(rows, tmp_path / "t", rng)) == []
 
 
 def test_duckdb_types_round_trip(tmp_path):

@@ -46,7 +46,7 @@ CASES = {
             "from (select a::«bigint unsigned¦ubigint» u, c from lookup)"
         ),
     ],
-    Fault.STATISTICS: ["select count(*) from wide where cast(ts as time) = '23:00'"],
+    Fault.CAST_ORDER: ["select count(*) from wide where cast(ts as time) = '23:00'"],
     Fault.GUARD: [
         "select id % 2, max(«¦try»(id % qty)) filter (where valid) from coded group by 1",
         "select id from (select * from coded where valid) where cast(code as int) > 1",

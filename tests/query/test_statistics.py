@@ -215,12 +215,3 @@ def test_filters_through_every_cast(depth, step, engine, stored):
 def test_filters_through_every_function(depth, step, engine, stored):
     rng = random.Random(2)
     assert list(differences(calls(engine, rng, depth)[::step], stored, rng, depth)) == []
-
-
-@pytest.mark.slow
-def test_the_comparison_fails_without_the_correction(stored, monkeypatch):
-    monkeypatch.setattr(
-        "laminar.query.corrections.rules.scalars.casts._keeps_order", lambda *_: True
-    )
-    wrong_filters = differences(["cast(ts as time)"], stored, random.Random(3), 1)
-    assert len(list(wrong_filters)) == 3

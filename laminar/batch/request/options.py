@@ -49,7 +49,8 @@ class ReadOptions:
 
     select: PerInput[Columns | None] = None
     where: PerInput[str | None] = None
-    union_by_name: PerInput[bool] = False
+    union_by_name: PerInput[bool] | None = None
+    """None is false, but unlike false it does not override the option of a context."""
     input_format: PerInput[SourceFormat | None] = None
     csv: PerInput[CsvOptions] = CsvOptions()  # noqa: RUF009 - immutable
     folder_types: Mapping[str, Mapping[str, str]] | None = None

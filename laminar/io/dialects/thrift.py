@@ -15,7 +15,7 @@ Struct: TypeAlias = dict[int, tuple[int, bytes]]
 """The wire type and the encoded value of each field, by field id."""
 
 TRUE: Final = 1
-_I64, _BINARY, _LIST, _SET, _STRUCT = 6, 8, 9, 10, 12
+_I32, _I64, _BINARY, _LIST, _SET, _STRUCT = 5, 6, 8, 9, 10, 12
 _VARINTS: Final = (4, 5, 6)
 _FIXED_BYTES: Final = {1: 0, 2: 0, 3: 1, 7: 8, 13: 16}
 _SCHEMA_FIELD: Final = 2
@@ -96,6 +96,15 @@ def with_row_groups(fields: Struct, groups: Sequence[bytes], rows: int) -> bytes
         header += encode_varint(count)
     listed = _LIST, header + b"".join(groups)
     return encode([fields | {_ROWS_FIELD: (_I64, encode_varint(rows << 1)), _GROUPS_FIELD: listed}])
+
+
+def only_row_count(rows: int) -> bytes:
+    """A ``FileMetaData`` without columns, and thus without statistics, for so many ``rows``."""
+    root = encode([{4: (_BINARY, _sized(b"schema")), 5: (_I32, b"\0")}])  # name, children
+    fields = {1: (_I32, b"\2"), _SCHEMA_FIELD: (_LIST, bytes([1 << 4 | _STRUCT]) + root)}
+    no_chunks, no_bytes = (_LIST, bytes([_STRUCT])), (_I64, b"\0")
+    group = encode([{1: no_chunks, 2: no_bytes, 3: (_I64, encode_varint(rows << 1))}])
+    return with_row_groups(fields, [group], rows)
 
 
 def without_indexes(footer: bytes) -> bytes:

@@ -14,8 +14,10 @@ class Fault(Enum):
     NAMES = "a name that has several meanings"
     INNER_ORDER = "the order of a view, CTE or subquery"
     FUNCTION = "a function that DataFusion lacks"
+    CONVERSION = "a conversion that DataFusion lacks"
+    LIST_NULLS = "a search in a list that has nulls"
     UNSIGNED = "unsigned integers"
-    STATISTICS = "a cast that does not keep the order of statistics"
+    CAST_ORDER = "a cast that does not keep the order of its values"
     GUARD = "an expression that could fail on rows that are filtered out"
     SET_DUPLICATES = "the duplicates of INTERSECT ALL or EXCEPT ALL"
     FILE_NAME = "the path of input_file_name()"
@@ -46,6 +48,9 @@ class Fault(Enum):
 
 COST_FAULTS: Final = frozenset({Fault.ONE_TASK, Fault.REPEATED, Fault.USER_CALLS, Fault.CALL_ORDER})
 """With only these faults, the user's text is right, and only costs more."""
+
+UNPLANNED_FAULTS: Final = frozenset({Fault.FUNCTION, Fault.CONVERSION})
+"""With one of these faults, DataFusion may be unable to plan the user's text."""
 
 
 class UncheckedError(Exception):

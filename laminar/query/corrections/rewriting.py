@@ -44,6 +44,7 @@ from laminar.query.corrections.rules.optimizer import (
 from laminar.query.corrections.rules.scalars import (
     casts,
     date_patterns,
+    list_nulls,
     literals,
     overflow,
     replacements,
@@ -185,6 +186,7 @@ _VALUE_RULES: Final = (
 _RULES: Final = (
     # This rule must enclose each copy of a call that the checks for late years have made.
     partial(traversal.apply, zones.restore_session_zone),
+    _for_each_node(casts.parse_without_seconds, list_nulls.correct_failed_search),
     # The next three rules add aggregates, comparisons and keys, which the later rules correct.
     lowering.lower_subqueries,
     splitting.split_aggregates,
@@ -215,7 +217,7 @@ _QUERY_RULES: Final = (
 )
 """The query rules, which run after all operator rules."""
 
-_PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.UNSIGNED, *COST_FAULTS}
+_PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.UNSIGNED, Fault.CONVERSION, *COST_FAULTS}
 """Faults that rarely change a result. If a query has no others and cannot be corrected, it runs
 with a note instead of being refused."""
 

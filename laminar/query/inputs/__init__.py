@@ -9,4 +9,5 @@
 - ``sampled_types``: finds the columns whose types an unread row could change.
 - ``store``: names and writes the files that DataFusion scans.
 - ``plain_parquet``: decides whether DataFusion's own Parquet scan can read a table.
+- ``plain_files``: shows the files of such a table to DataFusion, without their statistics.
 """

@@ -32,8 +32,9 @@ LIST_VALUES_MAX: Final = 256
 """An ``IN`` list of this length or more is not compared with statistics, because DataFusion
 evaluates a chain of ``OR`` recursively."""
 
-STATISTICS: Final = ("low", "high", "nulls")
-"""The columns that the table of statistics has for each column of the input, in order."""
+STATISTICS: Final = ("low", "high", "nulls", "values")
+"""The columns that the table of statistics has for each column of the input, in order. The last
+two say whether a part may have nulls, and whether it may have other values."""
 
 _END_OF_PREFIX: Final = re.compile(r"[%_\\\ud7ff\U0010ffff]")
 """A wildcard, an escape, or a character that no valid character follows."""
@@ -91,9 +92,10 @@ class PredicateBuilder:
             return self._for_pattern(parsed)
         if parsed.node is Node.COLUMN:
             return self._compare_bounds(condition, "Eq", boolean(outcome))
-        must_be_null = (parsed.node, outcome) in ((Node.IS_NULL, True), (Node.IS_NOT_NULL, False))
-        if must_be_null and expressions.as_column(operands[0]) is not None:
-            return self._on_statistic("nulls", operands[0])
+        tests_for_null = parsed.node in (Node.IS_NULL, Node.IS_NOT_NULL)
+        if tests_for_null and expressions.as_column(operands[0]) is not None:
+            must_be_null = (parsed.node is Node.IS_NULL) == outcome
+            return self._on_statistic("nulls" if must_be_null else "values", operands[0])
         return UNKNOWN
 
     def bounds(self, value: Expression) -> tuple[Expression, Expression] | None:
@@ -126,7 +128,7 @@ class PredicateBuilder:
         return _all_of([self._compare_bounds(value, "NotEq", item) for item in items])
 
     def _for_pattern(self, like: Parsed) -> Expression:
-        """Build the predicate for a matching ``LIKE``, from the text that its pattern starts with."""
+        """Build the predicate for a matching ``LIKE``, from the start of its pattern."""
         value, pattern = like.operands
         found = text_of(pattern)
         if found is None or like.message.integer(LikeExpr.CASE_INSENSITIVE):
@@ -150,8 +152,15 @@ class PredicateBuilder:
         low = self._on_statistic("low", value)
         high = self._on_statistic("high", value)
         if operator == "Eq":
-            return binary("And", binary("LtEq", low, constant), binary("GtEq", high, constant))
-        return binary("Or", binary(operator, low, constant), binary(operator, high, constant))
+            overlaps = binary("And", binary("LtEq", low, constant), binary("GtEq", high, constant))
+        else:
+            overlaps = binary(
+                "Or", binary(operator, low, constant), binary(operator, high, constant)
+            )
+        [column] = expressions.columns_in(value).columns
+        has_values = self._on_statistic("values", expressions.same_column(column))
+        # IS NOT DISTINCT FROM NULL passes nulls.
+        return binary("And", overlaps, binary("Or", has_values, expressions.is_null(constant)))
 
     def _is_monotonic(self, value: Expression) -> bool:
         """Whether ``value`` is a column, or a cast of a column that keeps its values in order."""

@@ -18,7 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.errors import QueryError
-from laminar.io.read.where.bounds import Known, bounds_of
+from laminar.io.read.where.bounds import ALL_NULL, Known, bounds_of
 from laminar.query.distribution.demands import Demand
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors
@@ -85,7 +85,8 @@ def _statistics_of(
             statistics += [pa.nulls(len(parts))] * 2
         else:
             statistics += [bounds.low.cast(types[name]), bounds.high.cast(types[name])]
-        statistics.append(bounds.nulls)
+        has_values = [ranges.get(name) is not ALL_NULL for ranges, _ in parts]
+        statistics += [bounds.nulls, pa.array(has_values, pa.bool_())]
         if bounds.is_constant:
             constant_columns.append(name)
     return PredicateBuilder(types, constant_columns), statistics

@@ -9,7 +9,6 @@ A file is read in *splits*, and a split consists of *pieces*: row groups or rang
 from __future__ import annotations
 
 import math
-import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -29,7 +28,7 @@ from laminar.errors import InputError
 from laminar.io.location import display_name
 from laminar.io.naming import partition_of
 from laminar.io.nested import map_fields
-from laminar.io.read.access.input_file import check_unchanged, planned_size
+from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.dataset import split_of
 from laminar.io.read.file_facts import FileFacts, Piece, fixed_bytes
@@ -354,23 +353,6 @@ class Table:
     def folder(self) -> str:
         """The path of the table in the engine's store."""
         return f"{TABLES_FOLDER}/{self.number}"
-
-    def link(self, engine: Engine) -> None:
-        """Make the files of a plain table appear in the engine's store.
-
-        A remote file appears as a sparse file with only its footer, which is enough for planning.
-        """
-        for position, split in enumerate(self.files):
-            folders = (f"{name}={value}" for name, value in split.constants)
-            path = Path(engine.folder, self.folder, *folders, f"{position:09}.parquet")
-            path.parent.mkdir(parents=True, exist_ok=True)
-            if local_file := local_path(split.source):
-                path.symlink_to(os.path.abspath(local_file))
-                continue
-            footer = self.facts[split.source].footer
-            with path.open("wb") as file:
-                file.seek(planned_size(split) - len(footer))
-                file.write(footer)
 
     def register(self, engine: Engine, parts: Sequence[Sequence[Split]]) -> None:
         """Add the table to DataFusion's catalog, under :attr:`private_name` and :attr:`names`.

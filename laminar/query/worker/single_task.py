@@ -11,6 +11,7 @@ from laminar.batch.worker.attempt import Attempt
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.query.engine import Engine, plan_metrics, with_types
+from laminar.query.inputs.plain_files import link_files
 from laminar.query.inputs.store import register_shared
 from laminar.query.inputs.tables import Table
 from laminar.query.job import QueryPlan
@@ -51,7 +52,7 @@ def run_script(engine: Engine, plan: QueryPlan, spills: list[int]) -> Iterator[p
 
 def _register_table(engine: Engine, table: Table) -> None:
     if table.is_plain:
-        table.link(engine)
+        link_files(table, engine)
     table.register(engine, [table.plan.splits])
     if table.is_plain:  # DataFusion scans the files, and ignores their checksums
         for split in table.files:

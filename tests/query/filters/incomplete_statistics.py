@@ -146,7 +146,7 @@ def condition(rng, name):
     forms += [f"{name} is null", f"{name} is not null", f"{name} is distinct from {one}"]
     forms += [f"{name} in ({one}, {other})", f"{name} not in ({one}, {other})"]
     forms += [f"({name} = {one} or {name} is null)", f"{name} between {one} and {other}"]
-    forms.append(f"({name} = {one} or id < 9)")
+    forms += [f"({name} = {one} or id < 9)", f"{name} is not distinct from null"]
     if name == "s":
         patterns = ("T%", "Time_ut", "Tra%!", "é%", "%out", "zz%", "Time")
         forms += [f"s {verb} '{rng.choice(patterns)}'" for verb in ("like", "not like")] * 2

@@ -1,68 +1,167 @@
-"""A constant list of times finds the rows that Python finds, whatever the column's unit."""
+"""Invariant: ``ANY`` and ``ALL`` of a list are the ``OR`` and ``AND`` of single comparisons."""
 
+import operator
 import random
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+from itertools import product
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.errors import QueryError
-from tests.query.workers import rows_of, run
+from tests.query.workers import run
 
-pytestmark = pytest.mark.slow
-
-START = datetime.fromisoformat("2024-03-30")
-OPEN_END = datetime.fromisoformat("9999-12-31")
-
-
-def table_of(times, unit, folder):
-    rows = pa.table({"k": range(len(times)), "ts": pa.array(times, pa.timestamp(unit))})
-    pq.write_table(rows, folder / "t.parquet")
-    return {"t": folder / "t.parquet"}
+ZONE = "Asia/Tokyo"
+START = datetime.fromisoformat("2026-03-05T00:00")
+OFFSET = timedelta(hours=9)
+WALL_TIMES = [START - OFFSET, START, START + OFFSET, START + timedelta(microseconds=5), None]
+ROWS = 40
+OPERATORS = {"=": operator.eq, "<>": operator.ne, "<": operator.lt, ">=": operator.ge}
 
 
-def found(condition, inputs, *params, **options):
-    result = run(f"select k from t where {condition} order by k", inputs, params=params, **options)
-    return [key for (key,) in rows_of(result.table)]
+class Kind(NamedTuple):
+    unit: str
+    zone: str | None
+    is_timestamptz: bool = False
+    """Whether the values are text that is cast, so that DataFusion's type may lack the zone."""
+
+    @property
+    def type(self):
+        return pa.string() if self.is_timestamptz else pa.timestamp(self.unit, self.zone)
+
+    def pick(self, rng):
+        wall = rng.choice(WALL_TIMES)
+        if wall is not None and self.unit == "ms":
+            wall = wall.replace(microsecond=0)
+        return wall.replace(tzinfo=ZoneInfo(self.zone)) if wall and self.zone else wall
+
+    def stored(self, value):
+        return str(value) if value and self.is_timestamptz else value
+
+    def read(self, text):
+        return f"{text}::timestamptz" if self.is_timestamptz else text
+
+    def literal(self, value, time_zone):
+        text = f"'{value}'" if value else "null"
+        if self.is_timestamptz:
+            return f"{text}::timestamptz"
+        if self.zone:
+            zone = time_zone or self.zone  # as for a column
+            return f"""arrow_cast({text}, 'Timestamp({self.unit}, "{zone}")')"""
+        return f"{text}::timestamp" + ("(3)" if self.unit == "ms" else "")
 
 
-@pytest.mark.parametrize("ends", [[], [OPEN_END]], ids=["near", "open end"])
-@pytest.mark.parametrize("seed", range(3))
-def test_a_list_keeps_the_digits_that_a_column_lacks(seed, ends, tmp_path):
-    rng = random.Random(seed)
-    times = [START + timedelta(milliseconds=step) for step in range(8)] + ends
-    inputs = table_of(times, "ms", tmp_path)
-    chosen = rng.sample(times[:8], 2 * seed + 1)
-    wanted = [time + timedelta(microseconds=500 * (at % 2)) for at, time in enumerate(chosen, 1)]
-    literal = "[" + ", ".join(f"timestamp '{time}'" for time in wanted) + "]"
-    parameter = pa.scalar(wanted, pa.list_(pa.timestamp("ns")))
-    conditions = {
-        "ts = any($1)": lambda time: time in wanted,
-        "ts <> all($1)": lambda time: time not in wanted,
-        "array_has($1, ts)": lambda time: time in wanted,
-        f"ts = any({literal})": lambda time: time in wanted,
-        f"ts >= any({literal})": lambda time: time >= min(wanted),
-        f"ts >= all({literal})": lambda time: time >= max(wanted),
+KINDS = [
+    Kind("us", None),
+    Kind("ms", None),
+    Kind("us", ZONE),
+    Kind("ms", ZONE),
+    Kind("us", "UTC"),
+    Kind("ns", "UTC", is_timestamptz=True),
+]
+
+
+def expected(sign, quantifier, value, items, zone):
+    def instant(moment):
+        return moment if moment.tzinfo else moment.replace(tzinfo=zone)
+
+    outcomes = {
+        OPERATORS[sign](instant(value), instant(item)) if value and item else None for item in items
     }
-    for condition, holds in conditions.items():
-        expected = [key for key, time in enumerate(times) if holds(time)]
-        assert found(condition, inputs, parameter) == expected, condition
+    decisive = quantifier == "any"
+    return decisive if decisive in outcomes else None if None in outcomes else not decisive
 
 
-def test_a_list_keeps_its_nanoseconds_beside_a_far_year(tmp_path):
-    wanted = pa.scalar([1500, 2000, None], pa.list_(pa.timestamp("ns")))
-    assert found("ts = any($1)", table_of([1, 2, OPEN_END], "us", tmp_path), wanted) == [1]
+def wrong_results(value_kind, item_kind, time_zone, rng, folder):
+    values = [value_kind.pick(rng) for _ in range(ROWS)]
+    pairs = [[item_kind.pick(rng), item_kind.pick(rng)] for _ in range(ROWS)]
+    stored_pairs = [list(map(item_kind.stored, pair)) for pair in pairs]
+    columns = {
+        "id": range(ROWS),
+        "x": pa.array(map(value_kind.stored, values), value_kind.type),
+        "items": pa.array(stored_pairs, pa.list_(item_kind.type)),
+    }
+    pq.write_table(pa.table(columns), folder / "0.parquet")
+
+    constant = next(filter(None, values))
+    fixed = next(pair for pair in pairs if pair[0])
+    value_forms = {
+        value_kind.read("x"): values,
+        value_kind.literal(constant, time_zone): [constant] * ROWS,
+    }
+    list_forms = {
+        f"[{item_kind.read('items[1]')}, {item_kind.read('items[2]')}]": pairs,
+        f"[{', '.join(item_kind.literal(item, time_zone) for item in fixed)}]": [fixed] * ROWS,
+    }
+    if not item_kind.is_timestamptz:
+        list_forms |= {"items": pairs, "$1": [fixed] * ROWS}
+    zones = {value_kind.zone, item_kind.zone} - {None}
+    zone = ZoneInfo(time_zone or ZONE) if zones and (time_zone or ZONE in zones) else UTC
+
+    tests = {}
+    for (value, lefts), (items, rights) in product(value_forms.items(), list_forms.items()):
+        for sign, quantifier in [
+            ("=", "any"),
+            (rng.choice(list(OPERATORS)), rng.choice(["any", "all"])),
+        ]:
+            results = [
+                expected(sign, quantifier, *row, zone) for row in zip(lefts, rights, strict=True)
+            ]
+            tests[f"{value} {sign} {quantifier}({items})"] = results
+        matches = zip(lefts, tests[f"{value} = any({items})"], strict=True)
+        tests[f"array_has({items}, {value})"] = [left and bool(found) for left, found in matches]
+
+    items = ", ".join(f"{text} as c{number}" for number, text in enumerate(tests))
+    options = {"workers": 1, "params": [fixed], "time_zone": time_zone}
+    result = run(f"select {items} from t order by id", {"t": folder}, **options).table
+    pairs = zip(tests, result.columns, strict=True)
+    return [text for text, column in pairs if column.to_pylist() != tests[text]]
 
 
-def test_a_list_of_numbers_is_no_list_of_times(tmp_path):
-    with pytest.raises(QueryError):
-        found("ts = any($1)", table_of([1], "us", tmp_path), [1])
+@pytest.mark.slow
+@pytest.mark.sampled
+@pytest.mark.parametrize("time_zone", [None, ZONE])
+@pytest.mark.parametrize("value_kind", KINDS, ids=str)
+def test_a_list_compares_as_its_items(value_kind, time_zone, tmp_path):
+    rng = random.Random(f"{value_kind} {time_zone}")
+    for item_kind in KINDS:
+        assert wrong_results(value_kind, item_kind, time_zone, rng, tmp_path) == [], item_kind
 
 
-@pytest.mark.parametrize(("time", "time_zone"), [("ts::timestamptz", None), ("ts", "UTC")])
-def test_a_time_in_utc_does_not_take_the_zone_of_a_list(time, time_zone, tmp_path):
-    inputs = table_of([START + timedelta(hours=step) for step in range(4)], "us", tmp_path)
-    instant = START.replace(hour=2, tzinfo=ZoneInfo("Europe/Berlin"))
-    assert found(f"{time} = any($1)", inputs, [instant], time_zone=time_zone) == [1]
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["items", "$1", "[items[1], items[2]]", "[2, null]"])
+def test_nulls_in_a_list_of_numbers(form, tmp_path):
+    values = [1, 2, 3, None]
+    pq.write_table(pa.table({"x": values, "items": [[2, None]] * 4}), tmp_path / "0.parquet")
+    for quantifier in "any", "all":
+        tests = ", ".join(f'x {sign} {quantifier}({form}) as "{sign}"' for sign in OPERATORS)
+        text = f"select {tests} from t order by x"
+        result = run(text, {"t": tmp_path}, workers=1, params=[[2, None]]).table
+        decisive = quantifier == "any"
+        for sign, compare in OPERATORS.items():
+            outcomes = [decisive if x and compare(x, 2) == decisive else None for x in values]
+            assert result[sign].to_pylist() == outcomes, (sign, quantifier)
+
+
+ITEMS = [
+    pa.array([{"a": 1}, {"a": 2}, None]),
+    pa.array([[1], [2], None]),
+    pa.array([b"a", b"b", None], pa.binary(1)),
+    pa.array(["a", "b", None], pa.large_string()),
+    pa.array([True, False, None]),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("items", ITEMS, ids=lambda items: str(items.type))
+def test_nulls_in_lists_of_any_type(items, tmp_path):
+    pairs = pa.FixedSizeListArray.from_arrays(items.take([0, 2, 1, 2, 1, 1]), 2)
+    kinds = {"a": pairs.type, "b": pa.list_(items.type), "c": pa.large_list(items.type)}
+    lists = {name: pa.array(pairs.to_pylist(), kind) for name, kind in kinds.items()}
+    rows = pa.table({"id": range(3), "x": items.take([0, 0, 0]), **lists})
+    pq.write_table(rows, tmp_path / "0.parquet")
+    text = "select x = any(a), x = any(b), x = any(c) from t order by id"
+    for column in run(text, {"t": tmp_path}, workers=1).table.columns:
+        assert column.to_pylist() == [True, None, False]

@@ -88,6 +88,9 @@ def ranges_of_groups(groups: Sequence[Any], columns: Collection[str]) -> list[Ra
         logical_type = None
         for group, ranges in zip(groups, found, strict=True):
             known = group.column(index).statistics
+            if known is not None and known.has_null_count and known.null_count == group.num_rows:
+                ranges[name] = ALL_NULL
+                continue
             if known is None or not known.has_min_max:
                 continue
             logical_type = logical_type or json.loads(known.logical_type.to_json())

@@ -23,6 +23,8 @@ Relation: TypeAlias = Any
 
 COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "IS DISTINCT FROM", "IS NOT DISTINCT FROM")
 
+MEMBERSHIP_FUNCTIONS: Final = ("array_has", "array_contains", "list_has", "list_contains")
+
 _unique_numbers: Final = count()
 
 
@@ -274,6 +276,14 @@ def negated(arg: Expr) -> Expr:
     if arg.op == "NOT":
         return arg.args[0]
     return Expr("NOT", "(NOT {0})", [arg])
+
+
+def value_and_list(node: Expr) -> tuple[Expr, Expr] | None:
+    """Return the operands of ``ANY``, ``ALL`` or ``array_has``; None for any other node."""
+    if node.op not in ("ANYOP", "ALLOP", *MEMBERSHIP_FUNCTIONS) or len(node.args) != 2:
+        return None
+    first, second = node.args
+    return (second, first) if node.op in MEMBERSHIP_FUNCTIONS else (first, second)
 
 
 def chain(op: str, operands: Sequence[Expr]) -> Expr:

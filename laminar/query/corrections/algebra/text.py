@@ -218,6 +218,10 @@ class _QueryWriter:
         anchor = self._union_branch(union.branches[0], union)
         # The CTEs of the recursive term read the work table, so they are nested within that term.
         term_writer = _QueryWriter(self._names, self._shared)
+        # A recursion that the enclosing query has defined must not be defined again.
+        for relation, name in self._table_names.items():
+            if isinstance(relation, Union) and relation.work_table is not None:
+                term_writer._table_names[relation] = name
         term_select = term_writer._union_branch(union.branches[1], union)
         term_ctes = term_writer._with_clause(separator=", ")
 

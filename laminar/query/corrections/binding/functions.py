@@ -18,6 +18,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.binding import macros, syntax, times
 from laminar.query.corrections.binding.calls import bind_call
+from laminar.query.corrections.binding.conversions import with_conversions
 from laminar.query.corrections.binding.scopes import ExpressionBinder, Scope
 from laminar.query.corrections.binding.syntax import Node, refuse, variant
 from laminar.query.corrections.faults import Fault, UncheckedError
@@ -93,6 +94,7 @@ def _bind_scalar_function(name: str, body: Node, scope: Scope, bind: ExpressionB
     call = syntax.bind_as_template(name, {"Function": body}, partial(bind, scope=scope))
     if name in scope.catalog.user_functions:
         return _adapt_user_function(call, scope.catalog)
+    call = with_conversions(call, scope.catalog)
     if name == "coalesce":
         return times.with_typed_literals(call, scope.catalog)
 

@@ -20,6 +20,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
 from laminar.query.corrections.algebra.instants import declare_like
 from laminar.query.corrections.algebra.relations import Relation, Sort, Source
 from laminar.query.corrections.binding import macros
+from laminar.query.corrections.binding.conversions import with_conversions
 from laminar.query.corrections.binding.orders import inherit_inner_orders
 from laminar.query.corrections.binding.scalars import bind, bind_all
 from laminar.query.corrections.binding.scopes import BoundRelation, Scope
@@ -237,7 +238,7 @@ def _bind_set_operation(operation: Node, scope: Scope) -> BoundRelation:
     if len(column_counts) > 1:
         raise UncheckedError("a set operation on queries with different numbers of columns")
 
-    relations = [branch.relation for branch in branches]
+    relations = _with_common_types([branch.relation for branch in branches], scope.catalog)
     is_all = quantifier.startswith("All")
     result: Relation
     if operation["op"] == "Union":
@@ -248,6 +249,16 @@ def _bind_set_operation(operation: Node, scope: Scope) -> BoundRelation:
         left, right = relations
         result = _intersect_or_except(operation["op"], left, right, scope, is_all=is_all)
     return branches[0].with_relation(result)
+
+
+def _with_common_types(branches: list[Relation], catalog: Catalog) -> list[Relation]:
+    by_column = list(zip(*(branch.columns for branch in branches), strict=True))
+    converted = [
+        with_conversions(ex.call("UNION", *columns), catalog).args for columns in by_column
+    ]
+    if converted == by_column:
+        return branches
+    return list(map(rel.renamed, branches, zip(*converted, strict=True)))
 
 
 def _set_operands(operation: Node) -> list[Node]:

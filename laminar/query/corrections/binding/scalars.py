@@ -16,8 +16,11 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
+from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS
 from laminar.query.corrections.binding import syntax
+from laminar.query.corrections.binding.conversions import with_conversions
 from laminar.query.corrections.binding.functions import bind_function
 from laminar.query.corrections.binding.scopes import Scope
 from laminar.query.corrections.binding.syntax import Node, name_of, refuse, variant
@@ -74,12 +77,13 @@ def bind(node: Node, scope: Scope) -> Expr:
         value = _BINDERS[kind](body, scope)
         if value is not None:
             return value
-    if kind in _DISTINCT_FROM_OPERATORS:
-        left, right = body
-        return ex.infix(_DISTINCT_FROM_OPERATORS[kind], bind(left, scope), bind(right, scope))
     if kind in ("Interval", "Value"):
         return ex.leaf(kind.upper(), f"({syntax.text_of(node)})")
-    return syntax.bind_as_template(kind.upper(), node, partial(bind, scope=scope))
+    if kind in _DISTINCT_FROM_OPERATORS:
+        value = ex.infix(_DISTINCT_FROM_OPERATORS[kind], *bind_all(body, scope))
+    else:
+        value = syntax.bind_as_template(kind.upper(), node, partial(bind, scope=scope))
+    return with_conversions(value, scope.catalog)
 
 
 def bind_all(nodes: Iterable[Node], scope: Scope) -> list[Expr]:
@@ -220,15 +224,18 @@ def _bind_literal(body: Node, scope: Scope) -> Expr | None:
 
 
 def _bind_typed_string(body: Node, scope: Scope) -> Expr:
-    if scope.catalog.has_wide_times and variant(body["data_type"])[0] == "Timestamp":
-        # The rules can widen a cast, but not a leaf.
-        return cast_to(bind({"Value": body["value"]}, scope), body["data_type"], scope)
+    text = bind({"Value": body["value"]}, scope)
+    is_wide = scope.catalog.has_wide_times and variant(body["data_type"])[0] == "Timestamp"
+    if is_wide or WITHOUT_SECONDS.match(
+        ex.string_of(text) or ""
+    ):  # a cast can be changed, but a leaf cannot
+        return cast_to(text, body["data_type"], scope)
     return ex.leaf("TYPEDSTRING", f"({syntax.text_of({'TypedString': body})})")
 
 
 def _bind_array(body: Node, scope: Scope) -> Expr:
     # Written as a call, because a subquery within brackets finds no CTE in DataFusion.
-    return ex.call("make_array", *bind_all(body["elem"], scope))
+    return with_conversions(ex.call("make_array", *bind_all(body["elem"], scope)), scope.catalog)
 
 
 # --- Operators ---
@@ -254,11 +261,13 @@ def _apply_operator(op: str, left: Expr, right: Expr, scope: Scope) -> Expr:
     """
     compares_rows = left.op == "TUPLE" and right.op == "TUPLE" and op in _NEGATED_COMPARISONS
     if not compares_rows:
-        return ex.infix(op, left, right)
+        return with_conversions(ex.infix(op, left, right), scope.catalog)
     if len(left.args) != len(right.args):
         raise UncheckedError("a comparison of rows of different lengths")
     scope.catalog.faults.add(Fault.SYNTAX)
-    return ex.compared_rows(op, left.args, right.args)
+    pairs = zip(left.args, right.args, strict=True)
+    converted = [with_conversions(ex.infix(op, *pair), scope.catalog).args for pair in pairs]
+    return ex.compared_rows(op, *zip(*converted, strict=True))
 
 
 def _bind_unary_operator(body: Node, scope: Scope) -> Expr | None:
@@ -302,7 +311,7 @@ def _bind_in_list(body: Node, scope: Scope) -> Expr:
         is_member = ex.infix("OR", *equalities)
     else:
         template = f"({ex.hole(0)} IN ({ex.holes(items, start=1)}))"
-        is_member = Expr("IN", template, [value, *items])
+        is_member = with_conversions(Expr("IN", template, [value, *items]), scope.catalog)
     return _negate_if(body["negated"], is_member)
 
 
@@ -319,7 +328,7 @@ def _bind_case(body: Node, scope: Scope) -> Expr:
         args += [condition, bind(branch["result"], scope)]
     if body["else_result"]:
         args.append(bind(body["else_result"], scope))
-    return ex.case(*args)
+    return with_conversions(ex.case(*args), scope.catalog)
 
 
 def _bind_extract(body: Node, scope: Scope) -> Expr | None:
@@ -328,7 +337,8 @@ def _bind_extract(body: Node, scope: Scope) -> Expr | None:
         field = detail["value"]
     elif detail is not None:
         return None
-    return ex.call("date_part", ex.string(field.lower()), bind(body["expr"], scope))
+    call = ex.call("date_part", ex.string(field.lower()), bind(body["expr"], scope))
+    return with_conversions(call, scope.catalog)
 
 
 def _bind_cast(body: Node, scope: Scope) -> Expr:
@@ -355,7 +365,8 @@ def cast_to(value: Expr, data_type: Node, scope: Scope, kind: str = "Cast") -> E
         "array": False,
         "format": None,
     }
-    return syntax.bind_as_template("CAST", {"Cast": cast}, lambda _operand: value)
+    bound = syntax.bind_as_template("CAST", {"Cast": cast}, lambda _operand: value)
+    return with_conversions(bound, scope.catalog)
 
 
 def _reject_lambda(_body: Node, _scope: Scope) -> Expr:
@@ -415,6 +426,11 @@ def _bind_any_subquery(operand: Node, comparison: str, query: Node, scope: Scope
     args = value.args if compares_rows else (value,)
     if len(args) != len(relation.columns):
         raise UncheckedError("a subquery with the wrong number of columns")
+    pairs = zip(args, relation.columns, strict=True)
+    converted = [with_conversions(ex.infix("=", *pair), scope.catalog).args for pair in pairs]
+    args, columns = zip(*converted, strict=True)
+    if columns != relation.columns:
+        relation = rel.renamed(relation, columns)
     return Subquery("any", relation, args, comparison)
 
 

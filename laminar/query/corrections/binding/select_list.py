@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pyarrow as pa
 
-from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
 from laminar.query.corrections.binding.scalars import bind, struct_field
 from laminar.query.corrections.binding.scopes import Entry, Scope
 from laminar.query.corrections.binding.syntax import (
@@ -18,7 +18,7 @@ from laminar.query.corrections.binding.syntax import (
     text_of,
     variant,
 )
-from laminar.query.corrections.faults import Fault, UncheckedError
+from laminar.query.corrections.faults import UNPLANNED_FAULTS, Fault, UncheckedError
 
 
 def bind_select_item(item: Node, scope: Scope) -> list[Entry]:
@@ -32,8 +32,8 @@ def bind_select_item(item: Node, scope: Scope) -> list[Entry]:
     elif kind == "UnnamedExpr":
         value = bind(body, scope)
         name = _implied_name(body, value)
-        if name is None and Fault.FUNCTION in scope.catalog.faults:
-            # DataFusion normally names such a column, but it cannot plan a query with a macro.
+        if name is None and scope.catalog.faults & UNPLANNED_FAULTS:
+            # DataFusion normally names such a column, but it cannot plan this query.
             name = text_of(body)
     else:
         return _bind_wildcard(kind, body, scope)
@@ -116,12 +116,14 @@ def _bind_wildcard(kind: str, body: Node, scope: Scope) -> list[Entry]:
 
 def _apply_wildcard_options(entries: Sequence[Entry], options: Node, scope: Scope) -> list[Entry]:
     """Apply the ``EXCLUDE``, ``EXCEPT`` and ``REPLACE`` that follow a ``*``."""
+    names = [entry.name for entry in entries]
     replacements = {}
     if options["opt_replace"]:
         for replacement in options["opt_replace"]["items"]:
-            replacements[name_of(replacement["column_name"])] = bind(replacement["expr"], scope)
+            name = _replaced_name(replacement["column_name"], names, scope)
+            replacements[name] = bind(replacement["expr"], scope)
     excluded_names = _excluded_names(options)
-    unknown_names = {*excluded_names, *replacements} - {entry.name for entry in entries}
+    unknown_names = excluded_names.difference(names)
     if unknown_names:
         raise UncheckedError(f"no column named {unknown_names.pop()}")
 
@@ -131,6 +133,26 @@ def _apply_wildcard_options(entries: Sequence[Entry], options: Node, scope: Scop
             value = replacements.get(entry.name or "", entry.value)
             items.append(Entry(None, entry.name, value))
     return items
+
+
+def _replaced_name(identifier: Node, names: Sequence[str | None], scope: Scope) -> str:
+    """Find the column of a ``REPLACE``. A name that is spelled exactly so needs no quotes.
+
+    DataFusion ignores any other name, and returns the values that were to be replaced::
+
+        before: SELECT * REPLACE ('hidden' AS EMAIL) FROM users
+        after:  SELECT id, 'hidden' AS email FROM users
+    """
+    spelled: str = identifier["value"]
+    if spelled in names:
+        return spelled
+    if name_of(identifier) not in names:
+        if None in names and not spelled.isidentifier():  # DataFusion names a value by its text
+            raise UncheckedError(f"no column named {spelled}")
+        known = ", ".join(quoted(name) for name in names if name)
+        refuse(identifier, f"REPLACE names no column: {spelled} is not one of {known}")
+    scope.catalog.faults.add(Fault.SYNTAX)
+    return name_of(identifier)
 
 
 def _excluded_names(options: Node) -> set[str]:

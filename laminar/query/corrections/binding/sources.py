@@ -22,6 +22,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
 from laminar.query.corrections.algebra.instants import declare_like
 from laminar.query.corrections.algebra.relations import Join, JoinKind, Relation, Source
 from laminar.query.corrections.binding import times
+from laminar.query.corrections.binding.conversions import with_conversions
 from laminar.query.corrections.binding.scalars import bind, bind_all, cast_to
 from laminar.query.corrections.binding.scopes import BoundRelation, Entry, Scope, find_unqualified
 from laminar.query.corrections.binding.syntax import (
@@ -107,7 +108,9 @@ def _bind_join(
     entries = [*left.entries, *right.entries]
     key_pairs = {}
     for name in _shared_key_names(constraint, left, right):
-        key_pairs[name] = (_find_join_key(left, name), _find_join_key(right, name))
+        equality = ex.infix("=", _find_join_key(left, name), _find_join_key(right, name))
+        left_key, right_key = with_conversions(equality, scope.catalog).args
+        key_pairs[name] = left_key, right_key
     if constraint_kind == "On":
         condition = bind(body, scope.child(entries))
     else:

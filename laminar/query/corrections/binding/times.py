@@ -14,7 +14,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.faults import Fault
 
-_DATE_TEXT: Final = re.compile(r"\d{4}-\d\d?-\d")
+_TIME_TEXT: Final = re.compile(r"\d{4}-\d\d?-\d|\d\d?:\d\d")
 
 
 def with_typed_literals(call: Expr, catalog: Catalog) -> Expr:
@@ -25,7 +25,7 @@ def with_typed_literals(call: Expr, catalog: Catalog) -> Expr:
         before: coalesce(closed, '9999-12-31')
         after:  coalesce(closed, CAST('9999-12-31' AS <the type of closed>))
     """
-    literals = [arg for arg in call.args if _DATE_TEXT.match(ex.string_of(arg) or "")]
+    literals = [arg for arg in call.args if _TIME_TEXT.match(ex.string_of(arg) or "")]
     others = [arg for arg in call.args if arg not in literals]
     if not literals or not others:
         return call
@@ -33,7 +33,7 @@ def with_typed_literals(call: Expr, catalog: Catalog) -> Expr:
     if pat.is_timestamp(data_type):
         if data_type.unit != "ns":
             data_type = pa.timestamp("us", data_type.tz)
-    elif not pat.is_date(data_type):
+    elif not (pat.is_date(data_type) or pat.is_time(data_type)):
         return call
     catalog.faults.add(Fault.TIME)
     name = catalog.type_name(data_type)

@@ -15,7 +15,7 @@ from laminar.query.engine_errors import RAISED
 
 
 def unsimplified(value: Expr) -> Expr:
-    """Return ``greatest(value)``, through which neither the simplifier nor statistics reach."""
+    """Return ``greatest(value)``, through which the optimizer infers nothing."""
     return ex.call("greatest", value)
 
 

@@ -1,4 +1,4 @@
-"""Hides the casts that DataFusion must not look through."""
+"""Hides the casts that DataFusion must not look through, and extends those of text to times."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ import pyarrow.types as pat
 
 from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text
+from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.time_texts import with_seconds
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.times.units import is_time_point
@@ -22,11 +24,11 @@ CASTS: Final = ("CAST", "arrow_cast", "cast_to_type", *_TRY_FUNCTIONS)
 def hide_unsafe_cast(node: Expr, catalog: Catalog) -> Expr:
     """Put a barrier around ``node`` if it is a cast that is not known to be safe.
 
-    DataFusion casts the minimum and maximum of a file, and takes the results for the bounds of the
-    cast. So this condition skips a file from Monday 03:00 to Friday 05:00, and finds no rows::
+    DataFusion assumes that a cast keeps the order of its values. If the rows are sorted by ``ts``,
+    it omits this sort, and leaves Monday 12:00 before Tuesday 03:00::
 
-        before: CAST(ts AS TIME) > '09:00'
-        after:  unsimplified(CAST(ts AS TIME)) > '09:00'
+        before: ORDER BY CAST(ts AS TIME)
+        after:  ORDER BY unsimplified(CAST(ts AS TIME))
 
     In a comparison with a constant, DataFusion also casts the constant instead of the value, even
     if the cast drops digits or gives null. ``CAST(price AS INT) = 1`` then misses the price 1.25.
@@ -45,12 +47,33 @@ def hide_unsafe_cast(node: Expr, catalog: Catalog) -> Expr:
     elif _keeps_order(source, target):
         return node
     else:
-        catalog.faults.add(Fault.STATISTICS)
+        catalog.faults.add(Fault.CAST_ORDER)
 
     if pat.is_dictionary(catalog.type_of(node)):
         # A barrier around the cast would decode the dictionary, so the operand gets it.
         return node.with_args([unsimplified(node.args[0]), *node.args[1:]])
     return unsimplified(node)
+
+
+def parse_without_seconds(node: Expr, catalog: Catalog) -> Expr:
+    """Cast a text once more, with seconds, if it is no time as it is.
+
+    DataFusion fails for ``2026-03-05 11:30``, and ``TRY_CAST`` gives null::
+
+        before: CAST(s AS TIMESTAMP)
+        after:  coalesce(TRY_CAST(s AS TIMESTAMP), CAST(<s with seconds> AS TIMESTAMP))
+    """
+    if node.op not in CASTS:
+        return node
+    text, *others = node.args
+    if text.op in ("STRING", "PARAMETER") or not is_text(catalog.type_of(text)):
+        return node  # the binder has added the seconds to a literal
+    target = catalog.type_of(node)
+    if not is_time_point(target):
+        return node
+    catalog.faults.add(Fault.CONVERSION)
+    first_attempt = ex.call("arrow_try_cast", text, ex.string(catalog.type_name(target)))
+    return ex.call("coalesce", first_attempt, node.with_args([with_seconds(text), *others]))
 
 
 def is_try_cast(node: Expr) -> bool:

@@ -16,7 +16,6 @@ from laminar.query.corrections.rules.barriers import unsimplified
 
 _INVERSE_FUNCTIONS: Final = ("log", "power", "pow")
 _XOR_OPERATORS: Final = ("^", "#", "XOR")
-MEMBERSHIP_FUNCTIONS: Final = ("array_has", "array_contains", "list_has", "list_contains")
 
 
 def prevent_wrong_simplification(node: Expr, catalog: Catalog) -> Expr:
@@ -74,8 +73,8 @@ def _misread_positions(node: Expr, catalog: Catalog) -> list[int]:
         return _positions_computed_by(node.args, ("NEGATIVE",))
     if node.op in _XOR_OPERATORS:
         return [0]
-    if node.op in MEMBERSHIP_FUNCTIONS and definition_of(node.args[0]).op == "make_array":
-        return [0]
+    if node.op in ex.MEMBERSHIP_FUNCTIONS and definition_of(node.args[0]).op == "make_array":
+        return [] if node.args[0].is_constant else [0]  # see ``list_nulls`` for a constant
     if node.op == "%" and node.args[1].is_constant and pat.is_decimal(catalog.type_of(node)):
         return [0]
     return []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import permutations
-from typing import Any
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.types as pat
@@ -18,17 +18,20 @@ from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
 from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.scalars.casts import CASTS
-from laminar.query.corrections.rules.scalars.simplification import MEMBERSHIP_FUNCTIONS
 from laminar.query.corrections.rules.times.units import (
     COMPARISONS,
     DATE_PARTS,
     NANOSECOND_YEARS,
     cast_to,
+    element_of,
     field_of,
     ticks,
     unit_of,
 )
 from laminar.query.corrections.rules.times.zones import first_local_zone
+
+_CLOCKS: Final = ("now", "current_timestamp")
+_LITERALS: Final = ("STRING", "TYPEDSTRING", "NULL", "make_array", *CASTS)
 
 
 def hide_year(node: Expr, catalog: Catalog) -> Expr:
@@ -104,7 +107,7 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
         before: ts >= TIMESTAMP '2024-03-30 00:00:00.0000005'
         after:  unsimplified(CAST(ts AS TIMESTAMP(9))) >= TIMESTAMP '2024-03-30 00:00:00.0000005'
     """
-    if node.op not in (*COMPARISONS, "ANYOP", "ALLOP", *MEMBERSHIP_FUNCTIONS):
+    if node.op not in COMPARISONS and ex.value_and_list(node) is None:
         return node
     variables = [operand for operand in node.args if not operand.is_constant]
     if len(variables) != 1:
@@ -115,14 +118,12 @@ def keep_timestamp_constants_exact(node: Expr, catalog: Catalog) -> Expr:
         return node
 
     constants = [operand for operand in node.args if operand.is_constant]
-    constant_zone = first_local_zone([_element(value, catalog) for value in constants], catalog)
+    constant_zone = first_local_zone([element_of(value, catalog) for value in constants], catalog)
     stored_unit = _coarsest_unit(variable, catalog)
     loses_digits = any(_is_finer_than(constant, stored_unit, catalog) for constant in constants)
     loses_zone = constant_zone is not None and data_type.tz is None
     if not (loses_digits or loses_zone):
         return node
-    if loses_zone and node.op not in COMPARISONS:
-        return node  # the variable may be an instant, which gets its zone only in comparisons
 
     catalog.faults.add(Fault.TIME)
     zone, unit = data_type.tz or constant_zone, data_type.unit
@@ -161,11 +162,12 @@ def _coarsest_unit(value: Expr, catalog: Catalog) -> str:
 
 def _is_finer_than(constant: Expr, unit: str, catalog: Catalog) -> bool:
     """Whether a constant timestamp, or a list of them, has digits that ``unit`` cannot hold."""
-    may_have_fraction = "." in constant.key or constant.has("PARAMETER")
-    if unit == "ns" or not may_have_fraction:
+    if unit == "ns" or not _may_have_fraction(constant):
         return False
-    element_type = catalog.type_of(_element(constant, catalog))
-    finest = "us" if unit_of(element_type) == "us" else "ns"
+    element_type = catalog.type_of(element_of(constant, catalog))
+    finest = unit_of(element_type) or "ns"
+    if pat.is_date(element_type) or NANOSECONDS_PER_UNIT[finest] >= NANOSECONDS_PER_UNIT[unit]:
+        return False
     if is_list(catalog.type_of(constant)):
         if not pat.is_timestamp(element_type):
             return False  # DataFusion refuses other lists, which a cast would hide
@@ -177,7 +179,8 @@ def _is_finer_than(constant: Expr, unit: str, catalog: Catalog) -> bool:
     return any(count % step for count in counts or () if count)
 
 
-def _element(value: Expr, catalog: Catalog) -> Expr:
-    """Return a null with the type of the elements of a list, or any other value itself."""
-    kind: Any = catalog.type_of(value)
-    return cast_to(ex.NULL, kind.value_type, catalog) if is_list(kind) else value
+def _may_have_fraction(constant: Expr) -> bool:
+    """False for literals of whole seconds, and for the clock, whose last digits are arbitrary."""
+    if "." in constant.key or constant.has("PARAMETER"):
+        return True
+    return not constant.has(*_CLOCKS) and any(node.op not in _LITERALS for node in constant.walk())

@@ -7,6 +7,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.io.nested import is_list
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -67,6 +68,12 @@ def cast_to(value: Expr, data_type: pa.DataType, catalog: Catalog) -> Expr:
     if catalog.type_of(value) == data_type:
         return value
     return ex.cast(value, catalog.type_name(data_type))
+
+
+def element_of(value: Expr, catalog: Catalog) -> Expr:
+    """Return a null with the type of the elements of a list, or any other value itself."""
+    kind: Any = catalog.type_of(value)
+    return cast_to(ex.NULL, kind.value_type, catalog) if is_list(kind) else value
 
 
 def in_microseconds(value: Expr, catalog: Catalog, zone: str | None = None) -> Expr:

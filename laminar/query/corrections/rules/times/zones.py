@@ -11,19 +11,22 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.io.nested import is_text
+from laminar.io.nested import is_list, is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.instants import EPOCH_UNITS, declared_type, is_instant
 from laminar.query.corrections.algebra.relations import Relation
 from laminar.query.corrections.rules.barriers import unsimplified
+from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
 from laminar.query.corrections.rules.times import traversal
 from laminar.query.corrections.rules.times.units import (
     COMBINING,
     COMPARISONS,
     NAIVE_TIMESTAMP,
     cast_to,
+    element_of,
+    is_time_point,
     ticks,
     unit_of,
     zone_of,
@@ -52,6 +55,8 @@ def _correct_node(node: Expr, catalog: Catalog) -> Expr:
         return _count_from_epoch(node, catalog)
     if node.op in (*COMBINING, "ATTIMEZONE", "date_bin"):
         return _unify_time_zones(node, catalog)
+    if ex.value_and_list(node) is not None:
+        return _unify_with_list(node, catalog)
     return node
 
 
@@ -141,6 +146,35 @@ def _unify_time_zones(node: Expr, catalog: Catalog) -> Expr:
         return operand
 
     return node.with_args(map(add_zone, node.args))
+
+
+def _unify_with_list(node: Expr, catalog: Catalog) -> Expr:
+    """Do the same for the operands of ``ANY``, ``ALL`` and ``array_has``, which need one type.
+
+    ::
+
+        before: tokyo = ANY(local_times)
+        after:  tokyo = ANY(CAST(local_times AS <a list of timestamps in Asia/Tokyo>))
+    """
+    types: list[Any] = [catalog.type_of(operand) for operand in node.args]
+    types = [kind.value_type if is_list(kind) else kind for kind in types]
+    if not all(map(is_time_point, types)) or all(map(zone_of, types)):
+        return node
+    zone = first_local_zone([element_of(operand, catalog) for operand in node.args], catalog)
+    if zone is None:
+        return node
+    unit: Any = min((unit_of(kind) or "s" for kind in types), key=NANOSECONDS_PER_UNIT.__getitem__)
+
+    def convert(operand: Expr, data_type: pa.DataType) -> Expr:
+        zones: list[Any] = [zone]
+        if zone_of(data_type) is None:
+            zones.insert(0, None if declared_type(operand, catalog) is None else "UTC")
+        are_many = is_list(catalog.type_of(operand))
+        for step in (pa.timestamp(unit, name) for name in zones):
+            operand = cast_to(operand, pa.list_(step) if are_many else step, catalog)
+        return operand if are_many or zone_of(data_type) else unsimplified(operand)
+
+    return node.with_args(map(convert, node.args, types))
 
 
 def _with_zone(value: Expr, zone: Any, catalog: Catalog) -> Expr:

@@ -1,0 +1,26 @@
+"""Adds the seconds to a text such as ``2026-03-05 11:30``, which DataFusion cannot parse."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.expressions import Expr
+
+WITHOUT_SECONDS: Final = re.compile(r"^([0-9-]{10}[Tt ][0-9]{2}:[0-9]{2})($|[^:.0-9])")
+"""The second group is the start of an offset or a zone. DataFusion also evaluates this pattern."""
+
+_MINUTES_END: Final = len("2026-03-05 11:30")
+
+
+def with_seconds(text: Expr) -> Expr:
+    """Return ``text`` with ``:00`` after its minutes, if it is a timestamp without seconds."""
+    if (literal := ex.string_of(text)) is not None:
+        return ex.string(WITHOUT_SECONDS.sub(r"\1:00\2", literal))
+    # This test is several times faster than the pattern.
+    has_minutes = ex.infix(">=", ex.call("octet_length", text), ex.number(_MINUTES_END))
+    after_minutes = ex.call("substr", text, ex.number(_MINUTES_END + 1), ex.number(1))
+    may_lack_seconds = ex.all_of([has_minutes, ex.infix("<>", after_minutes, ex.string(":"))])
+    pattern, replacement = ex.string(WITHOUT_SECONDS.pattern), ex.string("${1}:00${2}")
+    return ex.case(may_lack_seconds, ex.call("regexp_replace", text, pattern, replacement), text)

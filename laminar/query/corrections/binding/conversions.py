@@ -1,0 +1,220 @@
+"""Makes the conversions that SQL implies and DataFusion lacks.
+
+::
+
+    before                         after
+    opens >= TIME '09:00'          CAST(opens AS <TIME of nanoseconds>) >= TIME '09:00'
+    id = 'a0eebc99-9c0b-…'         id = CAST(x'a0eebc999c0b…' AS <16 bytes>)
+    CAST(id AS VARCHAR)            <the hexadecimal digits of id, with hyphens>
+    ts > '2026-03-05 11:30'        ts > '2026-03-05 11:30:00'
+    ts + $1                        ts + CAST($1 AS <the type of its value>)
+
+The binder does this, because the rules need the type of every expression, and DataFusion has none
+for these. DataFusion does not know UUIDs, so any value of exactly 16 bytes counts as one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.types as pat
+
+from laminar.errors import QueryError
+from laminar.io.nested import is_list, is_text, storage
+from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.catalog import Catalog
+from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.instants import EPOCH_UNITS
+from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS, with_seconds
+from laminar.query.corrections.faults import Fault, UncheckedError
+from laminar.query.corrections.rules.barriers import fail_if
+
+_COMPARISONS: Final = (*ex.COMPARISONS, "IN")
+_CHOICES: Final = ("coalesce", "nvl", "ifnull", "nullif", "greatest", "least", "make_array")
+_PARSERS: Final = (*EPOCH_UNITS, "to_date", "to_unixtime")
+_TIME_POSITIONS: Final = {"ATTIMEZONE": 0, "date_trunc": 1, "date_part": 1, "date_bin": 2}
+"""The operand that each of these operators reads as a timestamp, if it is text."""
+_UNITS: Final = ("s", "ms", "us", "ns")
+
+_UUID: Final = "FixedSizeBinary(16)"
+_UUID_DIGITS: Final = "^[0-9a-fA-F]{32}$"
+_UUID_PUNCTUATION: Final = "[-{}]"
+_NO_UUID: Final = "is compared with a UUID, but is none: cast the UUID to varchar"
+
+
+def with_conversions(node: Expr, catalog: Catalog) -> Expr:
+    """Convert the direct operands of ``node`` where DataFusion would refuse or misread them."""
+    if not node.args or node.op in catalog.user_functions:
+        return node
+    converted = _converted(node, catalog)
+    if converted == node:
+        return node
+    catalog.faults.add(Fault.CONVERSION)
+    return converted
+
+
+def _converted(node: Expr, catalog: Catalog) -> Expr:
+    if node.op in (*_COMPARISONS, *_CHOICES, "UNION"):
+        return node.with_args(_unified(node.args, catalog, are_compared=node.op in _COMPARISONS))
+    if node.op == "CASE":
+        results = ex.case_results(node)
+        converted = dict(zip(results, _unified(results, catalog), strict=True))
+        return node.with_args(converted.get(operand, operand) for operand in node.args)
+    if node.op == "CAST":
+        return _converted_cast(node, catalog)
+    if node.op in ("+", "-") and any(operand.op == "PARAMETER" for operand in node.args):
+        if any(pat.is_temporal(_type_of(operand, catalog)) for operand in node.args):
+            return node.with_args(_with_type(operand, catalog) for operand in node.args)
+        return node
+    if (operands := ex.value_and_list(node)) is not None:
+        converted = dict(zip(operands, _unified_with_list(node, *operands, catalog), strict=True))
+        return node.with_args(converted[operand] for operand in node.args)
+    is_parser = node.op in _PARSERS and len(node.args) == 1
+    position = 0 if is_parser else _TIME_POSITIONS.get(node.op)
+    return node.with_args(
+        _as_timestamp_text(operand, catalog) if index == position else operand
+        for index, operand in enumerate(node.args)
+    )
+
+
+def _unified(values: Sequence[Expr], catalog: Catalog, *, are_compared: bool = False) -> list[Expr]:
+    """Convert ``values`` so that DataFusion finds a common type for them."""
+    types = [_type_of(value, catalog) for value in values]
+    has_text = any(map(is_text, types))
+    time_types = set(filter(pat.is_time, types))
+    if has_text and any(map(_is_uuid, types)):
+        return [_as_uuid(value, catalog) for value in values]
+    if has_text and any(map(_is_time_point, types)):
+        return [_as_timestamp_text(value, catalog) for value in values]
+    if time_types and has_text and are_compared:  # the text may have more digits
+        time_types.add(pa.time64("ns"))
+    if len(time_types) < 2:
+        return list(values)
+    finest = max(time_types, key=_precision)
+    return [
+        _cast(value, finest, catalog) if pat.is_time(data_type) else value
+        for value, data_type in zip(values, types, strict=True)
+    ]
+
+
+def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -> tuple[Expr, Expr]:
+    """Convert the operands of ``ANY``, ``ALL`` or ``array_has``."""
+    list_type: Any = _type_of(items, catalog)
+    value_type: Any = _type_of(value, catalog)
+    if not is_list(list_type):
+        return value, items
+    item_type = list_type.value_type
+    if items.op == "PARAMETER" and _is_uuid(value_type) and is_text(item_type):
+        texts = catalog.value_of(items) or ()
+        uuids = [_uuid_literal(text) for text in texts]
+        return value, ex.call("make_array", *uuids) if uuids else _cast_items(
+            items, value_type, catalog
+        )
+    if items.op == "make_array":
+        value, *elements = _unified([value, *items.args], catalog, are_compared=True)
+        if tuple(elements) != items.args:
+            return value, items.with_args(elements)
+    if not pat.is_null(_type_of(node, catalog)):  # DataFusion accepts the operands
+        return value, items
+    if _is_uuid(value_type) and pat.is_binary(item_type):  # a parameter with Python's UUIDs
+        return value, _cast_items(items, value_type, catalog)
+    are_times = pat.is_time(value_type) and pat.is_time(item_type)
+    are_timestamps = pat.is_timestamp(value_type) and pat.is_timestamp(item_type)
+    if are_times or are_timestamps:
+        if _precision(value_type) > _precision(item_type):
+            return value, _cast_items(items, _with_unit_of(value_type, item_type), catalog)
+        value = _cast(value, _with_unit_of(item_type, value_type), catalog)
+    return value, _with_type(items, catalog)
+
+
+def _converted_cast(cast: Expr, catalog: Catalog) -> Expr:
+    [value] = cast.args
+    is_uuid = _is_uuid(_type_of(value, catalog))
+    if not is_uuid and not _lacks_seconds(value, catalog):
+        return cast  # the rule ``parse_without_seconds`` treats text that is no literal
+    target = _type_of(cast.with_args([ex.NULL]), catalog)
+    if is_uuid and is_text(target):
+        groups = ex.string("(.{8})(.{4})(.{4})(.{4})"), ex.string("${1}-${2}-${3}-${4}-")
+        digits = ex.call("encode", value, ex.string("hex"))
+        return cast.with_args([ex.call("regexp_replace", digits, *groups)])
+    return cast.with_args([_as_timestamp_text(value, catalog)]) if _is_time_point(target) else cast
+
+
+def _lacks_seconds(value: Expr, catalog: Catalog) -> bool:
+    """Whether ``value`` is a literal or a parameter, with a timestamp's text but no seconds."""
+    text = catalog.constant_text(value) if value.op == "PARAMETER" else ex.string_of(value)
+    return WITHOUT_SECONDS.match(text or "") is not None
+
+
+def _as_timestamp_text(value: Expr, catalog: Catalog) -> Expr:
+    if value.op in ("STRING", "PARAMETER") and not _lacks_seconds(value, catalog):
+        return value
+    if not is_text(_type_of(value, catalog)):
+        return value
+    return with_seconds(_with_type(value, catalog))
+
+
+def _as_uuid(value: Expr, catalog: Catalog) -> Expr:
+    if not is_text(_type_of(value, catalog)):
+        return value
+    if value.is_constant:
+        return _uuid_literal(ex.string_of(value) or catalog.value_of(value))
+    options = ex.string(_UUID_PUNCTUATION), ex.string(""), ex.string("g")
+    digits = ex.call("regexp_replace", value, *options)
+    is_invalid = ex.negated(ex.call("regexp_like", digits, ex.string(_UUID_DIGITS)))
+    decoded = ex.cast(ex.call("decode", digits, ex.string("hex")), _UUID)
+    return fail_if(is_invalid, f"a text {_NO_UUID}", decoded)
+
+
+def _uuid_literal(text: str | None) -> Expr:
+    if text is None:
+        return ex.cast(ex.NULL, _UUID)
+    digits = re.sub(_UUID_PUNCTUATION, "", text)
+    if not re.fullmatch(_UUID_DIGITS, digits):
+        raise QueryError(f"invalid query: the text {text!r} {_NO_UUID}")
+    return ex.cast(ex.leaf("VALUE", f"(x'{digits}')"), _UUID)
+
+
+def _with_type(value: Expr, catalog: Catalog) -> Expr:
+    """State the type of a parameter. DataFusion would infer it from the other operand."""
+    data_type = _type_of(value, catalog)
+    if value.op != "PARAMETER" or pat.is_null(data_type):
+        return value
+    return ex.cast(value, catalog.type_name(data_type))
+
+
+def _cast(value: Expr, data_type: pa.DataType, catalog: Catalog) -> Expr:
+    if _type_of(value, catalog) == data_type:
+        return value
+    return ex.cast(value, catalog.type_name(data_type))
+
+
+def _cast_items(items: Expr, data_type: pa.DataType, catalog: Catalog) -> Expr:
+    return ex.cast(items, catalog.type_name(pa.list_(storage(data_type))))
+
+
+def _with_unit_of(model: Any, data_type: Any) -> Any:
+    return pa.timestamp(model.unit, data_type.tz) if pat.is_timestamp(data_type) else model
+
+
+def _precision(data_type: Any) -> int:
+    return _UNITS.index(data_type.unit)
+
+
+def _is_uuid(data_type: pa.DataType) -> bool:
+    return bool(storage(data_type) == pa.binary(16))
+
+
+def _is_time_point(data_type: pa.DataType) -> bool:
+    return pat.is_timestamp(data_type) or pat.is_date(data_type)
+
+
+def _type_of(value: Expr, catalog: Catalog) -> pa.DataType:
+    """The type of ``value``; null if DataFusion refuses it, which planning then reports."""
+    try:
+        return catalog.type_of(value)
+    except UncheckedError:
+        return pa.null()
