@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import anyio
 import anyio.to_thread
-import cloudpickle
 from anyio.abc import TaskGroup
 
+from laminar.batch.request.pickling import pickled
 from laminar.errors import ConfigError, WorkerError
 from laminar.flow.control.worker_links import WorkerLinks
 from laminar.flow.control.worker_membership import WorkerMembership
@@ -241,10 +241,9 @@ class JobWorkers:
 
 def _pickled(assignment: object) -> bytes:
     try:
-        body: bytes = cloudpickle.dumps(assignment)
+        return pickled(assignment)
     except (TypeError, pickle.PicklingError) as error:
         raise ConfigError(
             f"the job cannot be sent to workers: {error}. Create connections and locks inside "
             "the function that uses them"
         ) from error
-    return body
