@@ -20,6 +20,7 @@ FRAMES_MAX: Final = 12
 """A longer stack is shown without the frames in its middle."""
 
 _RUNTIME_MODULES: Final = ("laminar.", "concurrent.futures.", "contextlib", "threading")
+_EXECUTOR_MODULE: Final = "laminar.batch.worker.executor"
 
 
 class Call(NamedTuple):
@@ -50,6 +51,8 @@ def format_user_stack(call: Call) -> str:
     searched after the call's own thread.
     """
     frame_by_thread = sys._current_frames()
+    # This function's own frame would form a cycle, which keeps the variables of all frames alive.
+    del frame_by_thread[threading.get_ident()]
     native_frames = list(filter(_is_in_native_thread, frame_by_thread.values()))
     for innermost_frame in (frame_by_thread.get(call.thread_id), *native_frames):
         if innermost_frame is None:
@@ -67,8 +70,11 @@ def _user_stack(innermost_frame: FrameType) -> list[tuple[FrameType, int]]:
     """The frames and line numbers of a thread, from the user's outermost frame inwards."""
     stack = list(traceback.walk_stack(innermost_frame))
     stack.reverse()
-    for depth, (frame, _) in enumerate(stack):
-        if not _module_name(frame).startswith((*_RUNTIME_MODULES, "datafusion.")):
+    modules = [_module_name(frame) for frame, _ in stack]
+    # The main thread begins with the frames that have started the process.
+    start = modules.index(_EXECUTOR_MODULE) if _EXECUTOR_MODULE in modules else 0
+    for depth in range(start, len(stack)):
+        if not modules[depth].startswith((*_RUNTIME_MODULES, "datafusion.")):
             return stack[depth:]
     return []
 

@@ -17,6 +17,7 @@ import os
 import time
 import traceback
 from collections.abc import Callable
+from concurrent.futures import Executor as Threads
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -137,11 +138,16 @@ class Executor:
     """Runs the tasks of one job at a time, in a pool of ``threads`` threads.
 
     Only one thread may call :meth:`handle`. The error of a task is reported to the driver, whereas
-    ``on_bug`` gets any error of the executor's own code in its threads.
+    ``on_bug`` gets any error of the executor's own code in its threads. Users' functions run in
+    ``function_thread``, which is by default a new thread.
     """
 
     def __init__(
-        self, worker: Resources, threads: int, on_bug: Callable[[BaseException], None]
+        self,
+        worker: Resources,
+        threads: int,
+        on_bug: Callable[[BaseException], None],
+        function_thread: Threads | None = None,
     ) -> None:
         self.is_busy = Event()
         """Set while the executor has a job."""
@@ -149,12 +155,12 @@ class Executor:
         self._node = worker.node
         self._on_bug = on_bug
         self._output_store = worker.node._retained.store
-        self._task_threads = ThreadPoolExecutor(threads, "task")
         # A user's function always gets the same thread, because it may keep an object that is
         # bound to its thread, such as a connection.
-        self._function_thread = self._task_threads
+        self._function_thread = function_thread or ThreadPoolExecutor(1, "function")
+        self._task_threads = self._function_thread
         if threads > 1:
-            self._function_thread = ThreadPoolExecutor(1, "function")
+            self._task_threads = ThreadPoolExecutor(threads, "task")
         self._flush_threads = ThreadPoolExecutor(FLUSHES_MAX, "flush")
         self._copy_threads = ThreadPoolExecutor(COPIES_MAX, "copy")
         self._job: _Job | None = None
@@ -252,7 +258,7 @@ class Executor:
         self._output_store.drop_all(self._output_store.list_outputs(None))
         job.release()
 
-    def _submit(self, threads: ThreadPoolExecutor, job: _Job, function: Callable[[], None]) -> None:
+    def _submit(self, threads: Threads, job: _Job, function: Callable[[], None]) -> None:
         """Run ``function`` in one of ``threads``, and keep the job's resources until it returns."""
 
         def run() -> None:

@@ -1,8 +1,8 @@
 """The main loop and the background threads of a worker process.
 
-The main thread passes the driver's commands to the executor, which runs the tasks. Other threads
-report progress and failing links, and return freed memory to the system. The process exits at once
-when the driver closes its standard input.
+The main thread runs the tasks that call a user's function. Other threads pass the driver's commands
+to the executor, report progress and failing links, and return freed memory to the system. The
+process exits at once when the driver closes its standard input.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import os
 import shutil
-import signal
 import tempfile
 import threading
 import time
@@ -30,6 +29,7 @@ from laminar.batch.worker.attempt import Resources
 from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES
 from laminar.batch.worker.executor import Executor
 from laminar.batch.worker.process_memory import rss_bytes
+from laminar.batch.worker.signals import MainThread, Termination
 from laminar.blocking.node import BlockingNode, connect
 from laminar.cluster.memory import InMemoryKv
 from laminar.config.shuffle import NETWORK_MEMORY_BYTES, ShuffleConfig
@@ -126,9 +126,14 @@ class _Process:
             shutil.rmtree(self._folder.parent, ignore_errors=True)
         exit_now(code)
 
-    def on_sigterm(self, *_: object) -> None:
-        # A thread sends the report, because the signal may have interrupted another send.
-        self.start_thread(partial(self.send, Draining()))
+    def follow_commands(self, executor: Executor) -> NoReturn:
+        while (command := protocol.read_command(self._pipes.commands)) is not None:
+            executor.handle(command)
+        self.exit(0)
+
+    def report_termination(self, termination: Termination) -> None:
+        termination.wait()
+        self.send(Draining())
 
     async def watch_links(self, node: Node) -> None:
         await report_links(node.sender, lambda *report: self.send(LinkFailure(*report)))
@@ -188,17 +193,19 @@ def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
     pipes = DriverPipes()
     process = _Process(pipes, limit_bytes)
     with worker_node(name, cluster, limit_bytes, pipes.read_network()) as node:
-        signal.signal(signal.SIGTERM, process.on_sigterm)
+        termination = Termination()
+        main_thread = MainThread()
         worker = Resources(node, process.folder, process.send)
-        executor = Executor(worker, threads, process.fail)
+        executor = Executor(worker, threads, process.fail, main_thread)
         forward_warnings(executor.warn)
         process.send(Ready(node.local_addr))
         process.start_thread(partial(node.call, process.watch_links))
         process.start_thread(partial(process.report_periodically, executor, worker))
         process.start_thread(partial(process.release_memory, executor, worker))
+        process.start_thread(partial(process.report_termination, termination))
+        process.start_thread(partial(process.follow_commands, executor))
         try:
-            while (command := protocol.read_command(pipes.commands)) is not None:
-                executor.handle(command)
-        except Exception as error:  # noqa: BLE001 - closing the node would wait for the tasks
+            main_thread.serve()
+        except BaseException as error:  # noqa: BLE001 - closing the node would wait for the tasks
             process.fail(error)
-        process.exit(0)
+        process.exit(1)
