@@ -2,7 +2,8 @@
 
 DataFusion pickles a function into every call in every plan, and each copy would load its own model.
 So Laminar registers a :class:`SharedFunction` in its place, whose pickle is only a key. The
-function itself travels with the stage.
+function itself travels with the stage. Aggregate and window functions stay in the plans, but are
+pickled by Laminar.
 """
 
 from __future__ import annotations
@@ -22,7 +23,6 @@ from laminar.errors import QueryError
 from laminar.io.conversion.cast import cast
 from laminar.io.nested import paths_of
 from laminar.query.memory import WIDE_ROW_BYTES, has_fixed_size
-from laminar.query.plan.fields import ScalarUdf
 from laminar.query.plan.protobuf import Message
 
 FIRST_CALL_ROWS: Final = 8
@@ -30,8 +30,8 @@ FIRST_CALL_ROWS: Final = 8
 CALL_GROWTH: Final = 8
 """A later call gets at most this many times the rows of all calls before it."""
 
-_DEFINITION_PREFIX: Final = b"DFPYUDF\x01"
-_DEFINITION_HEADER_BYTES: Final = len(_DEFINITION_PREFIX) + 2  # the Python version follows
+_DEFINITION_HEADER: Final = re.compile(rb"DFPYUD[FAW]\x01..", re.DOTALL)
+"""The kind of function, the version of the format, and that of Python."""
 _WIDE_VALUES: Final = re.compile(r"the function returns (\d+) bytes per row")
 
 _functions: WeakValueDictionary[str, SharedFunction] = WeakValueDictionary()
@@ -134,20 +134,43 @@ def excessive_value_bytes(error: QueryError) -> int:
 def share(udfs: Iterable[Any]) -> Iterator[tuple[Any, PackedFunction | None]]:
     """Yield the UDF to register for each of ``udfs``, and what the workers need to call it."""
     for udf in udfs:
-        from datafusion import ScalarUDF
+        from datafusion import AggregateUDF, ScalarUDF, WindowUDF
 
         from laminar.batch.request.pickling import pickled
 
-        definition = _definition_of(udf) if isinstance(udf, ScalarUDF) else None
+        is_udf = isinstance(udf, ScalarUDF | AggregateUDF | WindowUDF)
+        definition = _definition_of(udf) if is_udf else None
         if definition is None:
             yield udf, None
             continue
-        name, function, input_schema, result_schema, volatility = definition
-        inputs = list(pa.ipc.read_schema(pa.py_buffer(input_schema)))
-        [result] = pa.ipc.read_schema(pa.py_buffer(result_schema))
-        key = uuid.uuid4().hex
-        packed = PackedFunction(key, name, pickled(function), result_schema)
-        yield ScalarUDF(name, function_for(packed), inputs, result, volatility), packed
+        name, function, *schemas, volatility = definition
+        inputs, result, *states = (pa.ipc.read_schema(pa.py_buffer(schema)) for schema in schemas)
+        if isinstance(udf, ScalarUDF):
+            packed = PackedFunction(uuid.uuid4().hex, name, pickled(function), schemas[1])
+            yield ScalarUDF(name, function_for(packed), list(inputs), result[0], volatility), packed
+            continue
+        arguments = (name, _Factory(function, pickled(function)), inputs.types, result.types[0])
+        if isinstance(udf, AggregateUDF):
+            yield AggregateUDF(*arguments, states[0].types, volatility), None
+        else:
+            yield WindowUDF(*arguments, volatility), None
+
+
+class _Factory:
+    """Makes accumulators or window evaluators. DataFusion's pickler cannot send all of those."""
+
+    def __init__(self, create: Callable[[], Any], pickled: bytes) -> None:
+        self._create, self._pickled = create, pickled
+
+    def __call__(self) -> Any:
+        return self._create()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _load_factory, (self._pickled,)
+
+
+def _load_factory(pickled: bytes) -> _Factory:
+    return _Factory(pickle.loads(pickled), pickled)
 
 
 def function_for(packed: PackedFunction) -> SharedFunction:
@@ -164,9 +187,9 @@ def _definition_of(udf: Any) -> Any:
     try:
         expression = Message.decode(udf().to_bytes())
         [(kind, _)] = expression.fields
-        definition = b"".join(expression.message(kind).repeated(ScalarUdf.FUN_DEFINITION))
-        if definition.startswith(_DEFINITION_PREFIX):
-            return pickle.loads(definition[_DEFINITION_HEADER_BYTES:])
+        for _, value in expression.message(kind).fields:
+            if isinstance(value, bytes) and (header := _DEFINITION_HEADER.match(value)):
+                return pickle.loads(value[header.end() :])
     except Exception:  # noqa: BLE001 - planning reports the error, if the query calls the function
         return None
     return None

@@ -1,0 +1,180 @@
+"""Invariant: a function that works in a script works on a worker process, in any kind of job."""
+
+import gc
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+import weakref
+
+import datafusion
+import numpy as np
+import pyarrow as pa
+import pytest
+
+import laminar
+from laminar.batch.worker.calls import Call, format_user_stack
+from laminar.errors import FunctionError
+
+ROWS = pa.table({"id": [1, 2]})
+
+CACHING_SCRIPT = """
+import functools
+import datafusion, laminar, pyarrow as pa, pyarrow.parquet as pq
+from datafusion.user_defined import WindowEvaluator
+from laminar import flow
+
+@functools.cache
+def rate():
+    return 7
+
+class Rated(datafusion.Accumulator, WindowEvaluator):
+    update = merge = lambda self, values: None
+    state = lambda self: [self.evaluate()]
+    evaluate = lambda self: pa.scalar(rate())
+    evaluate_all = lambda self, values, rows: pa.array([rate()] * rows)
+
+pq.write_table(pa.table({"id": [1]}), "in.parquet")
+whole = pa.int64()
+udfs = [
+    datafusion.udaf(Rated, whole, whole, [whole], "stable", "total"),
+    datafusion.udwf(Rated, whole, whole, "stable", "running"),
+]
+query = "select total(id) as n from t union all select running(id) over () from t"
+rows = laminar.sql(query, {"t": "in.parquet"}, udfs=udfs, workers=1).read_all()
+assert rows["n"].to_pylist() == [7, 7]
+
+rates = flow.read(flow.files("in.parquet")).map(lambda batch: pa.table({"n": [rate()]}))
+flow.run(rates.write(flow.parquet("out")), workers=1, store="state")
+assert pq.read_table("out")["n"].to_pylist() == [7]
+"""
+
+TERMINATED_SCRIPT = """
+import ctypes, os, signal, threading
+from laminar.batch.worker.signals import Termination
+
+termination, libc = Termination(), ctypes.CDLL(None)
+done, report_done = os.pipe()
+
+def wait():
+    termination.wait()
+    os.write(report_done, b"x")
+
+threading.Thread(target=wait).start()
+# The main thread stays in one native call, which no handler can interrupt, until wait() returns.
+os.set_inheritable(done, True)
+assert libc.system(b"kill -TERM %d; head -c 1 /dev/fd/%d" % (os.getpid(), done)) == 0
+"""
+
+
+@pytest.fixture(scope="module", params=[1, 2], ids=["one thread", "two threads"])
+def context(request):
+    with laminar.Context({"t": ROWS}, workers=1, threads=request.param) as context:
+        yield context
+
+
+def run(context, kind, function):
+    """The values that ``function`` returns on a worker, one for each row."""
+
+    def values(*_):
+        return pa.array([function(), function()])
+
+    if kind == "udf":
+        udf = datafusion.udf(values, [pa.int64()], pa.int64(), "volatile", "probe")
+        result = context.sql("select probe(id) as value from t", udfs=[udf])
+    elif kind == "batches":
+        result = context.map_batches(lambda _: {"value": values()}, "t", partitions=1)
+    else:
+        result = context.map_partitions(lambda t: {"value": values()}, by="id", partitions=1)
+    return result.read_all()["value"].to_pylist()
+
+
+def test_sampling_the_stack_does_not_keep_the_variables_of_a_call():
+    started, sampled, arrays = threading.Event(), threading.Event(), []
+
+    def infer():
+        activations = np.ones(1)
+        arrays.append(weakref.ref(activations))
+        started.set()
+        sampled.wait()
+
+    thread = threading.Thread(target=infer)
+    gc.disable()
+    try:
+        thread.start()
+        started.wait()
+        stack = format_user_stack(Call(0, thread.ident, 0.0))
+        sampled.set()
+        thread.join()
+        assert "in infer" in stack
+        assert arrays[0]() is None
+    finally:
+        sampled.set()
+        gc.enable()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["partitions", "batches", "udf"])
+def test_sigterm_ends_a_forked_child_at_any_moment(context, kind):
+    def terminate_child():
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(30,))
+        child.start()
+        child.terminate()  # probably before the child has run any Python code
+        child.join()
+        return child.exitcode
+
+    worker = run(context, kind, os.getpid)
+    assert run(context, kind, terminate_child) == [-signal.SIGTERM] * 2
+    assert run(context, kind, os.getpid) == worker
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["partitions", "batches"])
+def test_an_alarm_interrupts_the_function_of_a_map(context, kind):
+    def give_up(number, _):
+        raise TimeoutError(number)
+
+    def limited():
+        signal.signal(signal.SIGALRM, give_up)
+        try:
+            signal.setitimer(signal.ITIMER_REAL, 0.001)
+            time.sleep(30)
+        except TimeoutError as error:
+            return error.args[0]
+
+    assert run(context, kind, limited) == [signal.SIGALRM] * 2
+
+
+@pytest.mark.slow
+def test_the_alarm_of_a_failed_call_does_not_outlive_its_task(context):
+    def failing():
+        signal.alarm(600)
+        raise ValueError
+
+    with pytest.raises(FunctionError):
+        run(context, "batches", failing)
+    assert run(context, "batches", lambda: signal.alarm(0)) == [0, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.fresh_processes
+def test_the_stack_of_a_call_begins_with_the_function():
+    def hanging(batch):
+        time.sleep(600)
+
+    with pytest.raises(FunctionError, match=r"timed out.*\n[^\n]*in \S*hanging\n"):
+        laminar.map_batches(hanging, ROWS, workers=1, partitions=1, task_timeout_s=0.3)
+
+
+@pytest.mark.slow
+def test_sigterm_is_noticed_while_the_main_thread_runs_native_code():
+    subprocess.run([sys.executable, "-c", TERMINATED_SCRIPT], check=True, timeout=120)
+
+
+@pytest.mark.slow
+def test_streams_aggregates_and_windows_can_call_a_cached_function_of_the_script(tmp_path):
+    (tmp_path / "job.py").write_text(CACHING_SCRIPT)
+    subprocess.run([sys.executable, "job.py"], cwd=tmp_path, check=True, timeout=120)
