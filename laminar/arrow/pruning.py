@@ -82,13 +82,14 @@ def pruned(batch: pa.RecordBatch, columns: Iterable[int]) -> pa.RecordBatch:
         if getattr(column, "dictionary", column).get_total_buffer_size() <= WHOLE_BYTES:
             continue
         field, whole_bytes = batch.schema.field(index), whole_bytes or size_of(batch)
-        rewritten = _pruned(column, field, max(WHOLE_BYTES, whole_bytes))
+        rewritten = pruned_array(column, field, max(WHOLE_BYTES, whole_bytes))
         if rewritten is not column:
             batch = batch.set_column(index, field, rewritten)
     return batch
 
 
-def _pruned(array: Any, field: Any, whole_bytes: int) -> Any:
+def pruned_array(array: Any, field: Any, whole_bytes: int) -> Any:
+    """Prune the dictionaries in ``array`` that are larger than ``whole_bytes``."""
     kind = array.type
     if not len(array) or array.get_total_buffer_size() <= whole_bytes:
         return array
@@ -108,7 +109,7 @@ def _with_pruned_children(array: Any, whole_bytes: int) -> Any:
     kind = array.type
     copy: Any = gather(array, np.arange(len(array)))  # a slice has the children of its parent
     children = [
-        _pruned(child, kind.field(index), whole_bytes)
+        pruned_array(child, kind.field(index), whole_bytes)
         for index, child in enumerate(child_arrays(copy))
     ]
     buffers = copy.buffers()[: kind.num_buffers]

@@ -31,15 +31,10 @@ from laminar.io.read.plan import Layout
 from laminar.io.schema import conform, physical_schema, selected, unpack_schema, without
 from laminar.io.target import File
 from laminar.io.write.derived import derive
+from laminar.io.write.dictionary_choice import SAMPLE_ROWS, dictionary_columns
 from laminar.io.write.part_files import PartFiles
 from laminar.io.write.partition_output import PartitionOutput, Written
-from laminar.io.write.writers import (
-    COLUMN_CHUNK_BYTES_MIN,
-    SAMPLE_ROWS,
-    Encoding,
-    WriterBudget,
-    dictionary_columns,
-)
+from laminar.io.write.writers import COLUMN_CHUNK_BYTES_MIN, Encoding, WriterBudget
 
 ROW_GROUP_BYTES_MAX: Final = 32 * MIB
 

@@ -26,15 +26,10 @@ from laminar.io.naming import STAGED, with_writer_id
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.plan import Layout
 from laminar.io.schema import pack_schema, unpack_schema
+from laminar.io.write.dictionary_choice import SAMPLE_ROWS, dictionary_columns
 from laminar.io.write.part_files import part_files
 from laminar.io.write.partition_output import PartitionOutput, Written
-from laminar.io.write.writers import (
-    SAMPLE_ROWS,
-    Encoding,
-    WriterBudget,
-    dictionary_columns,
-    write_errors,
-)
+from laminar.io.write.writers import Encoding, WriterBudget, write_errors
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,10 +19,11 @@ from laminar.arrow.unifying import concat
 from laminar.io.hive import file_schema, folders
 from laminar.io.schema import conform, physical_schema, without
 from laminar.io.sort_key import SortKey
+from laminar.io.write.dictionary_choice import SAMPLE_ROWS, dictionary_columns
 from laminar.io.write.external_sort import positions
 from laminar.io.write.parquet_writer import ParquetWriter
 from laminar.io.write.staged_folder import StagedFolder
-from laminar.io.write.writers import SAMPLE_ROWS, Encoding, dictionary_columns, unified
+from laminar.io.write.writers import Encoding, unified
 from laminar.partition.gather import gather_rows
 
 ROW_GROUP_ROWS: Final = 1 << 20

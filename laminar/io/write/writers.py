@@ -14,11 +14,10 @@ from threading import Lock
 from typing import Any, Final, Protocol
 
 import pyarrow as pa
-import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from laminar.arrow.buffer.table_spill import TableSpill
-from laminar.arrow.codec import empty_batch
+from laminar.arrow.codec import empty_batch, size_of
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.arrow.unifying import combine_chunks, unify_dictionaries
 from laminar.errors import OutputError
@@ -32,19 +31,14 @@ from laminar.io.read.sources import reason
 from laminar.io.schema import changed_fields, conform, conform_in_slices, physical_schema
 from laminar.io.sort_key import SortKey
 from laminar.io.write import long_values
+from laminar.io.write.dictionary_choice import is_whole
 from laminar.io.write.parquet_writer import ParquetWriter, WriterSetup, column_paths
 from laminar.io.write.part_files import PartFile
-
-SAMPLE_ROWS: Final = 32_768
-"""The maximum number of leading rows sampled to choose the dictionary-encoded columns."""
-
-DISTINCT_SHARE_MAX: Final = 1 / 8
-"""A column with more distinct values than this share of the sample is written plainly: its
-dictionary would overflow, which costs two to four times the time and saves nothing."""
-
-PLACE_BITS_SHARE_MAX: Final = 3 / 4
-"""Other integers are delta-encoded (``DELTA_BINARY_PACKED``), which takes half the time. A
-dictionary is used only if its indices take at most this share of the bits of a delta."""
+from laminar.io.write.used_categories import (
+    categorical_columns,
+    with_large_dictionaries,
+    with_used_categories,
+)
 
 INT64_DIGITS: Final = 18
 """Decimals of up to this precision fit in 64 bits."""
@@ -109,6 +103,11 @@ class Encoding:
     def column_chunks(self) -> int:
         """The number of column chunks in a row group."""
         return leaf_count(self.physical)
+
+    @cached_property
+    def categoricals(self) -> list[int]:
+        """The positions of the columns whose unused categories may be dropped."""
+        return categorical_columns(self.logical)
 
     @cached_property
     def parquet_setup(self) -> WriterSetup:
@@ -204,6 +203,7 @@ class ParquetFile:
     def _append(self, rows: pa.Table) -> None:
         if self._writer is None:
             self._writer = self._open()
+        rows = with_used_categories(rows, self._encoding.categoricals)
         if long_values.exceeds(rows, self._budget.row_group_bytes):
             with self._budget.long_value_lock:
                 self._writer.write(unified(rows))
@@ -294,13 +294,8 @@ def _with_differences(encoding: Encoding) -> list[str]:
         if field.name not in (encoding.dictionaries or ())
         and times[field.name] == 1
         and "." not in field.name
-        and (_is_whole(field.type) or _is_short(field.type))
+        and (is_whole(field.type) or _is_short(field.type))
     ]
-
-
-def _is_whole(kind: pa.DataType) -> bool:
-    is_time = pa.types.is_temporal(kind) and not pa.types.is_interval(kind)
-    return pa.types.is_integer(kind) or is_time
 
 
 def _is_short(kind: Any) -> bool:
@@ -324,7 +319,11 @@ def _with_statistics(encoding: Encoding) -> list[str]:
 
 
 class ArrowFile:
-    """An Arrow IPC file (random access format), in the logical schema."""
+    """An Arrow IPC file (random access format), in the logical schema.
+
+    Only a file of one row group drops unused categories. Later rows would have to extend its
+    dictionaries, and polars cannot read such a file.
+    """
 
     def __init__(self, file: PartFile, encoding: Encoding) -> None:
         self._file = file
@@ -332,9 +331,21 @@ class ArrowFile:
         self._sink: Any = None
         self._writer: pa.RecordBatchFileWriter | None = None
         self._dictionaries: dict[FieldPath, Any] = {}
+        self._held: pa.Table | None = None
+        """Rows with a large dictionary, until it is known whether more rows follow."""
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
         """Append ``rows`` as one record batch, or as several if they are large when decoded."""
+        if self._held is not None:
+            self._append(self._held)
+            self._held = None
+        is_only_group = last and self._writer is None
+        if is_only_group and with_large_dictionaries(rows, self._encoding.categoricals):
+            self._held = rows
+        else:
+            self._append(rows)
+
+    def _append(self, rows: pa.Table) -> None:
         with write_errors(self._file):
             writer, logical = self._writer or self._open(), self._encoding.logical
             for batch in combine_chunks(unified(rows)).to_batches():
@@ -350,6 +361,9 @@ class ArrowFile:
     def close(self) -> int:
         """Write the footer and finish the file."""
         with write_errors(self._file):
+            if self._held is not None:
+                self._append(with_used_categories(self._held, self._encoding.categoricals))
+                self._held = None
             (self._writer or self._open()).close()
             self._sink.close()
             return self._file.finish()
@@ -357,6 +371,8 @@ class ArrowFile:
     @property
     def size_bytes(self) -> int:
         """The size of all record batches written."""
+        if self._held is not None:
+            return sum(map(size_of, self._held.to_batches()))
         return 0 if self._sink is None else int(self._sink.tell())
 
     def _open(self) -> pa.RecordBatchFileWriter:
@@ -406,41 +422,6 @@ def unified(rows: pa.Table) -> pa.Table:
     if any(pa.types.is_dictionary(field.type) for field in leaves(rows.schema)):
         return unify_dictionaries(rows)
     return rows
-
-
-def dictionary_columns(rows: pa.Table) -> tuple[str, ...]:
-    """The flat columns whose cardinality is low enough for a dictionary to pay off."""
-    chosen = []
-    for field, column in zip(rows.schema, rows.columns, strict=True):
-        if pa.types.is_dictionary(field.type) or _repeats(column):
-            chosen.append(field.name)
-    return tuple(chosen)
-
-
-def _repeats(sample: pa.ChunkedArray[Any]) -> bool:
-    if pa.types.is_nested(sample.type) or pa.types.is_boolean(sample.type) or not len(sample):
-        return False
-    if pa.types.is_decimal64(sample.type):
-        sample = pa.chunked_array([chunk.view(pa.binary(8)) for chunk in sample.chunks])
-    most = int(len(sample) * DISTINCT_SHARE_MAX)
-    try:
-        if len(sample[: 2 * most].unique()) > most:  # early exit for high-cardinality columns
-            return False
-        distinct = sample.unique()
-    except pa.ArrowNotImplementedError:  # a type Arrow cannot compare: extensions, small decimals
-        return False
-    if len(distinct) > most:
-        return False
-    return not _is_whole(sample.type) or _saves_bits(distinct)
-
-
-def _saves_bits(distinct: Any) -> bool:
-    """Whether dictionary indices for the ``distinct`` integers are clearly smaller than deltas."""
-    if pa.types.is_temporal(distinct.type):
-        distinct = distinct.cast(pa.int32() if distinct.type.bit_width == 32 else pa.int64())
-    least, most = (number.as_py() or 0 for number in pc.min_max(distinct).values())
-    difference_bits = (most - least).bit_length() + 1
-    return len(distinct).bit_length() <= PLACE_BITS_SHARE_MAX * difference_bits
 
 
 def check_writable(

@@ -26,10 +26,11 @@ from laminar.errors import ClosedError
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
 from laminar.io.target import File
+from laminar.io.write.dictionary_choice import SAMPLE_ROWS, dictionary_columns
 from laminar.io.write.part_files import PartFiles
 from laminar.io.write.partition_output import PartitionOutput, Written
 from laminar.io.write.temporary_folder import temporary_place
-from laminar.io.write.writers import SAMPLE_ROWS, WriterBudget, dictionary_columns
+from laminar.io.write.writers import WriterBudget
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment
 from laminar.repartition.scheduler import Counts

@@ -17,10 +17,11 @@ from laminar.batch.worker.result_writer import durable_files, encoding_of
 from laminar.io.memory_budget import MIB, Budget
 from laminar.io.naming import part_name
 from laminar.io.target import File
+from laminar.io.write.dictionary_choice import SAMPLE_ROWS, dictionary_columns
 from laminar.io.write.part_files import PartFiles
 from laminar.io.write.partition_output import PartitionOutput
 from laminar.io.write.write_queue import Flusher, Outputs
-from laminar.io.write.writers import SAMPLE_ROWS, WriterBudget, dictionary_columns
+from laminar.io.write.writers import WriterBudget
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import Assignment
 from laminar.repartition.scheduler import Counts

@@ -6,13 +6,13 @@ from hypothesis import strategies as st
 
 from laminar.errors import OutputError
 from laminar.io.schema import conform, physical_schema
+from laminar.io.write.dictionary_choice import dictionary_columns
 from laminar.io.write.part_files import FolderFile, FolderFiles
 from laminar.io.write.writers import (
     FOOTER_BYTES_PER_COLUMN,
     Encoding,
     WriterBudget,
     check_writable,
-    dictionary_columns,
     open_partition,
 )
 

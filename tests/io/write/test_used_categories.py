@@ -1,0 +1,88 @@
+"""Invariant: a file has the same values, and of a large unordered dictionary only those it uses."""
+
+import numpy as np
+import polars as pl
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+import laminar
+from laminar.arrow.dictionaries import dictionaries_in
+from laminar.io.schema import conform, physical_schema
+from laminar.io.write.part_files import FolderFiles
+from laminar.io.write.writers import Encoding, WriterBudget, open_partition
+
+NAMES = [f"user {number:015}" for number in range(4000, 0, -1)]
+FORMATS = pytest.mark.parametrize("output_format", ["parquet", "arrow"])
+
+
+def categorical(codes, names=NAMES, *, ordered=False):
+    indices = pa.array(codes, pa.int16())
+    return pa.DictionaryArray.from_arrays(indices, pa.array(names), ordered=ordered)
+
+
+def read(path):
+    return pq.read_table(path) if path.suffix == ".parquet" else pa.ipc.open_file(path).read_all()
+
+
+def write(path, *row_groups):
+    logical = row_groups[0].schema
+    encoding = Encoding(logical, physical_schema(logical, ()), path.suffix[1:], "none")
+    budget = WriterBudget(1 << 20, 1 << 20)
+    file = open_partition(FolderFiles(path.parent).create(path.name), encoding, budget)
+    for rows in row_groups:
+        batches = [conform(batch, encoding.physical) for batch in rows.to_batches()]
+        file.write(pa.Table.from_batches(batches), last=True)
+    file.close()
+    (staged,) = path.parent.iterdir()
+    return staged.rename(path)
+
+
+def categories(column):
+    (dictionary,) = dictionaries_in(column.chunk(0))
+    return dictionary.to_pylist()
+
+
+@FORMATS
+@pytest.mark.parametrize("seed", range(3))
+def test_only_large_unordered_dictionaries_lose_unused_values(output_format, seed, tmp_path):
+    rng = np.random.default_rng(seed)
+    codes = [None if code % 5 == 0 else int(code) for code in rng.integers(len(NAMES), size=30)]
+    rows = pa.table(
+        {
+            "large": categorical(codes),
+            "nested": pa.ListArray.from_arrays(range(31), categorical(codes)),
+            "ordered": categorical(codes, ordered=True),
+            "small": categorical([7] * 30, NAMES[:1000]),
+        }
+    )
+    enum = pl.DataFrame({"enum": pl.Series(NAMES[:30], dtype=pl.Enum(NAMES))}).to_arrow()
+    rows = rows.append_column(enum.field(0), enum[0])
+    sliced = pa.Table.from_batches(rows[3:].to_batches(10))
+    found = read(write(tmp_path / f"part.{output_format}", sliced))
+    assert found.to_pylist() == sliced.to_pylist()
+    used = [NAMES[code] for code in sorted(set(codes[3:]) - {None})]
+    assert list(map(categories, found.columns)) == [used, used, NAMES, NAMES[:1000], NAMES]
+
+
+@FORMATS
+def test_polars_reads_a_file_of_several_row_groups(output_format, tmp_path):
+    row_groups = [pa.table({"user": categorical([code])}) for code in (9, 2, 5)]
+    path = write(tmp_path / f"part.{output_format}", *row_groups)
+    frame = pl.read_parquet(path) if output_format == "parquet" else pl.read_ipc(path)
+    assert frame["user"].to_list() == [NAMES[9], NAMES[2], NAMES[5]]
+
+
+@FORMATS
+@pytest.mark.slow
+@pytest.mark.parametrize("job", ["map", "shuffle", "sorted shuffle"])
+def test_the_files_of_a_job_do_not_repeat_a_large_dictionary(job, output_format, tmp_path):
+    rows, out = pa.table({"user": categorical(range(len(NAMES)))}), tmp_path / "out"
+    options = {"by": "user", "partitions": 8, "workers": 1, "output_format": output_format}
+    if job == "map":
+        laminar.map_partitions(lambda t: t, {"t": rows}, out=out, **options)
+    else:
+        laminar.run_shuffle(rows, out=out, sort_by=["user"] if "sorted" in job else (), **options)
+    columns = [read(path)["user"] for path in out.glob("part-*")]
+    assert sorted(name for column in columns for name in column.to_pylist()) == sorted(NAMES)
+    assert sum(len(categories(column)) for column in columns) == len(NAMES)
