@@ -1,5 +1,6 @@
 """Invariant: the identity of a function is equal in all processes, and changes with any value."""
 
+import hashlib
 import os
 import subprocess
 import sys
@@ -156,6 +157,13 @@ def test_a_set_that_its_members_refer_to_has_a_digest():
     members = [Member(group) for _ in range(2000)]
     first, second = (identity_of(lambda rows: members) for _ in range(2))
     assert first == second
+
+
+def test_the_arguments_that_release_0_6_stored_with_a_resume_flag_still_match(monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["job.py", "--resume"])
+    now = identity_of(len)
+    stored = hashlib.blake2b(b"['--resume']", digest_size=8).hexdigest()
+    assert not list(now.changes_since(msgspec.structs.replace(now, arguments=stored)))
 
 
 def test_no_argument_or_value_is_stored(monkeypatch):

@@ -1,5 +1,6 @@
 """Invariant: however often a map is stopped and resumed, it publishes each row once, at its end."""
 
+import argparse
 import json
 import os
 import random
@@ -268,6 +269,25 @@ def test_other_arguments_of_the_program_start_over(job, monkeypatch):
     reason = "starting over instead of resuming: the program's arguments have changed"
     assert job.run().notes == (reason,)
     assert (job.ids, job.calls) == (IDS, 3 + 8)
+
+
+@pytest.mark.slow
+def test_the_resume_flag_of_the_program_is_not_another_argument(job, monkeypatch):
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--resume", action="store_true")
+    parser.add_argument("--day")
+    copy = job.function
+
+    def start_with(*arguments):
+        monkeypatch.setattr(sys, "argv", ["job.py", *arguments])
+        parsed = parser.parse_args()
+        job.function = lambda t: parsed.day and copy(t)
+
+    start_with("--day", "monday")
+    job.stop()
+    start_with("--resume", "--day", "monday")
+    assert job.run().notes == ("resumed: 3 of 8 partitions were finished",)
+    assert (job.ids, job.calls) == (IDS, 8)
 
 
 @pytest.mark.slow

@@ -25,6 +25,9 @@ from laminar.hosting.user_modules import module_sources, user_modules_among
 if TYPE_CHECKING:
     from laminar.compute.resume.pickle_digest import PickleContents
 
+RESUME_FLAG: Final = "--resume"
+"""A script's own way to ask for ``resume=True``, which the interrupted run did not have."""
+
 _QUOTED_NAME: Final = re.compile(r"""["'](\w++)["']""")
 _EXPANDED_NAME: Final = re.compile(r"\$\{?(\w+)")
 
@@ -64,14 +67,15 @@ class Identity(msgspec.Struct, frozen=True):
         return cls(
             digest_of_values(values),
             sent.digest,
-            _text_digest(repr(sys.argv[1:])),
+            _text_digest(repr([argument for argument in sys.argv[1:] if argument != RESUME_FLAG])),
             {name: _text_digest(os.environ[name]) for name in texts.intersection(os.environ)},
             {name: _text_digest(source) for name, source in sources.items()},
         )
 
     def changes_since(self, earlier: Identity) -> Iterator[str]:
         """Describe each difference, the most specific first."""
-        if self.arguments != earlier.arguments:
+        with_flag = _text_digest(repr(sys.argv[1:]))  # as release 0.6 stored it
+        if earlier.arguments not in (self.arguments, with_flag):
             yield "the program's arguments have changed"
         # A long-lived process imports further modules, which the earlier function cannot have used.
         for name in sorted(self.modules.keys() & earlier.modules.keys()):

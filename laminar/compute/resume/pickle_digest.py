@@ -10,6 +10,7 @@ import marshal
 import os
 import re
 import secrets
+from argparse import Namespace
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from types import CodeType, SimpleNamespace
@@ -92,6 +93,9 @@ class _StablePickler(FunctionPickler):
             return tuple, (_code_fields(value),)
         if isinstance(value, TypeVar):
             return str, (value.__name__,)
+        if type(value) is Namespace and vars(value).get("resume") is True:
+            # The parsed --resume flag of a script: digest its arguments as they are without it.
+            return Namespace(**vars(value) | {"resume": False}).__reduce_ex__(self.proto)
         reduced = super().reducer_override(value)
         if reduced is NotImplemented or not isinstance(value, type):
             return reduced
