@@ -129,8 +129,11 @@ def name_of(function: object) -> str:
 
 
 @contextmanager
-def user_code(failure: str, function: object = None) -> Iterator[None]:
-    """Report an error of the user's code with its traceback, instead of losing the worker."""
+def user_code(failure: str | Callable[[], str], function: object = None) -> Iterator[None]:
+    """Report an error of the user's code with its traceback, instead of losing the worker.
+
+    ``failure`` begins the message; it may be a function, if that text is expensive.
+    """
     try:
         yield
     except GeneratorExit:
@@ -141,6 +144,7 @@ def user_code(failure: str, function: object = None) -> Iterator[None]:
             trace = trace.tb_next
         if trace is None and isinstance(error, LaminarError):
             raise
+        failure = failure if isinstance(failure, str) else failure()
         if isinstance(function, Query):  # the frames are DuckDB's, not the user's
             raise raised_by_user(FunctionError(f"{failure}: {error}")) from error
         text = "".join(traceback.format_exception(type(error), error, trace))

@@ -51,6 +51,8 @@ class FunctionProgram:
     calls: CallOptions = CallOptions()  # noqa: RUF009 - immutable
     identity: Callable[[], Identity] | None = None
     """None if the job cannot be resumed, because its inputs or output do not outlast the call."""
+    reads_files: bool = True
+    """False if an input was in memory, so that the names of its files mean nothing to the user."""
 
     @classmethod
     def of(cls, spec: JobSpec, function: PackedFunction, **options: Any) -> FunctionProgram:
@@ -97,7 +99,12 @@ class FunctionProgram:
         check_stored_alike(published, spec.writing)
         if spec.writing.replace_rows and not result.schema:
             raise JobError("the function returned only None: return empty data to clear a table")
-        return Outcome(result, plan.partitions, plan.notes)
+        has_input = any(source.plan.splits and source.plan.rows != 0 for source in plan.inputs)
+        notes = plan.notes
+        if has_input and not result.rows and plan.query is None:
+            reason = "" if result.schema else ": check that it has a return statement"
+            notes += (f"the function {self.function.name} returned no rows{reason}",)
+        return Outcome(result, plan.partitions, notes)
 
     def adapt_summary(self, summary: Summary) -> Summary:
         """The summary without the stages, which are an implementation detail."""
@@ -133,11 +140,14 @@ class _Computation:
         on_result = self.finished.add
         if plan.slices:
             (source,) = plan.inputs
-            tasks = slice_tasks(plan, due)
+            spec = self.spec.input_specs[source.name]
+            data_name = "" if self.program.reads_files else "the input"
+            tasks = slice_tasks(plan, due, data_name, is_filtered=spec.reading.where is not None)
             rows = None if source.plan.rows is None else row_count(tasks)
             self.show_totals(rows, sum(task.file_bytes for task in tasks))
-            spec = self.spec.input_specs[source.name]
-            work = BatchWork(spec, function, source.without_splits(), sink, calls.retry_count)
+            work = BatchWork(
+                spec, function, source.without_splits(), sink, calls.retry_count, data_name
+            )
             job.add(batch_stage(number, work, tasks, on_result, is_idempotent=calls.idempotent))
         else:
             shuffled = await shuffle_inputs(job, number, self.spec, plan, self.pool.cores)

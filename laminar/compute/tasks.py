@@ -26,7 +26,6 @@ from laminar.compute.function import PackedFunction, Query
 from laminar.compute.function_input import Argument, FunctionInput, Share
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
 from laminar.compute.results.detaching import Detacher
-from laminar.compute.results.metadata import ResultMetadata
 from laminar.compute.results.returned import call_function, has_parts, result_batches
 from laminar.compute.results.writing import ResultSink
 from laminar.errors import SpillError
@@ -178,16 +177,20 @@ class CallWork:
         text = DecodedText()
         readers = {argument.name: argument.reader(text) for argument in opened}
         attempt.check()
+
+        def subject() -> str:
+            return f"partition {partition}"
+
         try:
-            result = call_function(function, partial(call, readers), partition)
-            batches = result_batches(function, result, partition)
+            result = call_function(function, partial(call, readers), subject)
+            batches = result_batches(function, result, subject)
             if isinstance(function, Query):
                 return self.sink.write(attempt, partition, batches, may_differ=False)
             if isinstance(result, Iterator) and not isinstance(result, RepeatableReader):
                 detached = Detacher().detached
                 batches = chain.from_iterable(detached(part, text.last_batch) for part in batches)
-            metadata = ResultMetadata(argument.schema for argument in opened)
-            batches = map(metadata.applied, batches)
+            metadata = self.sink.metadata(attempt, (argument.schema for argument in opened))
+            batches = chain.from_iterable(map(metadata.applied, batches))
             return self.sink.write(
                 attempt, partition, batches, may_differ=has_parts(result), text=text
             )

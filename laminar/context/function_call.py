@@ -124,9 +124,7 @@ class FunctionCall:
         return inputs, resolved.data
 
     def _is_resumable(self, inputs: Sequence[NamedInput]) -> bool:
-        if self.out is None:
-            return False
-        return all(STREAM not in named_input.sources for named_input in inputs)
+        return self.out is not None and _are_files(inputs)
 
     def _run_job(
         self,
@@ -153,6 +151,7 @@ class FunctionCall:
             writes_files=self.out is not None or self.into is not None,
             call_options=self.call_options,
             identity=identity,
+            reads_files=_are_files(inputs),
         )
 
     def _materialize_if_view(self, named_input: NamedInput) -> NamedInput:
@@ -165,3 +164,7 @@ class FunctionCall:
         staging = self.read_options.staging
         runner = self.state.prepare_catalog_query(query, self.monitor, staging=staging)
         return replace(named_input, sources=runner.materialize(name, query).input.sources)
+
+
+def _are_files(inputs: Sequence[NamedInput]) -> bool:
+    return all(STREAM not in named_input.sources for named_input in inputs)

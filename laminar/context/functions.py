@@ -202,8 +202,8 @@ def map_partitions(
     ``inputs`` maps the function's parameter names to data, of the kinds that :func:`laminar.sql`
     takes. For each input, the function receives the partition's rows as a
     ``pyarrow.RecordBatchReader``; a second ``read_all()`` returns them again. Rows with equal keys
-    are in the same partition, in no particular order. The function returns Arrow data, an iterator
-    of such data, or ``None``.
+    are in the same partition, in no particular order. The function returns Arrow data, a dict of
+    lists or NumPy arrays, an iterator of these, or ``None``.
 
     If a worker is lost, its calls are repeated. By default there is one worker per core; more
     ``threads`` only speed up reading.
@@ -284,9 +284,10 @@ def map_batches(
         laminar.map_batches(Scorer, "docs/", batch_rows=256, out="scored/")
 
     ``data`` is one input, of the kinds that :func:`laminar.sql` takes. The function receives a
-    ``pyarrow.RecordBatch``, which is never empty, and returns Arrow data with any number of rows,
-    an iterator of such data, or ``None``. A class is constructed once per worker, and its instance
-    is called; ``functools.partial`` gives the constructor its arguments.
+    ``pyarrow.RecordBatch``, which is never empty, and returns any number of rows: Arrow data, a
+    dict of lists or NumPy arrays, an iterator of these, or ``None``. A class is constructed once
+    per worker, and its instance is called; ``functools.partial`` gives the constructor its
+    arguments.
 
     The results keep the order of the input, and the names of their files sort in that order.
     Workers, return values and errors are as for :func:`laminar.map_partitions`.

@@ -113,6 +113,7 @@ class JobRunner:
         writes_files: bool,
         call_options: CallOptions,
         identity: Callable[[], Identity] | None,
+        reads_files: bool,
     ) -> Summary:
         """Reserve workers, and call ``function`` on each partition."""
         self._stop_stale_workers(runs_user_code=True)
@@ -124,6 +125,7 @@ class JobRunner:
             is_remote=self._is_remote,
             calls=call_options,
             identity=identity,
+            reads_files=reads_files,
         )
         return self._run(program, self.function_sizing, WORKER_MODULES, monitor)
 

@@ -132,7 +132,7 @@ def test_the_inputs_and_results_of_batch_jobs(frame):
     with staged_stream(frame, ["k"], None) as folder:
         (file,) = folder.iterdir()
         check(pa.ipc.open_stream(file.read_bytes()).read_all(), frame)
-    check(pa.Table.from_batches(result_batches(len, frame, 0)), frame)
+    check(pa.Table.from_batches(result_batches(len, frame, str)), frame)
 
 
 def test_a_dask_partition():

@@ -9,23 +9,28 @@ from laminar.batch.driver.stage import Stage
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling.stages import StageSpec, TaskSpec
+from laminar.compute.batches.row_locations import Preceding, preceding_parts
 from laminar.compute.batches.tasks import BatchWork, SliceTask
 from laminar.compute.plan import PLANNING, ComputePlan, describe_files
 from laminar.support.units import plural
 
 
-def slice_tasks(plan: ComputePlan, due: Sequence[int]) -> list[SliceTask]:
+def slice_tasks(
+    plan: ComputePlan, due: Sequence[int], data_name: str, *, is_filtered: bool
+) -> list[SliceTask]:
     """The tasks for the partitions that are ``due``."""
     splits = plan.inputs[0].plan.splits
     readers = Counter[int]()
     for part in plan.slices:
         readers.update(range(part.first, part.stop))
+    preceding = list(preceding_parts(splits, data_name, is_filtered=is_filtered))
     tasks = []
     for partition in due:
         part = plan.slices[partition]
         numbers = range(part.first, part.stop)
         file_bytes = sum(splits[number].size_bytes // readers[number] for number in numbers)
-        tasks.append(SliceTask(partition, part, splits[part.first : part.stop], file_bytes))
+        before = preceding[part.first] if numbers else Preceding()
+        tasks.append(SliceTask(partition, part, splits[part.first : part.stop], file_bytes, before))
     return tasks
 
 

@@ -14,22 +14,23 @@ import pyarrow as pa
 
 from laminar.arrow.concatenation import Concatenator
 from laminar.batch.driver.call_policy import BACKOFF_S
+from laminar.batch.planner.row_count import count_rows
 from laminar.batch.protocol import Retrying
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.calls import is_raised_by_user
 from laminar.batch.worker.results import durable_output
 from laminar.compute.batches.batching import row_range, with_batch_rows
+from laminar.compute.batches.row_locations import Preceding, describe_rows
 from laminar.compute.batches.slices import Slice
 from laminar.compute.function import BatchFunction, PackedFunction
 from laminar.compute.function_input import FunctionInput
-from laminar.compute.plan import InputPlan
+from laminar.compute.plan import InputPlan, describe_files
 from laminar.compute.results.detaching import Detacher
-from laminar.compute.results.metadata import ResultMetadata
 from laminar.compute.results.result_type import with_wide_indices
-from laminar.compute.results.returned import call_function, result_batches
+from laminar.compute.results.returned import Subject, call_function, result_batches
 from laminar.compute.results.writing import ResultSink
-from laminar.errors import FunctionError, JobError
+from laminar.errors import FunctionError, JobError, LaminarError
 from laminar.io.memory_budget import BATCH_BYTES_MAX
 from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.read.plan import Split
@@ -50,6 +51,8 @@ class SliceTask(NamedTuple):
     splits: tuple[Split, ...]
     file_bytes: int
     """The slice's share of the input files, for the progress."""
+    preceding: Preceding
+    """The part of the first file that precedes ``splits``."""
 
 
 class _Loaded(NamedTuple):
@@ -58,7 +61,6 @@ class _Loaded(NamedTuple):
     call: Callable[[pa.RecordBatch], object]
     batch_rows: int | None
     source: FunctionInput
-    metadata: ResultMetadata
 
 
 @dataclass(slots=True)
@@ -71,6 +73,8 @@ class BatchWork:
     input: InputPlan
     sink: ResultSink
     retries: int
+    data_name: str = ""
+    """What errors call an input that was not given as files."""
     _loaded: _Loaded | None = field(default=None, init=False)
 
     def run(self, attempt: Attempt, task: SliceTask) -> Flush:
@@ -87,7 +91,7 @@ class BatchWork:
         with attempt.calling(partition):
             call = function.constructed()
         source = FunctionInput(self.spec, self.input, "laminar", attempt.job.buffers())
-        return _Loaded(call, function.batch_rows, source, ResultMetadata([source.schema]))
+        return _Loaded(call, function.batch_rows, source)
 
     def _results(
         self, attempt: Attempt, loaded: _Loaded, task: SliceTask
@@ -97,23 +101,35 @@ class BatchWork:
             bytes_max = self.spec.memory_limit_bytes // BATCHES_IN_MEMORY
             concatenator = Concatenator(loaded.source.schema)
             batches = with_batch_rows(batches, concatenator, loaded.batch_rows, bytes_max)
-        detacher = Detacher()
+        detacher, metadata = Detacher(), self.sink.metadata(attempt, [loaded.source.schema])
+        rows = range(task.part.skipped_rows)
         for batch in attempt.cancellable(batches):
-            for result in self._call(attempt, partial(loaded.call, batch), task.partition):
+            rows = range(rows.stop, rows.stop + batch.num_rows)
+            subject = partial(self._describe_batch, task, rows)
+            for result in self._call(attempt, partial(loaded.call, batch), task.partition, subject):
                 for part in detacher.detached(with_wide_indices(result, batch.schema), batch):
-                    yield loaded.metadata.applied(part)
+                    yield from metadata.applied(part)
             attempt.count(rows_read=batch.num_rows)
 
+    def _describe_batch(self, task: SliceTask, rows: range) -> str:
+        count = partial(count_rows, self.spec, self.input.plan.layout)
+        try:
+            place = describe_rows(rows, task.splits, task.preceding, count, self.data_name)
+        except LaminarError as error:  # it must not replace the function's error
+            return f"partition {task.partition} ({describe_files(task.splits)}; {error})"
+        among = " among those that match the filter" if self.spec.reading.where else ""
+        return f"partition {task.partition} ({place}; rows count from 0{among})"
+
     def _call(
-        self, attempt: Attempt, call: Callable[[], object], partition: int
+        self, attempt: Attempt, call: Callable[[], object], partition: int, subject: Subject
     ) -> Iterator[pa.RecordBatch]:
         """Retry a call here: the driver would repeat all earlier calls of the slice with it."""
         for failures in count(1):
             has_rows = False
             with attempt.calling(partition):
                 try:
-                    returned = call_function(None, call, partition)
-                    for batch in result_batches(None, returned, partition):
+                    returned = call_function(None, call, subject)
+                    for batch in result_batches(None, returned, subject):
                         has_rows = True
                         yield batch
                 except FunctionError as error:

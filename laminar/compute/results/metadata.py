@@ -1,7 +1,7 @@
 """The schema metadata of a function's result. Pure.
 
 A result keeps the entries that the function sets. As in ``datasets.Dataset.map``, a column with the
-name and type of an input column keeps that column's Hugging Face feature.
+name and type of an input column keeps that column's Hugging Face feature; see :mod:`.features`.
 """
 
 from __future__ import annotations
@@ -11,58 +11,107 @@ from typing import Any
 
 import pyarrow as pa
 
+from laminar.arrow.codec import copied
+from laminar.arrow.row_sizes import bounded_slices
+from laminar.compute.results.features import Described, fitted, have_same_values
 from laminar.io.dialects import geo, hugging_face, pandas
 from laminar.io.dialects.hugging_face import denies_features, features_of, with_features
-from laminar.io.nested import children, is_bytes, is_text, storage
+from laminar.io.memory_budget import BATCH_BYTES_MAX
+from laminar.io.nested import Field
+from laminar.io.schema import conform
 
 
 class ResultMetadata:
     """Decides the metadata of each result, given the schemas of the function's inputs."""
 
-    def __init__(self, inputs: Iterable[pa.Schema]) -> None:
-        self._inherited: dict[str, list[tuple[object, Any]]] = {}
-        """By column name: its shape and its feature, or None, in each input that has it."""
+    def __init__(
+        self,
+        inputs: Iterable[pa.Schema],
+        warn: Callable[[str], None],
+        existing: Callable[[], pa.Schema | None],
+    ) -> None:
+        """``existing`` reads the schema of the files that the job appends to, if there are any."""
+        self._warn = warn
+        self._stored: dict[str, Field] = {}
+        self._inherited: dict[str, list[Described]] = {}
+        """By column name: its field and its feature, or None, in each input that has it."""
         inputs = list(inputs)
         if any(map(features_of, inputs)):
+            self._stored = {field.name: field for field in existing() or ()}
             for schema in inputs:
                 features = features_of(schema)
                 for field in schema:
                     found = self._inherited.setdefault(field.name, [])
-                    found.append((_shape(field.type), features.get(field.name)))
+                    found.append(Described(field, features.get(field.name)))
+        self._labels = {
+            name
+            for name, columns in self._inherited.items()
+            for _, feature in columns
+            if isinstance(feature, dict) and feature.get("_type") == "ClassLabel"
+        }
         self._last: tuple[pa.Schema, pa.Schema] | None = None
 
-    def applied(self, batch: pa.RecordBatch) -> pa.RecordBatch:
-        """``batch`` with the metadata that is written."""
+    def applied(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+        """``batch`` with the metadata that is written, and the types that its features require."""
         schema = batch.schema
         if not (self._inherited or schema.metadata):
-            return batch
+            yield batch
+            return
         if self._last is None or not schema.equals(self._last[0], check_metadata=True):
             self._last = (schema, self._described(schema))
-        return batch.replace_schema_metadata(self._last[1].metadata)
+        described = self._last[1]
+        if self._labels:
+            self._check_labels(batch)
+        if not self._inherited:
+            yield batch.replace_schema_metadata(described.metadata)
+        elif described.types == schema.types:
+            yield pa.RecordBatch.from_arrays(batch.columns, schema=described)
+        elif batch.get_total_buffer_size() <= BATCH_BYTES_MAX or not batch.num_rows:
+            yield conform(batch, described)
+        else:  # 32-bit offsets may not reach the end of the batch
+            for part in bounded_slices(batch, BATCH_BYTES_MAX):
+                yield conform(copied(part), described)
 
     def _described(self, schema: pa.Schema) -> pa.Schema:
         # pandas adds this entry itself, and it describes the index of a single frame.
         entries: Any = dict(schema.metadata or {})
         entries.pop(pandas.KEY, None)
         stated = features_of(schema)
-        features = {}
+        columns = [Described(field, None) for field in schema]
         if not denies_features(schema):
-            for field in schema:
-                feature = self._feature_of(field, stated.get(field.name))
-                if feature is not None:
-                    features[field.name] = feature
-        return with_features(schema.with_metadata(entries), features)
+            columns = [self._column(field, stated.get(field.name)) for field in schema]
+        features = {field.name: feature for field, feature in columns if feature is not None}
+        return with_features(pa.schema([field for field, _ in columns], entries), features)
 
-    def _feature_of(self, field: pa.Field[Any], stated: Any) -> Any:
+    def _column(self, field: Field, stated: Any) -> Described:
         inherited = self._inherited.get(field.name, [])
-        fitting = [feature for shape, feature in inherited if shape == _shape(field.type)]
+        # pyarrow passes the input's metadata on, even for a column that was replaced.
         if stated is not None:
-            # pyarrow passes the input's metadata on, even for a column that was replaced.
-            is_passed_on = any(feature == stated for _, feature in inherited)
-            return None if is_passed_on and stated not in fitting else stated
-        if fitting and all(feature == fitting[0] for feature in fitting):
-            return fitting[0]
-        return None
+            inherited = [given for given in inherited if given.feature == stated]
+            if not inherited:
+                return Described(field, stated)
+        columns = [fitted(given, field, self._stored.get(field.name)) for given in inherited]
+        # The column may be from any input that has its type, even from one without a feature.
+        features = [
+            column.feature
+            for given, column in zip(inherited, columns, strict=True)
+            if column.feature is not None or have_same_values(given.field.type, field.type)
+        ]
+        if features and features[0] is not None and features.count(features[0]) == len(features):
+            return next(column for column in columns if column.feature is not None)
+        return Described(columns[0].field if columns else field, None)
+
+    def _check_labels(self, batch: pa.RecordBatch) -> None:
+        """Converting the floats back would give batches different types, if some are meant."""
+        for field, column in zip(batch.schema, batch.columns, strict=True):
+            is_suspect = field.name in self._labels and pa.types.is_floating(field.type)
+            if is_suspect and 0 < column.null_count < len(column):
+                self._labels.remove(field.name)
+                self._warn(
+                    f"warning: column {field.name!r} loses its class names, because it was "
+                    "returned as floats, which pandas makes of integers with nulls: convert the "
+                    "input with types_mapper=pandas.ArrowDtype"
+                )
 
 
 def for_one_file(
@@ -101,13 +150,3 @@ def _changed_keys(first: pa.Schema, later: pa.Schema) -> set[bytes]:
         if all(ours.get(name) == theirs.get(name) for name in same_types):
             keys.remove(hugging_face.KEY)
     return keys
-
-
-def _shape(kind: Any) -> object:
-    """A type without the differences in layout that a trip through polars or pandas makes."""
-    kind = storage(kind)
-    if is_text(kind):
-        return "text"
-    if is_bytes(kind):
-        return "bytes"
-    return {name: _shape(child.type) for name, child in children(kind).items()} or str(kind)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
@@ -11,15 +11,19 @@ from laminar.arrow.codec import empty_batch
 from laminar.arrow.pandas_index import with_named_index
 from laminar.arrow.readers import RepeatableReader
 from laminar.compute.function import user_code
+from laminar.compute.results.columns import table_of
 from laminar.errors import FunctionError
 
 RESULT_BATCH_ROWS: Final = 16_384
 """DuckDB's default batches are so large that each is allocated from fresh pages."""
 
+Subject: TypeAlias = Callable[[], str]
+"""Describes the input of a call for an error, as in "partition 3"."""
 
-def call_function(function: object, call: Callable[[], object], partition: int) -> object:
+
+def call_function(function: object, call: Callable[[], object], subject: Subject) -> object:
     """What ``call`` gets from ``function``. Raises ``FunctionError``."""
-    with user_code(f"the function failed on partition {partition}", function):
+    with user_code(lambda: f"the function failed on {subject()}", function):
         return call()
 
 
@@ -28,28 +32,28 @@ def has_parts(result: object) -> bool:
     return isinstance(result, Iterator | list) and not hasattr(result, "__arrow_c_stream__")
 
 
-def result_batches(function: object, result: Any, partition: int) -> Iterator[pa.RecordBatch]:
+def result_batches(function: object, result: Any, subject: Subject) -> Iterator[pa.RecordBatch]:
     """Yield the rows of a result. Without rows, an empty batch has its schema."""
     if isinstance(result, pa.RecordBatch):
         yield result
         return
-    with user_code(f"the function failed on partition {partition}", function):
+    with user_code(lambda: f"the function failed on {subject()}", function):
         empty: list[pa.RecordBatch] = []
         parts = result if has_parts(result) else [result]
         for part in parts:
             if part is not None:
-                reader = _as_reader(part, partition)
+                reader = _as_reader(part, subject)
                 empty = [empty_batch(reader.schema)]
                 yield from filter(len, reader)
         yield from empty
 
 
-def _as_reader(data: Any, partition: int) -> pa.RecordBatchReader:
+def _as_reader(data: Any, subject: Subject) -> pa.RecordBatchReader:
     if isinstance(data, pa.RecordBatchReader) and not isinstance(data, RepeatableReader):
         return data
     library = type(data).__module__.partition(".")[0]
     if library == "duckdb" and hasattr(data, "to_arrow_reader"):
-        return _as_reader(data.to_arrow_reader(RESULT_BATCH_ROWS), partition)
+        return _as_reader(data.to_arrow_reader(RESULT_BATCH_ROWS), subject)
     if library == "polars" and hasattr(data, "collect"):
         data = data.collect()
     if type(data).__name__ == "Series" and not _holds_rows(data):
@@ -58,13 +62,18 @@ def _as_reader(data: Any, partition: int) -> pa.RecordBatchReader:
     if library == "pandas" and type(data).__name__ == "DataFrame":
         # By default, whether row numbers become a column depends on which rows a filter kept.
         data = pa.Table.from_pandas(data, preserve_index=False)
+    if isinstance(data, Mapping) and not hasattr(data, "__arrow_c_stream__"):
+        try:
+            return table_of(data).to_reader()
+        except ValueError as error:
+            raise FunctionError(f"in the dict that was returned for {subject()}, {error}") from None
     if hasattr(data, "__arrow_c_stream__"):
         return pa.RecordBatchReader.from_stream(data)
     if hasattr(data, "__arrow_c_array__"):
         return pa.table(data).to_reader()
     raise FunctionError(
-        f"the function returned {type(data).__name__} for partition {partition}: "
-        "return Arrow data (a table, reader, data frame or DuckDB relation) or None"
+        f"the function returned {type(data).__name__} for {subject()}: return Arrow data "
+        "(a table, reader, data frame or DuckDB relation), a dict of columns, or None"
     )
 
 

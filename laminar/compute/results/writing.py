@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -13,7 +13,7 @@ from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.results import write_files
-from laminar.compute.results.metadata import for_one_file
+from laminar.compute.results.metadata import ResultMetadata, for_one_file
 from laminar.compute.results.settling import TypeSettler
 from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.memory_budget import divide
@@ -30,6 +30,20 @@ class ResultSink:
     destination: Destination
     schema: str = ""
     """The packed schema that all results must take, if an earlier stage has found that."""
+
+    def metadata(self, attempt: Attempt, inputs: Iterable[pa.Schema]) -> ResultMetadata:
+        """What describes the results of a function that has these ``inputs``."""
+
+        def existing() -> pa.Schema | None:
+            from laminar.batch.planner.output.appending import existing_schema  # loads the writers
+
+            spec, shared = self.destination.spec, attempt.job.shared
+            if existing_schema not in shared:  # a table converts the results to its own types
+                shared[existing_schema] = None if spec.writing.table else existing_schema(spec)
+            schema: pa.Schema | None = shared[existing_schema]
+            return schema
+
+        return ResultMetadata(inputs, attempt.warn, existing)
 
     def write(
         self,

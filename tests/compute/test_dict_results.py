@@ -1,0 +1,106 @@
+"""Results that are dicts of columns, and functions that return no rows."""
+
+from collections import UserDict
+
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+import laminar
+from laminar.compute.results.returned import result_batches
+from laminar.errors import FunctionError
+
+pytestmark = pytest.mark.usefixtures("on_threads")
+
+IDS = pa.table({"id": range(6)})
+CUBE = np.arange(12, dtype=np.float32).reshape(2, 3, 2)
+
+
+def converted(result):
+    return pa.Table.from_batches(result_batches(None, result, lambda: "partition 3"))
+
+
+@pytest.mark.parametrize(
+    ("values", "kind"),
+    [
+        (["a", None], pa.string()),
+        (np.array(["a", "bc"]), pa.string()),
+        (np.arange(4, dtype=np.int8)[::2], pa.int8()),
+        (CUBE[0], pa.list_(pa.float32(), 2)),
+        (CUBE[0].T, pa.list_(pa.float32(), 3)),
+        (CUBE[0, :0], pa.list_(pa.float32(), 2)),
+        (CUBE, pa.list_(pa.list_(pa.float32(), 2), 3)),
+        (np.ma.masked_equal(CUBE[0], 1), pa.list_(pa.float32(), 2)),
+        (pd.Series([1, 2], index=[5, 3]), pa.int64()),
+    ],
+)
+def test_each_item_of_a_column_is_a_row(values, kind):
+    column = converted(UserDict(value=values))["value"]
+    expected = values.tolist() if hasattr(values, "tolist") else values
+    assert (column.type, column.to_pylist()) == (kind, expected)
+
+
+def test_columns_may_be_arrow_data():
+    columns = {"a": pa.chunked_array([[1], [2]]), "b": pa.array([3, 4]), "c": pl.Series([5, None])}
+    assert converted(columns).to_pydict() == {"a": [1, 2], "b": [3, 4], "c": [5, None]}
+
+
+@pytest.mark.parametrize(
+    ("result", "message"),
+    [
+        ({"a": "text"}, "column 'a'.*a single str"),
+        ({"a": b"text"}, "column 'a'.*a single bytes"),
+        ({"a": {"x": [1]}}, "column 'a'.*a single dict"),
+        ({"a": {1, 2}}, "column 'a'.*a single set"),
+        ({"a": np.float32(1)}, "column 'a'.*a single float32"),
+        ([{"a": 1}], "column 'a'.*give it a list"),
+        ({"a": None}, "column 'a'.*give it a list"),
+        ({"a": [1, "x"]}, "column 'a'.*same type"),
+        ({"a": np.ones((2, 0))}, "column 'a'.*empty vectors"),
+        ({"a": [1], "b": [1, 2]}, "'a' has 1, 'b' has 2"),
+        ({0: [1]}, "the key 0"),
+    ],
+)
+def test_a_dict_that_is_no_table_is_refused(result, message):
+    with pytest.raises(FunctionError, match=f"partition 3.*{message}"):
+        converted(result)
+
+
+@pytest.mark.slow
+def test_a_model_may_reuse_the_matrix_that_it_returns(tmp_path):
+    matrix = np.zeros((2, 2), np.float32)
+
+    def embed(batch):
+        matrix[:] = batch["id"].to_numpy()[:, None]
+        return {"id": batch["id"], "vector": matrix}
+
+    def embed_all(t):
+        yield from map(embed, t.read_all().combine_chunks().to_batches(2))
+
+    options = {"out": tmp_path / "out", "partitions": 1, "workers": 1, "overwrite": True}
+    expected = [{"id": number, "vector": [number] * 2} for number in range(6)]
+    laminar.map_batches(embed, IDS, batch_rows=2, **options)
+    assert pq.read_table(tmp_path / "out").to_pylist() == expected
+    laminar.map_partitions(embed_all, {"t": IDS}, by="id", **options)
+    assert pq.read_table(tmp_path / "out").sort_by("id").to_pylist() == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("rows", "function", "note"),
+    [
+        (IDS, lambda t: None, "returned no rows: check that it has a return statement"),
+        (IDS, lambda t: {"id": []}, "returned no rows"),
+        (IDS, lambda t: t if 0 in pa.table(t)["id"].to_pylist() else None, None),
+        (IDS[:0], lambda t: t, None),
+    ],
+)
+def test_a_function_that_never_returns_rows_gets_a_note(rows, function, note, tmp_path):
+    pq.write_table(rows, source := tmp_path / "in.parquet")
+    options = {"out": tmp_path / "out", "partitions": 2, "workers": 1, "overwrite": True}
+    expected = (f"the function <lambda> {note}",) if note else ()
+    assert laminar.map_batches(function, source, **options).notes == expected
+    assert laminar.map_partitions(function, {"t": source}, by="id", **options).notes == expected
