@@ -147,7 +147,8 @@ def share(udfs: Iterable[Any]) -> Iterator[tuple[Any, PackedFunction | None]]:
         inputs, result, *states = (pa.ipc.read_schema(pa.py_buffer(schema)) for schema in schemas)
         if isinstance(udf, ScalarUDF):
             packed = PackedFunction(uuid.uuid4().hex, name, pickled(function), schemas[1])
-            yield ScalarUDF(name, function_for(packed), list(inputs), result[0], volatility), packed
+            shared = function_for(packed)
+            yield ScalarUDF(name, shared, list(inputs), result.field(0), volatility), packed
             continue
         arguments = (name, _Factory(function, pickled(function)), inputs.types, result.types[0])
         if isinstance(udf, AggregateUDF):

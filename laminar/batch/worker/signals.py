@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
-from contextlib import suppress
 from functools import partial
+from io import FileIO
 from queue import SimpleQueue
 from typing import Any, NoReturn
 
@@ -51,12 +50,13 @@ class Termination:
     """Receives SIGTERM for this process, but not for its forks. Create it in the main thread."""
 
     def __init__(self) -> None:
-        self._receiver, self._sender = socket.socketpair()
-        self._sender.setblocking(False)
+        read_end, write_end = os.pipe()
+        os.set_blocking(write_end, False)
+        self._receiver, self._sender = FileIO(read_end, "r"), FileIO(write_end, "w")
         keep_private(self._receiver, self._sender)
         self._forking = threading.local()
         # Python writes a signal's number at once, even while the main thread is in native code.
-        signal.set_wakeup_fd(self._sender.fileno(), warn_on_full_buffer=False)
+        signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
         signal.signal(signal.SIGTERM, self._on_signal)
         os.register_at_fork(
             before=self._block, after_in_parent=self._unblock, after_in_child=self._reset_in_child
@@ -64,13 +64,12 @@ class Termination:
 
     def wait(self) -> None:
         """Block until the process has received SIGTERM."""
-        while signal.SIGTERM not in self._receiver.recv(256):
+        while signal.SIGTERM not in self._receiver.read(256):
             pass
 
     def _on_signal(self, *_: object) -> None:
         """Write the number again, because an event loop may have replaced the wakeup descriptor."""
-        with suppress(BlockingIOError):  # nobody reads after the first SIGTERM
-            self._sender.send(bytes([signal.SIGTERM]))
+        self._sender.write(bytes([signal.SIGTERM]))
 
     def _block(self) -> None:
         """Keep a signal pending that reaches the child before it has dropped the handler."""
