@@ -110,9 +110,7 @@ def _adapted(feature: Any, before: Any, after: Any) -> Any:
         return None if item is None else feature | {"feature": item}
     if name == "Sequence" and isinstance(item, dict):  # before datasets 4, a struct of lists
         feature = {key: feature | {"feature": child} for key, child in item.items()}
-    if not (pat.is_struct(before) and pat.is_struct(after)) or not set(feature) == set(
-        before.names
-    ) == set(after.names):
+    if not all(pat.is_struct(kind) and set(kind.names) == set(feature) for kind in (before, after)):
         return None
     adapted = {
         key: _adapted(child, before.field(key).type, after.field(key).type)
