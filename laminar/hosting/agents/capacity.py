@@ -62,6 +62,6 @@ class Review(NamedTuple):
     shortage: str = ""
     """What the agents wait for, with the remedy; empty if the cluster has room for them."""
     withdrawn: Collection[str] = ()
-    """The agents whose machine has paused, frozen or gone. They must be launched again."""
+    """The agents whose machine has paused, frozen, gone or been taken. Launch them again."""
     spare_workers: int = 0
     """The further workers that the cluster has room for."""

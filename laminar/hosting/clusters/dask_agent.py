@@ -44,6 +44,16 @@ def run(ticket: Ticket, threads: int, *, may_overbook: bool) -> None:
             _booked[worker.address] -= threads
 
 
+def reservations(dask_scheduler: Any) -> dict[str, dict[str, dict[str, float]]]:
+    """Runs on the scheduler. By Dask worker: the resources of its tasks, the oldest task first."""
+    found = {}
+    for address, worker in dask_scheduler.workers.items():
+        tasks = [task for task in worker.processing if task.resource_restrictions]
+        tasks.sort(key=lambda task: task.run_id or 0)
+        found[address] = {str(task.key): dict(task.resource_restrictions) for task in tasks}
+    return found
+
+
 class _HandOver:
     """A worker plugin: Dask awaits its teardown, but not a task that has seceded."""
 

@@ -7,10 +7,11 @@ import math
 import re
 import secrets
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any, Final
 
 import dask
@@ -26,6 +27,7 @@ from laminar.hosting.clusters.resources import (
     Resources,
     describe,
     size_within,
+    unreserved,
     workers_that_fit,
 )
 from laminar.hosting.cores import Sizer
@@ -138,6 +140,9 @@ class DaskCluster:
         self._demand: list[Future] = []
         self._heartbeats: dict[str, tuple[float, float]] = {}
         """By Dask worker: its last one by the scheduler's clock, and when it was first seen."""
+        self._processing: Mapping[str, Collection[str]] = {}
+        self._reservations: Mapping[str, Mapping[str, Resources]] = {}
+        """See ``dask_agent.reservations``; from the time when the tasks were ``_processing``."""
         self._usable_at = time.monotonic()
         try:
             with self._connected():
@@ -233,16 +238,40 @@ class DaskCluster:
 
     def _loads(self, usable: Mapping[str, Any]) -> dict[str, _Load]:
         tasks = {name: set(map(str, keys)) for name, keys in self._ask("processing").items()}
+        if self._resources and tasks != self._processing:  # the scheduler logs each such call
+            self._reservations = self._client.run_on_scheduler(
+                dask_agent.reservations, callback_timeout=self._answer_s
+            )
+            self._processing = {name: set(keys) for name, keys in tasks.items()}
         for place, task in self._tasks.values():  # the scheduler may not know them yet
             tasks.setdefault(place, set()).add(task.key)
-        own_agents = Counter(place for place, _ in self._tasks.values())
-        loads = {}
-        for name, worker in usable.items():
-            room = (
-                workers_that_fit(worker.get("resources") or {}, self._resources) - own_agents[name]
-            )
-            loads[name] = _Load.of(worker["nthreads"], tasks.get(name, ()), room)
-        return loads
+        room = {name: self._room(worker, self._holders(name)) for name, worker in usable.items()}
+        if not (self._tasks or any(room.values())):
+            # Dask's own tasks may never leave a gap, so the first agent queues among them.
+            for name, worker in usable.items():
+                holders = self._holders(name)
+                agents = filter(_AGENT_KEY.fullmatch, holders)
+                room[name] = self._room(worker, {key: holders[key] for key in agents})
+        return {
+            name: _Load.of(worker["nthreads"], tasks.get(name, ()), room[name])
+            for name, worker in usable.items()
+        }
+
+    def _holders(self, place: str) -> dict[str, Resources]:
+        """The resources of the tasks on a Dask worker by their keys, the oldest first."""
+        own = {task.key: self._resources for at, task in self._tasks.values() if at == place}
+        return {**self._reservations.get(place, {}), **own}
+
+    def _room(self, worker: Mapping[str, Any], holders: Mapping[str, Resources]) -> float:
+        """How many agents the resources of a Dask worker serve besides ``holders``."""
+        left = unreserved(worker.get("resources") or {}, holders.values())
+        return workers_that_fit(left, self._resources)
+
+    def _is_queued(self, agent: str, usable: Mapping[str, Any]) -> bool:
+        """Whether earlier tasks have the agent's resources, as when two jobs start at once."""
+        place, task = self._tasks[agent]
+        earlier = takewhile(lambda holder: holder[0] != task.key, self._holders(place).items())
+        return self._room(usable[place], dict(earlier)) < 1
 
     @contextmanager
     def _connected(self) -> Iterator[None]:
@@ -305,6 +334,11 @@ class DaskCluster:
             for name in withdrawn:
                 self._tasks.pop(name)[1].cancel()
             self._place(loads := self._loads(usable))
+            if any(load.agents_max > 0 and self._fits(load) for load in loads.values()):
+                for name in set(placed).difference(withdrawn):
+                    if self._is_queued(name, usable):
+                        withdrawn.append(name)
+                        self._tasks.pop(name)[1].cancel()
             wanted = len(self._tasks) + len(self._unplaced)
             self._request(wanted if self._unplaced else 0, usable)
         self._check_any_usable(usable)

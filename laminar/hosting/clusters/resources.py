@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from numbers import Real
 from types import MappingProxyType
 from typing import Final, TypeAlias
@@ -48,6 +48,15 @@ def workers_that_fit(available: Resources, needed: Resources) -> float:
     # The rounding is for fractions: 0.3 / 0.1 is less than 3.
     counts = (int(round(available.get(name, 0) / amount, 6)) for name, amount in needed.items())
     return min(counts, default=math.inf)
+
+
+def unreserved(available: Resources, reservations: Iterable[Resources]) -> Resources:
+    """What the ``reservations`` leave of the ``available`` resources."""
+    left = dict(available)
+    for reservation in reservations:
+        for name, amount in reservation.items():
+            left[name] = max(0, left.get(name, 0) - amount)
+    return left
 
 
 def size_within(
