@@ -54,6 +54,10 @@ _WORDS: Final = {
     ),
 }
 
+_NOT_PERMITTED: Final = re.compile(r"DENIED|\b40[13]\b|Authorization", re.IGNORECASE)
+_NO_RESPONSE: Final = frozenset({"ConnectionError", "Timeout", "ChunkedEncodingError"})
+"""Classes of ``requests``, which is only installed with an extra."""
+
 AZURE_REMEDY: Final = (
     "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or run az login; a signature needs the "
     "permissions rl to read, and racwdl to write"
@@ -93,6 +97,29 @@ def by_words(error: Exception) -> Failure | None:
     if isinstance(error, TimeoutError | EOFError):
         return Failure.UNREACHABLE
     return next((failure for failure, words in _WORDS.items() if words.search(str(error))), None)
+
+
+def is_denied(error: BaseException) -> bool:
+    """Whether the store has refused a request of Arrow or ``obstore`` to these credentials."""
+    return _NOT_PERMITTED.search(str(error)) is not None
+
+
+def by_cause(error: BaseException) -> Failure | None:
+    """Classify an error of an Iceberg catalog, by the error of its HTTP client that caused it."""
+    cause: BaseException | None = error
+    while cause is not None:
+        response = getattr(cause, "response", None)
+        if isinstance(response, dict):  # of botocore, for Glue
+            status = response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+            is_throttled = response.get("Error", {}).get("Code") == "ThrottlingException"
+        else:
+            status, is_throttled = getattr(response, "status_code", None), False
+        if status is not None:
+            return Failure.BUSY if is_throttled or status in _BUSY_STATUSES else None
+        if not _NO_RESPONSE.isdisjoint(kind.__name__ for kind in type(cause).__mro__):
+            return Failure.UNREACHABLE
+        cause = cause.__cause__
+    return None
 
 
 def by_response(status: int | None, code: str | None) -> Failure | None:

@@ -1,4 +1,4 @@
-"""The retry policy of every request to object storage.
+"""The retry policy of every request to object storage, and to the catalogs of its tables.
 
 Invariant: once a job has reached its store, a request succeeds if the store is back within
 :data:`PATIENCE_S`. A store that was never reached is probably at another address, so that error is
@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 
 from laminar.errors import LaminarError
 from laminar.storage.cloud.clients import forget_clients, service_of
-from laminar.storage.cloud.failures import Failure, by_words
+from laminar.storage.cloud.failures import Failure, by_cause, by_words
 from laminar.storage.cloud.names import CATALOG_PREFIX, is_remote
 from laminar.support.backoff import backoff_s
 from laminar.support.redaction import without_secrets
@@ -47,6 +47,7 @@ _warning_sinks: list[Callable[[str], None]] = [_log.warning]
 @dataclass(slots=True)
 class _Service:
     is_reached: bool = False
+    is_store: bool = True
     given_up_at: float = -math.inf
     warned_at: float = -math.inf
 
@@ -100,6 +101,13 @@ def with_retries(
         return _repeated(uri, request, classify)
 
 
+def with_catalog_retries(catalog: str, request: Callable[[], T]) -> T:
+    """:func:`with_retries` for a request to an Iceberg catalog, wherever its tables are."""
+    uri = f"catalog://{catalog}"
+    _service(uri).is_store = False
+    return with_retries(uri, request, by_cause)
+
+
 def _repeated(
     uri: str, request: Callable[[], T], classify: Callable[[Exception], Failure | None]
 ) -> T:
@@ -137,7 +145,8 @@ def _repeated(
 def _service(uri: str) -> _Service:
     service = _services.setdefault(service_of(uri), _Service())
     if uri.startswith(CATALOG_PREFIX):  # the name does not say which store has the table
-        service.is_reached = any(other.is_reached for other in _services.copy().values())
+        others = _services.copy().values()
+        service.is_reached = any(other.is_reached and other.is_store for other in others)
     return service
 
 

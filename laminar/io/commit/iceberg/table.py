@@ -10,7 +10,6 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 import pyarrow as pa
-from pyiceberg.catalog import load_catalog
 from pyiceberg.conversions import to_bytes
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.expressions import AlwaysTrue
@@ -22,7 +21,7 @@ from pyiceberg.types import DoubleType, FloatType
 
 from laminar.errors import OutputError
 from laminar.io.commit.iceberg import retention as iceberg_retention
-from laminar.io.commit.iceberg.catalog import VerifyingCatalog, has_any
+from laminar.io.commit.iceberg.catalog import UndecidedConflictError, VerifyingCatalog, has_any
 from laminar.io.commit.iceberg.partitions import (
     folder_name,
     named_folders,
@@ -39,7 +38,7 @@ from laminar.io.output_options import OutputOptions
 from laminar.io.read.sources import local_path, plain_name
 from laminar.io.target import File
 from laminar.io.write import iceberg_transforms
-from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
+from laminar.storage.cloud.clients import iceberg_properties
 from laminar.support.redaction import without_secrets
 
 FORMAT_VERSION_MAX: Final = 2
@@ -53,7 +52,7 @@ class IcebergTable:
 
     def __init__(self, name: str, writing: OutputOptions) -> None:
         catalog, _, self._identifier = name.partition(".")
-        self._catalog = with_profile_endpoint(load_catalog(catalog))
+        self._catalog = VerifyingCatalog(catalog)
         self.removal: Removal | None = None
         self.may_have_committed = self._has_warned_of_growth = False
         self._undecided: set[int] = set()
@@ -171,7 +170,7 @@ class IcebergTable:
             return False
         try:
             iceberg_retention.expire(self._table)
-        except CommitFailedException:
+        except (CommitFailedException, UndecidedConflictError):
             pass  # another writer was first; the next commit tries again
         except Exception as error:  # noqa: BLE001 - the rows are committed, so the job continues
             _log.warning(
@@ -187,7 +186,7 @@ class IcebergTable:
         table = self._catalog.load_table(self._identifier)
         properties = iceberg_properties(table.location()) | table.io.properties
         table.io = load_file_io(properties, table.metadata_location)
-        table.catalog = VerifyingCatalog(self._catalog)
+        table.catalog = self._catalog
         self._table: Any = table
 
     def _version(self) -> int:
@@ -266,7 +265,10 @@ class IcebergTable:
         try:
             change.commit_transaction()
         except CommitFailedException:  # VerifyingCatalog has not found the snapshot
-            self.may_have_committed = False
+            self.may_have_committed = bool(self._undecided)
+            return False
+        except UndecidedConflictError:
+            self._undecided.add(snapshot.snapshot_id)
             return False
         except Exception:
             self._undecided.add(snapshot.snapshot_id)

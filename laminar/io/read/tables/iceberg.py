@@ -39,6 +39,7 @@ from laminar.io.read.tables.iceberg_deletes import DeleteFiles
 from laminar.io.read.where.bounds import ALL_NULL, is_ordered
 from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
 from laminar.storage.cloud.request_threads import side_by_side
+from laminar.storage.cloud.retries import with_catalog_retries
 from laminar.support.redaction import without_secrets
 
 SNAPSHOTS_CACHED: Final = 16
@@ -284,7 +285,8 @@ def is_data(entry: Any) -> bool:
 def _open(name: str) -> Any:
     if name.startswith("iceberg:"):
         catalog, _, identifier = name.removeprefix("iceberg:").partition(".")
-        table = with_profile_endpoint(load_catalog(catalog)).load_table(identifier)
+        opened = with_profile_endpoint(with_catalog_retries(catalog, lambda: load_catalog(catalog)))
+        table = with_catalog_retries(catalog, lambda: opened.load_table(identifier))
         properties = iceberg_properties(table.location()) | table.io.properties
         table.io = load_file_io(properties, table.location())
         return table
