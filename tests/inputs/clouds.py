@@ -27,8 +27,8 @@ pytestmark = [
 ]
 
 
-def parquet(**columns):
-    pq.write_table(pa.table(columns), file := io.BytesIO())
+def parquet(*, row_group_size=None, **columns):
+    pq.write_table(pa.table(columns), file := io.BytesIO(), row_group_size=row_group_size)
     return file.getvalue()
 
 

@@ -21,7 +21,7 @@ from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.listing import objects_below
 from laminar.io.read.tables.opening import open_version
 from laminar.io.write.staged_folder import StagedFolder
-from laminar.storage.cloud import azure_account, google_http
+from laminar.storage.cloud import azure_account, pooled_http
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.clients import delta_options, is_azure_account
 from laminar.storage.cloud.object_store import ObjectStore
@@ -104,10 +104,10 @@ def test_a_login_of_gcloud_is_found_in_its_configuration_folder(google, monkeypa
             url if url.startswith(google.relay.url) else f"{google.relay.url}/token", **request
         )
 
-    send, file = google_http.send, tmp_path / "application_default_credentials.json"
+    send, file = pooled_http.send, tmp_path / "application_default_credentials.json"
     login = dict.fromkeys(("client_id", "client_secret", "refresh_token"), "dummy")
     file.write_text(json.dumps(login | {"type": "authorized_user"}))
-    monkeypatch.setattr(google_http, "send", redirected)
+    monkeypatch.setattr(pooled_http, "send", redirected)
     monkeypatch.delattr("subprocess.Popen")  # gcloud takes a second to start
     monkeypatch.delenv("GOOGLE_APPLICATION_CREDENTIALS")
     monkeypatch.setenv("CLOUDSDK_CONFIG", str(tmp_path))
@@ -301,7 +301,7 @@ def test_an_interrupt_during_a_request_for_a_token_stays_one(google, monkeypatch
     google.put("file", b"rows")
     opened = InputFile(google.uri("file"))
     google.gateway.tokens.clear()
-    monkeypatch.setattr(google_http, "send", interrupted)
+    monkeypatch.setattr(pooled_http, "send", interrupted)
     with pytest.raises(KeyboardInterrupt):
         opened.last(1)
     with pytest.raises(KeyboardInterrupt):

@@ -115,6 +115,7 @@ def test_objects_are_found_as_by_a_shuffle(bucket, tmp_path, caplog):
 def test_a_wrong_address_is_refused(bucket):
     bucket.put("a.csv", "id\n1\n")
     for rest, reason in {
+        "x": "bucket does not exist",
         "x/in": "bucket does not exist",
         "/a.csv": "not a folder",
         "/*.csv": "wildcards",

@@ -3,6 +3,7 @@
 import json
 import os
 from contextlib import ExitStack
+from pathlib import Path
 from uuid import uuid4
 
 import botocore.session
@@ -35,6 +36,9 @@ pytestmark = [pytest.mark.interop, requires("minio", "minio-server")]
 
 USER, PASSWORD = "laminar", "laminar-secret"
 STATIC = f"aws_access_key_id = {USER}\naws_secret_access_key = {PASSWORD}\n"
+MANUAL = Path(__file__).parents[2] / "docs/object-storage.md"
+READING = ("s3:ListBucket", "s3:GetObject")
+ROLE = "arn:aws:iam::123456789012:role/lake"
 ROWS = pa.table({"id": range(2_000)})
 
 
@@ -52,6 +56,28 @@ class Minio(ExitStack):
             endpoint_url=self.url,
             aws_access_key_id=USER,
             aws_secret_access_key=PASSWORD,
+        )
+
+    def limited_profile(self, bucket, prefixes, *, may_write=True):
+        """The text of a profile that has the manual's policy for each of the ``prefixes``."""
+        manual = MANUAL.read_text().partition("```json")[2].partition("```")[0]
+        manual = manual.replace(":::lake", f":::{bucket}")
+        policies = [json.loads(manual.replace("events/", f"{prefix}/")) for prefix in prefixes]
+        statements = [
+            statement | {"Action": actions}
+            for policy in policies
+            for statement in policy["Statement"]
+            if (actions := [it for it in statement["Action"] if may_write or it in READING])
+        ]
+        keys = self.client("sts").assume_role(
+            RoleArn=ROLE,
+            RoleSessionName="test",
+            Policy=json.dumps(policies[0] | {"Statement": statements}),
+        )["Credentials"]
+        return (
+            f"endpoint_url = {self.url}\naws_access_key_id = {keys['AccessKeyId']}\n"
+            f"aws_secret_access_key = {keys['SecretAccessKey']}\n"
+            f"aws_session_token = {keys['SessionToken']}\n"
         )
 
     def restart(self):
@@ -78,12 +104,13 @@ def minio(tmp_path_factory):
 
 @pytest.fixture
 def lake(minio, monkeypatch, tmp_path):
-    only_profile(monkeypatch, tmp_path, f"endpoint_url = {minio.url}\n{STATIC}")
+    """A prefix, with the manual's permissions for it and no others."""
     name = uuid4().hex
     minio.s3.create_bucket(Bucket=name)
-    filesystem, path = arrow_filesystem(f"s3://{name}/in/a.parquet")
+    only_profile(monkeypatch, tmp_path, minio.limited_profile(name, ["events"]))
+    filesystem, path = arrow_filesystem(f"s3://{name}/events/in/a.parquet")
     pq.write_table(ROWS, path, filesystem=filesystem, row_group_size=100)
-    return f"s3://{name}"
+    return f"s3://{name}/events"
 
 
 def read(uri):
@@ -113,8 +140,8 @@ async def test_blocks_are_staged_beside_the_output_and_deleted(minio, lake):
         files = tuple(write_block(block, folder=folder) for block in (ROWS[:10], ROWS[10:]))
         await run_job(JobSpec(inputs=files, by=("id",), out=f"{lake}/out", workers=1, partitions=2))
     assert read(f"{lake}/out") == ROWS
-    left = minio.s3.list_objects_v2(Bucket=lake.removeprefix("s3://"))["Contents"]
-    assert {it["Key"].partition("/")[0] for it in left} == {"in", "out"}
+    left = minio.s3.list_objects_v2(Bucket=lake.split("/")[2])["Contents"]
+    assert {it["Key"].split("/")[1] for it in left} - {""} == {"in", "out"}
 
 
 def test_only_uploads_below_the_prefix_are_listed(lake):
@@ -128,10 +155,9 @@ def test_only_uploads_below_the_prefix_are_listed(lake):
 
 @pytest.fixture(params=["role", "process", "sso"])
 def profile(request, minio, tmp_path):
-    role = "arn:aws:iam::123456789012:role/lake"
-    keys = minio.client("sts").assume_role(RoleArn=role, RoleSessionName="test")["Credentials"]
+    keys = minio.client("sts").assume_role(RoleArn=ROLE, RoleSessionName="test")["Credentials"]
     if request.param == "role":
-        yield f"role_arn = {role}\nsource_profile = base\n[profile base]\n{STATIC}"
+        yield f"role_arn = {ROLE}\nsource_profile = base\n[profile base]\n{STATIC}"
     elif request.param == "process":
         (tmp_path / "keys").write_text(json.dumps({"Version": 1, **keys}, default=str))
         yield f"credential_process = cat {tmp_path}/keys\n"
@@ -187,3 +213,18 @@ def test_stream_to_tables(minio, lake, tmp_path, catalog, monkeypatch):
     delta = deltalake.DeltaTable(**delta_options(f"{lake}/delta"))
     assert pa.table(delta.scan()).sort_by("id") == ROWS
     assert table.refresh().scan().to_arrow().sort_by("id") == ROWS
+
+
+def test_an_iceberg_table_is_appended_to_replaced_and_read(minio, lake, catalog, monkeypatch):
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__S3__ENDPOINT", minio.url)
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__S3__REGION", "us-east-1")
+    monkeypatch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())
+    catalog.properties |= iceberg_properties(lake)
+    catalog.create_table("shop.t", ROWS.schema, lake).update_spec().add_identity("id").commit()
+    table = "iceberg:lake.shop.t"
+    with laminar.Context(workers=1) as context:
+        for replaces, values in [(False, "(1), (2)"), (False, "(1), (2)"), (True, "(2)")]:
+            query = f"select * from (values {values}) as t(id)"
+            context.sql(query, table=table, replace_partitions=replaces)
+        rows = context.sql("select id from t order by id", inputs={"t": table}).read_all()
+    assert rows["id"].to_pylist() == [1, 1, 2]

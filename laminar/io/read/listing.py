@@ -9,7 +9,7 @@ import stat
 import threading
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future, wait
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
@@ -19,13 +19,14 @@ import pyarrow.fs as pafs
 
 from laminar.errors import InputError
 from laminar.io.naming import DELTA_LOG, SUCCESS
-from laminar.io.read.sources import locate, reason
+from laminar.io.read.sources import locate, on_filesystem, reason
 from laminar.storage.cloud.conditional_object import ConditionalObject
 from laminar.storage.cloud.conditional_reads import conditional_object
+from laminar.storage.cloud.failures import by_words, is_denied
 from laminar.storage.cloud.request_threads import SMALL_REQUESTS_AT_ONCE, RequestThreads
 from laminar.storage.cloud.retries import is_reached, with_retries
 
-_NOT_LISTABLE: Final = re.compile(r"DENIED|\b40[13]\b|Authorization|not a directory", re.IGNORECASE)
+_NO_BUCKET: Final = re.compile(r"NO_SUCH_BUCKET|Status\(NOT_FOUND|ContainerNotFound")
 FIRST_ANSWER_S: Final = 10.0
 FIRST_RETRIES_S: Final = 5
 """Google's library only reports why it gets no answer once it stops retrying."""
@@ -99,12 +100,13 @@ def list_uri(uri: str, given: str) -> tuple[str, FixedListing]:
         if tagged := _tagged_listing(uri):
             return locate(uri)[1], tagged
         info = with_retries(uri, partial(_first_request, uri))
+        found = [] if info.type in (pafs.FileType.File, pafs.FileType.NotFound) else _below(uri)
+        if info.type == pafs.FileType.Unknown and not found:
+            info = _without_folder(uri, given)
         if info.type == pafs.FileType.NotFound:
             raise InputError(f"{given}: not found")
-        selector = pafs.FileSelector(info.path, recursive=True)
-        found = [info] if info.is_file else with_retries(uri, partial(file_infos, uri, selector))
-    files = FixedListing((file.path, file.size) for file in found if file.is_file)
-    return info.path.rstrip("/") or "/", files
+    files = (file for file in (info, *found) if file.is_file)
+    return info.path.rstrip("/") or "/", FixedListing((file.path, file.size) for file in files)
 
 
 def has_prefix(uri: str) -> bool:
@@ -113,9 +115,12 @@ def has_prefix(uri: str) -> bool:
         info = with_retries(uri, partial(_first_request, uri))
         if info.is_file:
             raise InputError(f"{uri}: not a folder")
-        if info.type != pafs.FileType.NotFound:
+        if info.type == pafs.FileType.Directory:
             return True
-        if with_retries(uri, partial(_lacks_bucket, uri)):
+        # On Google, only a recursive listing shows a folder that has no placeholder.
+        if info.type == pafs.FileType.Unknown and (remote_names(uri, info.path) or _below(uri)):
+            return True
+        if _lacks_bucket(uri):
             raise InputError(f"{uri}: the bucket does not exist")
         return False
 
@@ -124,8 +129,7 @@ def objects_below(uri: str) -> dict[str, tuple[int, int]]:
     """The size and modification time of all objects below ``uri``, by their relative names."""
     with _listing_errors(uri):
         root = locate(uri)[1].rstrip("/")
-        selector = pafs.FileSelector(root, allow_not_found=True, recursive=True)
-        found = with_retries(uri, partial(file_infos, uri, selector))
+        found = _below(uri)
     return {
         file.path[len(root) + 1 :]: (file.size, file.mtime_ns or 0)
         for file in found
@@ -133,20 +137,57 @@ def objects_below(uri: str) -> dict[str, tuple[int, int]]:
     }
 
 
+def _below(uri: str) -> list[pafs.FileInfo]:
+    selector = pafs.FileSelector(locate(uri)[1], allow_not_found=True, recursive=True)
+    return with_retries(uri, partial(file_infos, uri, selector))
+
+
+def _without_folder(uri: str, given: str) -> pafs.FileInfo:
+    """What is at a URI of unknown type, below which there is nothing."""
+    if _is_bucket(path := locate(uri)[1]):
+        kind = pafs.FileType.NotFound if _lacks_bucket(uri) else pafs.FileType.Directory
+        return pafs.FileInfo(path, kind)
+    try:  # expired credentials may have caused the first refusal
+        info: pafs.FileInfo = on_filesystem(uri, lambda files, path: files.get_file_info(path))
+    except OSError as error:
+        if not is_denied(error):
+            raise
+        raise InputError(
+            f"{given}: not found as a folder, and not readable as a file: {reason(error)}"
+        ) from error
+    return info
+
+
 def _lacks_bucket(uri: str) -> bool:
-    """False also if the credentials only cover a prefix."""
-    filesystem, path = locate(uri)
-    return _file_info(filesystem, path.partition("/")[0]).type == pafs.FileType.NotFound
+    """Asks by a listing below ``uri``: the properties of the bucket need another permission."""
+    selector = pafs.FileSelector(f"{locate(uri)[1].rstrip('/')}/{SUCCESS}")
+    try:
+        with_retries(uri, partial(file_infos, uri, selector))
+    except OSError as error:
+        if by_words(error):
+            raise
+        return _NO_BUCKET.search(str(error)) is not None
+    return False
+
+
+def _is_bucket(path: str) -> bool:
+    name = path.rstrip("/")
+    return name != "" and "/" not in name
 
 
 def _file_info(filesystem: pafs.FileSystem, path: str) -> pafs.FileInfo:
-    """Credentials for a bucket's objects need not permit reading the properties of the bucket."""
+    """What is at a path. Its type is unknown if only a listing can tell.
+
+    Credentials for ``lake/events/*`` cover neither the bucket nor an object named ``events``.
+    """
     try:
-        return filesystem.get_file_info(path)
+        if not _is_bucket(path):
+            return filesystem.get_file_info(path)
+        filesystem.get_file_info(f"{path.rstrip('/')}/{SUCCESS}")  # shows that the store answers
     except OSError as error:
-        if "/" in path.rstrip("/") or not _NOT_LISTABLE.search(str(error)):
+        if not is_denied(error):
             raise
-        return pafs.FileInfo(path, pafs.FileType.Directory)
+    return pafs.FileInfo(path, pafs.FileType.Unknown)
 
 
 @contextmanager
@@ -173,10 +214,13 @@ def _tagged_listing(uri: str) -> FixedListing | None:
     """
 
     def is_object(found: ConditionalObject) -> bool:
-        with suppress(FileNotFoundError):
+        try:
             found.version()
-            return True
-        return False
+        except OSError as error:
+            if not (isinstance(error, FileNotFoundError) or is_denied(error)):
+                raise
+            return False
+        return True
 
     try:
         if (found := conditional_object(uri, may_decide=False)) is None:
@@ -243,7 +287,7 @@ def remote_names(uri: str, folder: str) -> list[str]:
         try:
             found = file_infos(uri, pafs.FileSelector(folder, allow_not_found=True))
         except OSError as error:
-            if not _NOT_LISTABLE.search(str(error)):
+            if not (is_denied(error) or "not a directory" in str(error).lower()):
                 raise
             return []
         return [info.base_name for info in found]

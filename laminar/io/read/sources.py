@@ -159,14 +159,15 @@ def on_filesystem(name: str, request: Callable[[Any, str], T]) -> T:
 
 
 def create_folder(filesystem: pafs.FileSystem, path: str) -> None:
-    """``create_dir``, also with a shared access signature for one Azure container."""
-    try:
+    """Create a folder; in a bucket, write an empty object into it, to show that it is writable.
+
+    ``create_dir`` would read the properties of the bucket, and write to each folder above ``path``.
+    """
+    if filesystem.type_name not in ("s3", "gcs", "abfs"):
         filesystem.create_dir(path)
-    except OSError as error:
-        if "Azure Error: [Authorization" not in str(error):
-            raise
-        # Arrow reads the container's properties first, which no such signature permits.
-        filesystem.open_output_stream(f"{path}/.keep").close()
+        return
+    with filesystem.open_output_stream(f"{path}/.keep"):
+        pass
 
 
 def plain_name(location: str) -> str:

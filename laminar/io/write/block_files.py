@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 import pyarrow as pa
-from pyarrow.fs import FileSystem
 
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.errors import ConfigError, OutputError
@@ -53,7 +52,7 @@ def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
     def delete() -> None:
         try:
             with suppress(FileNotFoundError):  # an attempt has succeeded without a response
-                on_filesystem(folder, FileSystem.delete_dir)
+                on_filesystem(folder, lambda files, path: files.delete_dir(path))
         except OSError as error:  # must not replace the job's result
             log.warning("cannot delete %s: %s", display_name(location(folder)), reason(error))
 

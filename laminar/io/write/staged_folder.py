@@ -7,17 +7,20 @@ it, repeatedly. All methods raise ``OSError``.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+import shutil
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import Any, Final
 
-from pyarrow.fs import FileSelector, FileSystem
+from pyarrow.fs import FileSelector
 
 from laminar.io.location import below
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.sources import local_path, locate, on_filesystem
-from laminar.io.write.uploads import open_sink
+from laminar.io.write.uploads import COPY_BYTES, open_sink, upload
+from laminar.storage.cloud.failures import is_denied
 from laminar.support.durable import replace_file, sync_file, sync_folder
 
 COPY_BYTES_MAX: Final = 4 << 30
@@ -36,11 +39,11 @@ class StagedFolder:
         if self.is_local:  # Arrow would also look at each entry, while others rename them
             return os.listdir(self._path(folder)) if os.path.exists(self._path(folder)) else []
         selector = FileSelector(self._path(folder), allow_not_found=True)
-        return [entry.base_name for entry in self._call(FileSystem.get_file_info, selector)]
+        return [entry.base_name for entry in self._call("get_file_info", selector)]
 
     def size(self, name: str) -> int | None:
         """The size of a file in bytes; None if there is none."""
-        size: int | None = self._call(FileSystem.get_file_info, self._path(name)).size
+        size: int | None = self._call("get_file_info", self._path(name)).size
         return size
 
     def create(self, name: str) -> Any:
@@ -67,7 +70,7 @@ class StagedFolder:
             if self.is_local:
                 os.rename(self._path(name), self._with_parent(target))
             else:
-                self._call(FileSystem.copy_file, self._path(name), self._path(target))
+                self._copy(name, target)
                 self.delete([name])
         except OSError:
             if self.size(name) is not None:
@@ -77,7 +80,7 @@ class StagedFolder:
         """Delete those of the files that exist."""
         for name in names:
             with suppress(FileNotFoundError):
-                self._call(FileSystem.delete_file, self._path(name))
+                self._call("delete_file", self._path(name))
 
     def sync(self, names: Iterable[str], *, content: bool) -> None:
         """Make the names of files durable, and optionally their ``content``."""
@@ -91,8 +94,20 @@ class StagedFolder:
             with suppress(FileNotFoundError):  # a consumer took the partition away
                 sync_folder(self._root / parent)
 
-    def _call(self, method: Callable[..., Any], *arguments: object) -> Any:
-        return on_filesystem(self._place, lambda files, _: method(files, *arguments))
+    def _copy(self, name: str, target: str) -> None:
+        try:
+            self._call("copy_file", self._path(name), self._path(target))
+        except OSError as error:
+            if not is_denied(error):
+                raise
+            # On Google and Azure, Arrow first looks for an object with the name of the target's
+            # folder, which credentials for the contents of that folder do not cover.
+            with self.open(name) as source, TemporaryFile() as copy:
+                shutil.copyfileobj(source, copy, COPY_BYTES)
+                upload(below(self._place, target), copy)
+
+    def _call(self, method: str, *arguments: object) -> Any:
+        return on_filesystem(self._place, lambda files, _: getattr(files, method)(*arguments))
 
     def _path(self, name: str) -> str:
         return f"{self._root.rstrip('/')}/{name}".rstrip("/")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from importlib.util import find_spec
@@ -110,9 +111,12 @@ def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
     attempt. An S3 client leaves all retries to :mod:`.retries`.
     """
     if _is_azure(uri):
+        from laminar.storage.cloud.azure_files import is_usable  # loads Arrow
+
         place = azure_place(uri)
-        options = tuple(arrow_options(place).items())
-        return _client("az", options, client_context()), f"{place.container}/{place.path}"
+        kind = "blobs" if is_usable(place) else "az"
+        account = (("account", replace(place, container="", path="")),)
+        return _client(kind, account, client_context()), f"{place.container}/{place.path}"
     root, bucket, key = divided(uri)
     if not (root.startswith(("s3://", "gs://")) and bucket):
         return _from_uri(_canonical(uri))
@@ -125,6 +129,8 @@ def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
     if ENDPOINT in settings and "endpoint_override=" not in root:
         protocol, _, server = settings[ENDPOINT].rpartition("://")
         root += f"&scheme={protocol or 'https'}&endpoint_override={server}"
+    if ENDPOINT in settings and "aws_region" in settings and "region=" not in root:
+        root += f"&region={settings['aws_region']}"
     return _client(root, tuple(settings.items()), client_context()), path
 
 
@@ -158,12 +164,16 @@ def forget_clients() -> None:
 
 @lru_cache(maxsize=CLIENTS_MAX)
 def _client(kind: str, settings: tuple[tuple[str, Any], ...], _context: object) -> pafs.FileSystem:
-    """``kind`` is a scheme, or a URI with options that only Arrow knows."""
+    """``kind`` is ``s3``, ``az``, ``blobs``, or a URI with options that only Arrow knows."""
     import pyarrow.fs as pafs
 
     options = dict(settings)
+    if kind == "blobs":
+        from laminar.storage.cloud.azure_files import AzureFiles
+
+        return AzureFiles(options["account"])
     if kind == "az":
-        return pafs.AzureFileSystem(**options)
+        return pafs.AzureFileSystem(**arrow_options(options["account"]))
     if kind != "s3":
         return _from_uri(kind)[0]
     strategy: Any = pafs.AwsDefaultS3RetryStrategy(0)

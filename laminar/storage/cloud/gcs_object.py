@@ -97,7 +97,7 @@ class GcsObject(ConditionalObject):
         return resource
 
     def _send(self, target: str, **headers: str) -> Any:
-        from laminar.storage.cloud.google_http import send
+        from laminar.storage.cloud.pooled_http import send
 
         endpoint = gcs_endpoint(self._root) or DEFAULT_ENDPOINT
         headers |= {} if is_anonymous(self._root) else google_headers()

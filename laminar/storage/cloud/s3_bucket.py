@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
@@ -18,7 +19,7 @@ from botocore.parsers import ResponseParserError
 
 from laminar.errors import NotFoundError, StoreError
 from laminar.storage.cloud.aws_session import new_session
-from laminar.storage.cloud.aws_settings import endpoint_of
+from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings, endpoint_of
 from laminar.storage.cloud.bucket import Upload
 from laminar.storage.cloud.failures import Failure, by_response, by_words, with_remedy
 from laminar.storage.cloud.retries import mark_reached, with_retries
@@ -192,6 +193,10 @@ class S3Bucket:
     def _connect(self, uri: SplitResult, config: Config) -> Any:
         """A client of the service."""
         options = endpoint_of(uri)
+        # botocore ignores AWS_REGION. A value that is meant for R2 names no endpoint of AWS.
+        region = os.environ.get("AWS_REGION")
+        if region and (region != "auto" or ENDPOINT in aws_settings(self._uri)):
+            options.setdefault("region_name", region)
         if uri.username and uri.password:
             options["aws_access_key_id"] = unquote(uri.username)
             options["aws_secret_access_key"] = unquote(uri.password)

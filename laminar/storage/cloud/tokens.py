@@ -81,7 +81,7 @@ def forget_tokens() -> None:
 def _google_credentials() -> Any:
     from google.auth.exceptions import GoogleAuthError
 
-    from laminar.storage.cloud.google_http import send
+    from laminar.storage.cloud.pooled_http import send
 
     cached = _cached("google", client_context())
     with cached.lock:

@@ -1,8 +1,10 @@
 """Invariant: every client sends its requests to the endpoint that ``botocore`` chooses."""
 
 import random
+import re
 import threading
 from contextlib import ExitStack, suppress
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -57,12 +59,13 @@ def test_the_endpoint_is_that_of_botocore(tmp_path):
 
 @pytest.fixture(scope="module")
 def servers():
-    """The URL of a server for each source of settings, and the servers that got a request."""
-    urls, reached = {}, set()
+    """A server's URL for each source of settings, and the servers and regions of the requests."""
+    urls, reached, regions = {}, set(), set()
 
     class Denying(BaseHTTPRequestHandler):
         def do_GET(self):
             reached.add(self.server.source)
+            regions.update(re.findall(r"/\d{8}/([^/]+)/s3/", self.headers.get("Authorization", "")))
             self.send_error(403)
 
         def do_HEAD(self):
@@ -77,7 +80,7 @@ def servers():
             server.source, urls[source] = source, f"http://127.0.0.1:{server.server_port}"
             threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
             stack.callback(server.shutdown)
-        yield urls, reached
+        yield urls, reached, regions
 
 
 def through_iceberg(uri):
@@ -98,7 +101,7 @@ CLIENTS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(len(SOURCES)), ids=SOURCES)
 def test_all_clients_reach_one_endpoint(first, servers, monkeypatch, tmp_path):
-    urls, reached = servers
+    urls, reached, _ = servers
     configure(monkeypatch, tmp_path, {name: urls[name] for name in SOURCES[first:]})
     query = "" if first else f"?scheme=http&endpoint_override={urls['uri'].removeprefix('http://')}"
     for name, request in CLIENTS.items():
@@ -115,9 +118,39 @@ def test_all_clients_reach_one_endpoint(first, servers, monkeypatch, tmp_path):
 def test_an_iceberg_catalog_reads_metadata_from_the_profile_endpoint(
     servers, catalog, monkeypatch, tmp_path
 ):
-    urls, reached = servers
+    urls, reached, _ = servers
     configure(monkeypatch, tmp_path, {name: urls[name] for name in SOURCES[3:]})
     reached.clear()
     with pytest.raises(OSError, match="ACCESS_DENIED"):
         clients.with_profile_endpoint(catalog).register_table("shop.t", "s3://lake/1.metadata.json")
     assert reached == {"services"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(4), ids=["uri", "variable", "default", "profile"])
+def test_all_clients_sign_for_one_region(first, servers, monkeypatch, tmp_path):
+    urls, _, regions = servers
+    wanted = ["eu-west-3", "auto", "eu-west-2", "us-east-1"]
+    configure(monkeypatch, tmp_path, {"profile": urls["profile"]})
+    for number, name in enumerate(["AWS_REGION", "AWS_DEFAULT_REGION"], 1):
+        monkeypatch.delenv(name, raising=False)
+        if number >= first:
+            monkeypatch.setenv(name, wanted[number])
+    uri = "s3://lake/x?" + ("" if first else f"region={wanted[0]}")
+    with_option = partial(CLIENTS["arrow"], f"{uri}&allow_bucket_creation=false".replace("?&", "?"))
+    requests = {name: partial(request, uri.rstrip("?")) for name, request in CLIENTS.items()}
+    for name, request in (requests | {"arrow with an option": with_option}).items():
+        regions.clear()
+        with suppress(Exception):  # each has its own error for the refusal
+            request()
+        assert regions == {wanted[first]}, name
+
+
+@pytest.mark.slow
+def test_the_region_of_r2_does_not_apply_to_aws(monkeypatch, tmp_path):
+    configure(monkeypatch, tmp_path, {})
+    monkeypatch.delenv("AWS_DEFAULT_REGION", raising=False)
+    for variable, region in {"auto": "us-east-1", "eu-west-2": "eu-west-2"}.items():
+        monkeypatch.setenv("AWS_REGION", variable)
+        client = open_bucket("s3://lake/x", known=True)._client  # sends no request
+        assert client.meta.region_name == region

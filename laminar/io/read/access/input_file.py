@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import pyarrow as pa
 import xxhash
-from pyarrow.fs import FileSystem
 
 from laminar.errors import InputError
 from laminar.io.read.access.remote_file import Cursor, Held, RemoteFile, changed
@@ -166,7 +165,8 @@ def _still_there(split: Split) -> Iterator[None]:
 
 
 def _modified_ns(name: str) -> int | None:
-    modified_ns: int | None = on_filesystem(name, FileSystem.get_file_info).mtime_ns
+    info = on_filesystem(name, lambda files, path: files.get_file_info(path))
+    modified_ns: int | None = info.mtime_ns
     return modified_ns
 
 

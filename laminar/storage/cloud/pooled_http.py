@@ -1,4 +1,4 @@
-"""Small HTTP requests to Google, for tokens and for the metadata of objects."""
+"""HTTP requests on pooled connections: to Google for tokens and metadata, and to Azure."""
 
 from __future__ import annotations
 
