@@ -27,7 +27,7 @@ from laminar.batch.summary import Summary, with_removal
 from laminar.errors import OutputError
 from laminar.io.commit.hidden_folders import SUPERSEDED
 from laminar.io.commit.output import Output, open_output
-from laminar.io.commit.outputs import files_in
+from laminar.io.commit.outputs import files_in, parts_in
 from laminar.io.commit.replacement import Removal
 from laminar.io.commit.table_commit import commit_to_table
 from laminar.io.commit.tables import Table, open_table
@@ -78,10 +78,11 @@ def publish(
 
 def _check_appendable(spec: JobSpec, schema: str) -> None:
     """Repeat the check of the planner."""
-    from laminar.batch.planner.output.appending import check_appendable  # loads Arrow
+    from laminar.batch.planner.output.appending import check_files  # loads Arrow
     from laminar.io.schema import selected, unpack_schema
 
-    check_appendable(spec, selected(unpack_schema(schema), spec.target.columns))
+    columns = selected(unpack_schema(schema), spec.target.columns)
+    check_files(spec, columns, sorted(parts_in(Path(spec.out))))
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -19,6 +20,10 @@ from laminar.support.forks import Descriptor, open_private
 _NO_LOCKS: Final = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.EBADF)
 """Some network file systems lock only what is open for writing, which a folder cannot be."""
 
+_AT_FDCWD: Final = -100
+_RENAME_EXCHANGE: Final = 2
+"""The flag of Linux. ``RENAME_SWAP`` of macOS has the same value."""
+
 
 def rename(source: Path, target: Path) -> None:
     """Rename a file or folder."""
@@ -28,6 +33,24 @@ def rename(source: Path, target: Path) -> None:
     except OSError:
         if not _is_at(target, identity):
             raise
+
+
+def exchange(source: Path, target: Path) -> bool:
+    """Swap two folders atomically. Returns False if both are still in their places.
+
+    Systems that cannot do this report it with many different errors. The caller then renames the
+    folders, which reports any real fault.
+    """
+    import ctypes  # slow to import
+
+    sys.audit("os.rename", source, target, -1, -1)
+    identity, paths = os.lstat(source), (os.fsencode(source), os.fsencode(target))
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "renameat2"):
+        libc.renameat2(_AT_FDCWD, paths[0], _AT_FDCWD, paths[1], _RENAME_EXCHANGE)
+    elif hasattr(libc, "renamex_np"):
+        libc.renamex_np(*paths, _RENAME_EXCHANGE)
+    return _is_at(target, identity)
 
 
 def link(source: Path, target: Path) -> None:

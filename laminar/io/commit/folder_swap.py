@@ -1,59 +1,105 @@
-"""The two ways in which a staging folder takes the place of an output.
+"""The ways in which a staging folder takes the place of an output.
 
-Both move the earlier output to the folder ``old``, and bring it back if they raise ``OSError``.
+Invariant: if the file system can exchange folders, the output and the files that it keeps exist at
+every moment. The replaced files end up in the folder ``old``. After an ``OSError``, the output is
+as it was.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Container
+from collections.abc import Collection, Container
 from contextlib import suppress
 from pathlib import Path
 
 from laminar.io.commit import outputs
-from laminar.io.commit.file_operations import link, rename
+from laminar.io.commit.file_operations import exchange, link, rename
 from laminar.io.naming import MANIFEST, UNFINISHED
 from laminar.support.durable import sync_folder
 
 
-def move_over(staging: Path, out: Path, old: Path, *, dropped: Container[str] | None) -> None:
-    """Rename ``staging`` to ``out``, which keeps its files except ``dropped``; None drops all."""
-    exists = out.exists()
-    if exists and dropped is not None:
-        _keep_files(out, staging, dropped)
+def changed_folder(staging: Path, out: Path, dropped: Collection[str] | None) -> Path:
+    """The smallest folder of ``out`` that has all changes, and whose parent exists.
+
+    Only that folder is replaced, so that a commit cannot disturb a reader of another partition.
+    """
+    added = outputs.parts_in(staging)
+    if dropped is None or not added:
+        return Path()
+    folder = Path(os.path.commonpath([os.path.dirname(name) for name in (*added, *dropped)]))
+    while folder.parts and not (out / folder.parent).exists():
+        folder = folder.parent
+    return folder
+
+
+def move_over(
+    staging: Path, out: Path, old: Path, folder: Path, *, dropped: Container[str] | None
+) -> None:
+    """Replace ``folder`` of ``out``, which keeps its files except ``dropped``; None drops all."""
+    if not out.exists():
+        sync_folder(staging)
+        rename(staging, out)
+        return
+    _keep_files(out, staging, folder, dropped)
     sync_folder(staging)
-    if exists:
-        rename(out, old)
+    _check_no_foreign_entry(out)
+    # Under this name, a repair deletes the folder, which is right before and after the exchange.
+    rename(staging, old)
     try:
-        if exists:
-            _check_no_foreign_entry(old)
-        if exists and dropped is not None:  # a run without the lock may have added files
-            _keep_files(old, staging, dropped)
+        if not (out / folder).exists():
+            rename(old / folder, out / folder)
+            return
+        if exchange(old / folder, out / folder):
+            return
+    except OSError:
+        rename(old, staging)
+        raise
+    rename(old, staging)
+    _move_aside_and_in(staging, out, old, dropped)
+
+
+def return_late_entries(old: Path, out: Path, folder: Path, dropped: Container[str] | None) -> None:
+    """Put back what writers without the lock have added just before an exchange."""
+    _keep_files(old, out, folder, dropped)
+    while (name := outputs.foreign(old)) is not None and not os.path.lexists(out / name):
+        (out / name).parent.mkdir(parents=True, exist_ok=True)
+        rename(old / name, out / name)
+
+
+def _move_aside_and_in(staging: Path, out: Path, old: Path, dropped: Container[str] | None) -> None:
+    """Move the whole output: readers notice if that is missing, but not if one partition is."""
+    _keep_files(out, staging, Path(), dropped)
+    sync_folder(staging)
+    rename(out, old)
+    try:
+        _check_no_foreign_entry(old)
+        _keep_files(old, staging, Path(), dropped)  # a run without the lock may have added files
         rename(staging, out)
     except OSError:
-        if exists:
-            rename(old, out)
+        rename(old, out)
         raise
 
 
-def _check_no_foreign_entry(old: Path) -> None:
-    """Other writers take no lock, so only an output that was moved aside can no longer change."""
-    if (name := outputs.foreign(old)) is not None:
+def _check_no_foreign_entry(folder: Path) -> None:
+    """Other writers take no lock."""
+    if (name := outputs.foreign(folder)) is not None:
         raise OSError(errno.EEXIST, f"another writer has just added {name!r}: move it away")
 
 
-def _keep_files(source: Path, staging: Path, dropped: Container[str]) -> None:
-    """Hard-link the files of the earlier output into the staging folder."""
-    folders = set()
-    for name in outputs.parts_in(source):
-        kept = staging / name
-        if name not in dropped and not kept.exists():
-            kept.parent.mkdir(parents=True, exist_ok=True)
-            link(source / name, kept)
-            folders.add(kept.parent)
-    for folder in folders:
-        sync_folder(folder)
+def _keep_files(source: Path, target: Path, folder: Path, dropped: Container[str] | None) -> None:
+    """Hard-link the files in ``folder`` of the earlier output into the new one."""
+    if dropped is None:
+        return
+    parents = set()
+    for name in outputs.parts_in(source / folder):
+        path = folder / name
+        if str(path) not in dropped and not (target / path).exists():
+            (target / path).parent.mkdir(parents=True, exist_ok=True)
+            link(source / path, target / path)
+            parents.update(path.parents)
+    for parent in parents:
+        sync_folder(target / parent)
 
 
 def move_up(staging: Path, out: Path, old: Path) -> None:

@@ -3,7 +3,7 @@
 A run has up to three folders, which differ in their *role*:
 
 - ``staging`` has the new files. Until the commit, their names end in ``.staged``.
-- ``old`` has the replaced output, during the commit.
+- ``old`` has the replaced files, during the commit. Just before an exchange, it has the new ones.
 - ``commit`` has unreadable marker files, during the commit.
 
 Invariant: a hidden folder has data files under their final names only while a marker exists. The
@@ -90,9 +90,12 @@ class HiddenFolders:
                 # If the run is alive on a machine that does not share locks, it now fails.
                 rename(staging, fenced)
             is_unfinished = self.out.exists() and outputs.is_unfinished(self.out)
+            retired = commit / "old"
             if old.exists() and not is_unfinished:
+                rename(old, retired)  # likewise, if it is about to exchange that folder
+            if retired.exists():
                 has_moved = self.is_inside or not fenced.exists()
-                self._retire(old, is_replaced=has_moved and self._has_files())
+                self._retire(retired, old, is_replaced=has_moved and self._has_files())
             if fenced.exists():
                 hide_files(fenced)
                 rename(fenced, staging.with_name(f"{staging.name}0"))
@@ -116,18 +119,20 @@ class HiddenFolders:
     def _has_files(self) -> bool:
         return self.out.exists() and any(outputs.files_in(self.out))
 
-    def _retire(self, old: Path, *, is_replaced: bool) -> None:
+    def _retire(self, retired: Path, old: Path, *, is_replaced: bool) -> None:
         """Delete an old output. If it may be the only copy, only hide it from readers."""
         if is_replaced:
             with suppress(OSError):  # reported below
-                outputs.delete_output(old)
+                outputs.delete_output(retired)
                 return
-        hide_files(old)
+        hide_files(retired)
+        kept = old.with_name(f"{old.name}0")
+        rename(retired, kept)
         _log.warning(
             "a killed run has left earlier files of %s in %s: delete that folder if you do not "
             "need them",
             self.out,
-            old,
+            kept,
         )
 
     @property

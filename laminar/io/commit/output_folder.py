@@ -1,8 +1,7 @@
 """An output folder: staged while the job runs, and published atomically at its end.
 
 The files are written into a hidden folder on the file system of the output. Usually that is
-beside the output, and publishing is a rename: an existing output moves aside first, comes back
-when publishing fails, and is deleted only after the new one is in its place.
+beside the output, and publishing is one rename or exchange of folders; see :mod:`.folder_swap`.
 
 A folder that cannot be renamed (a mount point, or one whose parent is not writable) stays in place.
 The files are then staged in a hidden folder inside it, and moved up one by one, while an unreadable
@@ -17,6 +16,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import takewhile
@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Self
 from laminar.errors import OutputError
 from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import file_lock, rename
-from laminar.io.commit.folder_swap import move_over, move_up
+from laminar.io.commit.folder_swap import changed_folder, move_over, move_up, return_late_entries
 from laminar.io.commit.hidden_folders import (
     SUPERSEDED,
     HiddenFolders,
@@ -99,7 +99,7 @@ class Staging:
     def __enter__(self) -> Self:
         self._check_place()
         try:
-            is_inside = self._out.exists() and outputs.is_fixed(self._out)
+            is_inside = _is_fixed(self._out)
             self._folders = HiddenFolders(self._out, is_inside)
             if is_inside and not os.access(self._out, os.W_OK):
                 self._check_output()  # it has a better message than the lock
@@ -267,10 +267,14 @@ class Staging:
                 from laminar.io.commit.file_metadata import removal_of  # loads Arrow
 
                 self.removal = removal_of(self._out / name for name in dropped)
-        move_over(self.place, self._out, self._hidden("old"), dropped=dropped)
+        old, folder = self._hidden("old"), changed_folder(self.place, self._out, dropped)
+        move_over(self.place, self._out, old, folder, dropped=dropped)
         self._published = True
+        sync_folder((self._out / folder).parent)
         sync_folder(self._out.parent)
         (self._out / MANIFEST).unlink(missing_ok=True)
+        if old.exists():
+            return_late_entries(old, self._out, folder, dropped)
 
     def _replaced_files(self, partition: Keys) -> set[str]:
         """The files of the output in the partition folders that this run replaces."""
@@ -304,16 +308,12 @@ class Staging:
 
         ``lake/day=1`` may be a partition of the output ``lake``, whose commit moves it.
         """
-        partitions = takewhile(lambda path: is_values(path.name), (self._out, *self._out.parents))
-        enclosing = [HiddenFolders(path.parent) for path in partitions]
+        enclosing = map(HiddenFolders, _enclosing(self._out))
         with ExitStack() as locks:
-            for folders in (*reversed(enclosing), self._folders):
+            for folders in (*enclosing, self._folders):
                 out = folders.out
-                if out != self._out and out.exists() and outputs.is_fixed(out):
-                    continue
                 self._make_parents(out)
-                beside = out.parent / f".{out.name}{LOCK}"
-                locks.enter_context(file_lock(out / LOCK if folders.is_inside else beside))
+                locks.enter_context(file_lock(out / LOCK if folders.is_inside else _lock_of(out)))
                 folders.recover(overwrites=self._overwrite and out == self._out)
             if self._out.exists() and (self._overwrite or self._append):
                 for partition in outputs.interrupted_partitions(self._out):
@@ -325,8 +325,9 @@ class Staging:
 
     def _check_place(self) -> None:
         """Refuse to replace a file, the working directory or one of its ancestors."""
-        if os.path.exists(self._out) and not os.path.isdir(self._out):
-            raise OutputError(f"{self._display_name} exists and is not a folder")
+        with suppress(OSError):  # it is created later, or that reports the error
+            if not stat.S_ISDIR(self._out.stat().st_mode):
+                raise OutputError(f"{self._display_name} exists and is not a folder")
         try:
             here = Path(os.path.realpath(Path.cwd()))
         except OSError:  # it was deleted, so the output cannot contain it
@@ -394,6 +395,37 @@ class Staging:
             self.place.mkdir()
         self._in_use.enter_context(outputs.in_use(self.place))
         self._folders.remove_abandoned(resume=self._resume)
+
+
+@contextmanager
+def locked_parts(out: Path) -> Iterator[list[str]]:
+    """The sorted data files of an output, which no commit changes until the block ends."""
+    real = Path(os.path.realpath(out))
+    with ExitStack() as lock:
+        with outputs.failing("read", out):
+            outermost = next(iter(_enclosing(real)), real)
+            if os.access(outermost.parent, os.W_OK):
+                with suppress(FileNotFoundError):  # a failed run has removed the empty parent
+                    lock.enter_context(file_lock(_lock_of(outermost)))
+            names = sorted(outputs.parts_in(out))
+        yield names
+
+
+def _enclosing(out: Path) -> list[Path]:
+    """The folders, outermost first, whose commits may move their partition ``out``."""
+    partitions = takewhile(lambda path: is_values(path.name), (out, *out.parents))
+    return [path.parent for path in partitions if not _is_fixed(path.parent)][::-1]
+
+
+def _lock_of(out: Path) -> Path:
+    return out.parent / f".{out.name}{LOCK}"
+
+
+def _is_fixed(out: Path) -> bool:
+    try:
+        return out.exists() and outputs.is_fixed(out)
+    except FileNotFoundError:  # a commit has just moved it
+        return False
 
 
 def _delete_old_output(old: Path) -> tuple[str, ...]:

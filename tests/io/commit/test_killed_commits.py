@@ -17,9 +17,10 @@ import pytest
 
 import laminar
 from laminar.errors import OutputError
-from laminar.io.commit import file_operations
-from laminar.io.commit.output_folder import Staging
-from laminar.io.naming import STAGED
+from laminar.io.commit import file_operations, folder_swap
+from laminar.io.commit.hidden_folders import HiddenFolders, hide_files
+from laminar.io.commit.output_folder import Staging, locked_parts
+from laminar.io.naming import LOCK, STAGED
 from laminar.io.target import File
 from laminar.support.forks import Descriptor
 from tests.iceberg_catalog import catalog
@@ -37,7 +38,7 @@ def begin(stack, out, ids, folder="", **options):
     """Stage one file for each id. Returns the output and the files."""
     run_id = secrets.token_hex(4)
     staging = stack.enter_context(Staging(out, run_id, **{"overwrite": False} | options))
-    (staging.place / folder).mkdir(exist_ok=True)
+    (staging.place / folder).mkdir(parents=True, exist_ok=True)
     names = [f"{folder}part-{number:05}-{run_id}.parquet" for number in range(len(ids))]
     for name, value in zip(names, ids, strict=True):
         pq.write_table(pa.table({"id": [value]}), staging.place / f"{name}{STAGED}")
@@ -66,6 +67,7 @@ def is_killed_at(step, *arguments, **options):
     with pytest.MonkeyPatch.context() as patch, suppress(Killed):
         for name in ("rename", "link", "unlink", "rmdir", "mkdir"):
             patch.setattr(os, name, stopping(getattr(os, name)))
+        patch.setattr(folder_swap, "exchange", stopping(folder_swap.exchange))
         run(*arguments, **options)
         return False
     return True
@@ -83,6 +85,12 @@ def no_syncs(monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)
 
 
+@pytest.fixture
+def without_exchange(monkeypatch):
+    """As on NFS, and in the releases that did not exchange folders."""
+    monkeypatch.setattr(folder_swap, "exchange", lambda *_: False)
+
+
 PLACES = {"outer": ("lake", "day=1/"), "inner": ("lake/day=1", "")}
 
 
@@ -90,7 +98,10 @@ PLACES = {"outer": ("lake", "day=1/"), "inner": ("lake/day=1", "")}
 @pytest.mark.parametrize("mode", ["overwrite", "append"])
 @pytest.mark.parametrize("killed", PLACES)
 @pytest.mark.parametrize("following", PLACES)
-def test_the_next_run_repairs_a_folder(tmp_path, mode, killed, following):
+@pytest.mark.parametrize("can_exchange", [True, False])
+def test_the_next_run_repairs_a_folder(tmp_path, mode, killed, following, can_exchange, request):
+    if not can_exchange:
+        request.getfixturevalue("without_exchange")
     after = [3, 4] if mode == "overwrite" else [1, 2, 3, 4]
     for step in count():
         root = tmp_path / str(step)
@@ -107,8 +118,75 @@ def test_the_next_run_repairs_a_folder(tmp_path, mode, killed, following):
     assert step > 10
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("folder", "mode", "can_exchange"),
+    [
+        ("y=1/d=1/", {}, True),
+        ("y=1/d=1/", {"replace_partitions": True}, True),
+        ("y=1/d=3/", {}, False),
+        ("y=2/d=1/", {"replace_partitions": True}, False),
+    ],
+)
+def test_other_partitions_stay_in_place_at_each_step(tmp_path, folder, mode, can_exchange, request):
+    if not can_exchange:
+        request.getfixturevalue("without_exchange")
+    after = [2, 3] if mode and folder == "y=1/d=1/" else [1, 2, 3]
+    for step in count():
+        out = tmp_path / f"{step}/lake"
+        run(out, [1], "y=1/d=1/")
+        run(out, [2], "y=1/d=2/", append=True)
+        untouched = {path: path.stat().st_ino for path in (out, *out.glob("*/d=2/**/*"))}
+        is_killed = is_killed_at(step, out, [3], folder, append=True, **mode)
+        assert {path: path.stat().st_ino for path in untouched} == untouched, step
+        seen = visible(out)
+        assert seen == after or (is_killed and seen == [1, 2]), step
+        run(out, [4], "y=9/d=9/", append=True)
+        assert (visible(out.parent), os.listdir(out.parent)) == ([*seen, 4], ["lake"]), step
+        if not is_killed:
+            break
+
+
+@pytest.mark.parametrize("mode", ["overwrite", "append"])
+def test_the_whole_output_exists_at_each_step(tmp_path, mode):
+    for step in count():
+        out = tmp_path / f"{step}/out"
+        run(out, [1])
+        is_killed = is_killed_at(step, out, [2], **{mode: True})
+        after = [2] if mode == "overwrite" else [1, 2]
+        assert visible(out) == after or (is_killed and visible(out) == [1]), step
+        if not is_killed:
+            break
+
+
+def test_a_repair_on_another_machine_fences_a_run_before_its_exchange(tmp_path, monkeypatch):
+    def repair_first(*folders):
+        with monkeypatch.context() as patch:
+            patch.setattr("laminar.io.commit.outputs.is_abandoned", lambda *_, **__: True)
+            patch.setattr("laminar.io.commit.outputs.delete_output", hide_files)  # slow to finish
+            patch.setattr(shutil, "rmtree", lambda _: None)
+            HiddenFolders(out).recover(overwrites=False)
+        return file_operations.exchange(*folders)
+
+    run(out := tmp_path / "out", [1])
+    monkeypatch.setattr(folder_swap, "exchange", repair_first)
+    with pytest.raises(OutputError, match="cannot publish"):
+        run(out, [2], append=True)
+    assert visible(out) == [1]
+
+
+@pytest.mark.parametrize("inner", ["", "day=1"])
+def test_no_commit_begins_while_a_planner_reads_the_output(tmp_path, inner):
+    run(tmp_path / "lake", [1], "day=1/")
+    with locked_parts(tmp_path / "lake" / inner) as names:
+        assert file_operations.is_locked(tmp_path / f".lake{LOCK}")
+        assert [(tmp_path / "lake" / inner / name).exists() for name in names] == [True]
+    with locked_parts(tmp_path / "missing/lake") as names:
+        assert (names, os.listdir(tmp_path)) == ([], ["lake"])
+
+
 @pytest.fixture
-def moved_aside(tmp_path):
+def moved_aside(tmp_path, without_exchange):
     """An output with the id 1, which a killed run has renamed."""
     out = tmp_path / "first/out"
     for step in count():

@@ -10,7 +10,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.errors import OutputError
-from laminar.io.commit import outputs
+from laminar.io.commit import folder_swap, outputs
+from laminar.io.commit.file_operations import exchange
 from laminar.io.commit.output_folder import Staging
 from laminar.io.naming import MANIFEST, STAGED
 from laminar.io.target import File
@@ -83,17 +84,24 @@ def test_a_concurrently_created_output_is_not_replaced(tmp_path):
     assert listing(tmp_path) == ["out"]
 
 
-def test_a_failed_publish_restores_the_old_output(tmp_path, monkeypatch):
+@pytest.mark.parametrize("step", ["staging", "exchange", "move in"])
+def test_a_failed_publish_restores_the_old_output(tmp_path, monkeypatch, step):
     out = tmp_path / "out"
     out.mkdir()
     (out / OLD).write_text("x")
     rename = os.rename
 
     def fail_to_move_in(source, target):
-        if "staging" in str(source):
+        if "staging" in str(source) and (step == "staging" or target == out):
             raise OSError(28, "No space left on device")
         rename(source, target)
 
+    def fail_to_exchange(*_):
+        if step == "exchange":
+            raise OSError(28, "No space left on device")
+        return False
+
+    monkeypatch.setattr(folder_swap, "exchange", fail_to_exchange)
     monkeypatch.setattr(os, "rename", fail_to_move_in)
     with (
         pytest.raises(OutputError, match="No space left"),
@@ -171,21 +179,23 @@ def test_folders_and_links_named_like_parts_are_never_replaced(tmp_path):
             pass
 
 
-def test_a_file_added_to_the_old_output_during_publish_is_kept(tmp_path, monkeypatch):
-    def write_late(old):  # as a process whose working directory has moved with the output
-        (old / "theirs").write_text("x")
+@pytest.mark.parametrize("mode", ["overwrite", "append"])
+def test_files_that_are_added_just_before_the_exchange_stay(tmp_path, monkeypatch, mode):
+    def write_first(*folders):
+        for name in ("theirs", "part-00000-77.parquet"):
+            (out / name).write_text("x")
+        return exchange(*folders)
 
     out = tmp_path / "out"
     out.mkdir()
     (out / OLD).write_text("x")
-    with staged(out, overwrite=True) as staging:
+    with Staging(out, "12ab", **{"overwrite": False, mode: True}) as staging:
         (staging.place / NEW).write_text("x")
-        monkeypatch.setattr("laminar.io.commit.folder_swap._check_no_foreign_entry", write_late)
-        (note,) = staging.publish()
-    assert listing(out) == [NEW]
-    (left,) = (path for path in tmp_path.iterdir() if path != out)
-    assert listing(left) == ["theirs"]
-    assert str(left) in note
+        monkeypatch.setattr(folder_swap, "exchange", write_first)
+        assert staging.publish() == ()
+    kept = {OLD, "part-00000-77.parquet"} if mode == "append" else set()
+    assert set(listing(out)) == {NEW, "theirs", *kept}
+    assert listing(tmp_path) == ["out"]
 
 
 @pytest.mark.parametrize("place", [".", "here", "/"])
@@ -376,6 +386,7 @@ def test_an_append_restores_the_output_that_a_killed_run_had_moved_aside(tmp_pat
     (out / OLD).write_text("x")
     killed = Staging(out, "34cd", overwrite=False, append=True).__enter__()
     with monkeypatch.context() as patch:
+        patch.setattr(folder_swap, "exchange", lambda *_: False)
         fail_rename_to(patch, "out", KeyboardInterrupt())
         with pytest.raises(KeyboardInterrupt):
             killed.publish()

@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 from laminar.batch.planner.sampling import evenly_spaced
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, OutputError
-from laminar.io.commit.outputs import parts_in
+from laminar.io.commit.output_folder import locked_parts
 from laminar.io.dialects import metadata
 from laminar.io.hive import column, is_spelled_as, keys_of, recorded_types
 from laminar.io.naming import EXTENSION, hash_of, partition_of
@@ -45,10 +45,12 @@ def existing_schema(spec: JobSpec) -> pa.Schema | None:
     """
     if not spec.writing.append:
         return None
+    with locked_parts(Path(spec.out)) as file_names:
+        return _schema_of(spec, file_names) if file_names else None
+
+
+def _schema_of(spec: JobSpec, file_names: Sequence[str]) -> pa.Schema:
     out = Path(spec.out)
-    file_names = sorted(parts_in(out))
-    if not file_names:
-        return None
     derived_names = {derived.name for derived in spec.writing.derived}
     folder_columns = [name for name in spec.writing.partition_by if name not in derived_names]
     if not folder_columns:
@@ -133,13 +135,14 @@ def _existing_order(out: Path) -> list[SortKey]:
     """The leading sort keys that a sample of the Spark buckets in ``out`` have in common."""
     orders = []
     try:
-        bucket_files = sorted(name for name in parts_in(out) if hash_of(name) == "spark")
-        for name in evenly_spaced(bucket_files, SAMPLED_FILES):
-            if not name.endswith(".parquet"):
-                continue
-            order = _declared_order(out / name)
-            if order is not None:
-                orders.append(order)
+        with locked_parts(out) as file_names:
+            bucket_files = [name for name in file_names if hash_of(name) == "spark"]
+            for name in evenly_spaced(bucket_files, SAMPLED_FILES):
+                if not name.endswith(".parquet"):
+                    continue
+                order = _declared_order(out / name)
+                if order is not None:
+                    orders.append(order)
     except READ_ERRORS as error:
         raise OutputError(f"cannot append to {out}: {reason(error)}") from error
 
@@ -170,8 +173,12 @@ def check_appendable(spec: JobSpec, schema: pa.Schema) -> None:
 
     A missing or empty output accepts any schema.
     """
-    out = Path(spec.out)
-    file_names = sorted(parts_in(out))
+    with locked_parts(Path(spec.out)) as file_names:
+        check_files(spec, schema, file_names)
+
+
+def check_files(spec: JobSpec, schema: pa.Schema, file_names: Sequence[str]) -> None:
+    """:func:`check_appendable` for a caller that holds the lock of the output."""
     if not file_names:
         return
     for name in file_names:

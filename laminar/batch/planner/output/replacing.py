@@ -15,7 +15,7 @@ from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
 from laminar.io.commit.file_metadata import folder_schema
 from laminar.io.commit.named_partition import check_within, spelled
-from laminar.io.commit.outputs import parts_in
+from laminar.io.commit.output_folder import locked_parts
 from laminar.io.commit.replacement import check_removable, in_partitions
 from laminar.io.commit.tables import load_table, table_errors
 from laminar.io.hive import Keys, keys_of
@@ -68,14 +68,14 @@ def replaced_partition(spec: JobSpec, file_names: Collection[str], schema: str) 
         return named  # the table knows its types
     # The types of an empty result may be guesses.
     out = Path(spec.out)
-    existing = sorted(parts_in(out))
-    for name in existing:
-        if tuple(dict(keys_of(name))) != spec.writing.partition_by:
-            raise OutputError(
-                f"cannot replace a partition of {out}: {name} does not match the --partition-by "
-                "layout: use the original options"
-            )
-    return spelled(named, folder_schema(out / name for name in existing))
+    with locked_parts(out) as existing:
+        for name in existing:
+            if tuple(dict(keys_of(name))) != spec.writing.partition_by:
+                raise OutputError(
+                    f"cannot replace a partition of {out}: {name} does not match the "
+                    "--partition-by layout: use the original options"
+                )
+        return spelled(named, folder_schema(out / name for name in existing))
 
 
 def _unread_rows_warning(spec: JobSpec, unread_rows: int) -> str:
@@ -99,11 +99,12 @@ def _check_reads_whole_folders(spec: JobSpec, input_files: Container[str]) -> No
     out = Path(canonical_path(str(spec.out)))
     named_columns = dict(spec.writing.named_partition)
     partitions = {}
-    for name in sorted(parts_in(out)):
-        keys = keys_of(name)
-        if named_columns:
-            keys = tuple(key for key in keys if key[0] in named_columns)
-        partitions[str(out / name)] = keys
+    with locked_parts(out) as file_names:
+        for name in file_names:
+            keys = keys_of(name)
+            if named_columns:
+                keys = tuple(key for key in keys if key[0] in named_columns)
+            partitions[str(out / name)] = keys
     read_partitions = {keys for file, keys in partitions.items() if file in input_files}
     if named_columns and read_partitions:
         schema = folder_schema(Path(file) for file in partitions if file in input_files)
