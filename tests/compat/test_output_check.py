@@ -5,7 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from laminar.errors import OutputError
 from tests.compat.releases import release
+from tests.flow.scheduled.test_deployments import deploy
 from tests.flow.scheduled.test_restores import Loader, in_folder, swap
 
 __all__ = ["in_folder"]
@@ -64,3 +66,16 @@ def test_containers_with_equal_jobs_and_store_paths_keep_sharing_a_table(request
         job.run(value)
         change_container()
     job.check("abcdef")
+
+
+def test_a_job_of_the_last_release_is_recognised_in_another_folder(request, tmp_path):
+    deploy(tmp_path, "first")
+    named = PROGRAM.replace("workers=1", 'workers=1, name="orders"')
+    release("5e09574").run("-c", named, "delta", "a", cwd=Path.cwd())
+    with pytest.raises(OutputError, match="has no record of"):
+        Loader("delta", request).run(name="orders", store="other")
+    deploy(tmp_path, "second")
+    job = Loader("delta", request)
+    job.run("b", name="orders")
+    job.check("ab")
+    assert "warning" not in "".join(job.notes)

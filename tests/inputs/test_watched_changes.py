@@ -136,15 +136,14 @@ def test_a_new_delivery_is_read_although_a_run_has_found_it_too_young(clock):
 
 def tag_as_in_a_bucket(monkeypatch):
     def identified(watcher, name):
-        return watcher.file(name), [*watcher.stamp(name), f"tag of {name}"]
+        return watcher.file(name), [*watcher.stamp(name), Path("in", name).read_text()]
 
     monkeypatch.setattr(watching.FolderWatcher, "identified", identified)
-    monkeypatch.setattr(watching.FolderWatcher, "hashes_content", False)
 
 
-def name_for(worker, stem):
+def name_for(worker, stem, suffix=".csv"):
     """A name that this one of two workers reads."""
-    names = (f"{stem}{number}.csv" for number in count())
+    names = (f"{stem}{number}{suffix}" for number in count())
     return next(name for name in names if int(lanes.lane_of(name)) % 2 == worker)
 
 
@@ -197,7 +196,7 @@ def test_an_identical_delivery_that_is_skipped_is_named(restarts, caplog):
 @pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(
-    ("copy", "has_new_tag", "is_deleted_later"),
+    ("copy", "is_bucket", "is_deleted_later"),
     [
         ("done/a.csv", False, True),
         ("done/a.csv", True, True),
@@ -208,23 +207,21 @@ def test_an_identical_delivery_that_is_skipped_is_named(restarts, caplog):
     ],
 )
 def test_a_copy_is_named_once_its_original_is_gone(
-    copy, has_new_tag, is_deleted_later, restarts, caplog, monkeypatch
+    copy, is_bucket, is_deleted_later, restarts, caplog, monkeypatch
 ):
     def read():
         if restarts:
             stream.restart(2)
         return stream.ids()
 
-    if has_new_tag:
+    if is_bucket:
         tag_as_in_a_bucket(monkeypatch)
     Path("in/done").mkdir()
-    put("a.csv", {"id": 1, "note": "x" * (1024 if copy == "b.csv" or is_deleted_later else 1)})
+    put("a.csv", {"id": 1})
     os.utime("in/a.csv", (1, 1))
     stream, content = Stream(flow.folder("in"), "state", workers=2), Path("in/a.csv").read_bytes()
     assert read() == [1]
     Path("in", copy).write_bytes(gzip.compress(content) if copy.endswith(".gz") else content)
-    if copy == "a.1.csv.gz":
-        shutil.copystat("in/a.csv", f"in/{copy}")
     early = read() if is_deleted_later else []
     assert not caplog.text
     Path("in/a.csv").unlink()
@@ -233,25 +230,21 @@ def test_a_copy_is_named_once_its_original_is_gone(
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_replaced_unpacked_and_linked_files_are_named_after_a_move(restarts, caplog):
+def test_replaced_and_linked_files_are_named_after_a_move(restarts, caplog):
     Path("in/done").mkdir()
     put("a.csv", {"id": 1})
-    Path("in/b.csv.gz").write_bytes(gzip.compress(b"id\n3\n"))
     put("c.csv", {"id": 4})
     stream = Stream(flow.folder("in"), "state", workers=2)
-    assert stream.ids() == [1, 3, 4]
+    assert stream.ids() == [1, 4]
     Path("in/done/a.csv").write_text("id\n1\n2\n")
-    put("b.csv", {"id": 3})
     os.utime("in/done/a.csv", (1, 1))
     Path("in/c.csv").rename("in/done/c.csv")
     Path("in/c.csv").symlink_to("done/c.csv")
-    for name in ("a.csv", "b.csv.gz"):
-        Path("in", name).unlink()
+    Path("in/a.csv").unlink()
     if restarts:
         stream.restart(2)
-    assert stream.ids() == [1, 2, 3]
+    assert stream.ids() == [1, 2]
     assert "done/a.csv is read as a new file. If it was moved from a.csv," in caplog.text
-    assert "b.csv is read as a new file" in caplog.text
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -286,17 +279,100 @@ def test_deleting_one_of_many_similar_files_is_no_move(is_bucket, caplog, monkey
         stream.restart()
 
 
-def test_a_later_file_is_no_copy_of_one_that_had_its_size(caplog):
-    first, later = name_for(0, "first"), name_for(1, "later")
-    stream = Stream(flow.folder("in"), "state", workers=2)
-    put(first, {"id": 1, "note": "x" * 1024})
+@pytest.mark.slow
+@pytest.mark.parametrize("is_bucket", [False, True])
+@seeds(2, 50)
+def test_new_content_gets_no_warning_whatever_it_shares_with_departed_files(
+    seed, is_bucket, caplog, monkeypatch
+):
+    if is_bucket:
+        tag_as_in_a_bucket(monkeypatch)
+    random, stream = Random(seed), Stream(flow.folder("in"), "state", workers=2)
+    for day in range(4):
+        shutil.rmtree("in")
+        Path(f"in/{day}").mkdir(parents=True)
+        ids = list(range(100 + 4 * day, 104 + 4 * day))
+        for number, name in zip(ids, random.sample("abcdef", 4), strict=True):
+            suffix = ".gz" * (not is_bucket and random.random() < 0.3)
+            file, text = Path(f"in/{day}/{name}.csv{suffix}"), f"id,x\n{number},{'x' * 1024}\n"
+            file.write_bytes(gzip.compress(text.encode()) if suffix else text.encode())
+            os.utime(file, (1, 1))
+        if random.random() < 0.5:
+            stream.restart(random.randint(1, 3))
+        assert (stream.ids(), caplog.text) == (ids, "")
+
+
+@pytest.mark.parametrize("ids", [[2], [2, 3], [1, 2]])
+@pytest.mark.parametrize("is_rotated", [False, True])
+def test_the_successor_of_a_departed_file_is_named_only_if_it_has_its_rows(ids, is_rotated, caplog):
+    stream = Stream(flow.folder("in"), "state")
+    put("a.csv", {"id": 1})
+    os.utime("in/a.csv", (1, 1))
     assert stream.ids() == [1]
-    Path("in", first).rename("archived")
+    Path("in/a.csv").rename("in/a.1.csv" if is_rotated else "archived")
+    if not is_rotated:
+        stream.restart()
+        assert stream.ids() == []
+    Path("in/a.csv").write_text("\n".join(map(str, ["id", *ids, ""])))
+    assert stream.ids() == ids
+    assert ("repeat" in caplog.text) == (1 in ids)
+
+
+def put_log(name, first):
+    """Three row groups, so that a stream can stop inside the file."""
+    ids = list(range(first, first + 3))
+    pq.write_table(pa.table({"id": ids}), f"in/{name}", row_group_size=1)
+    os.utime(f"in/{name}", (1, 1 + first))
+    return ids
+
+
+@pytest.mark.slow
+@seeds(6, 300)
+def test_partly_read_logs_survive_rotations(seed):
+    """Each checkpoint has an arbitrary part of each worker's progress."""
+    random, written, read = Random(seed), [], []
+    stream = Stream(flow.folder("in"), "state")
+    for rotations in range(7):
+        for age in reversed(range(rotations)):
+            Path(f"in/{age}.parquet").rename(f"in/{age + 1}.parquet")
+        written += put_log("0.parquet", len(written))
+        for _ in range(random.randint(1, 2)):
+            stream.restart(workers := random.randint(1, 3))
+            rows = stream.poll(random.randint(1, 2 + rotations), random.randint(1, workers))
+            read += rows["id"].to_pylist()
+    stream.restart(2)
+    assert sorted(read + stream.ids()) == written
+
+
+def test_a_running_worker_skips_a_renamed_file_that_another_has_begun():
+    current, rotated = (name_for(n, "log", ".parquet") for n in range(2))
+    stream = Stream(flow.folder("in"), "state", workers=2)
+    put_log(current, 0)
+    assert stream.ids(items_max=1) == [0]
+    Path("in", current).rename(f"in/{rotated}")
+    del stream._workers[0]  # it is still busy with its batch
     assert stream.ids() == []
-    stream.positions.clear()  # as after seven days
-    put(later, {"id": 2, "note": "x" * 1024})
-    os.utime(f"in/{later}", (0, time.time() + 3600))
-    assert (stream.ids(), caplog.text) == ([2], "")
+    stream.restart(2)
+    assert stream.ids() == [1, 2]
+
+
+@pytest.mark.parametrize("place", ["archived", "in/day=2/a.parquet"])
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_the_remedy_for_a_partly_read_file_that_has_left_works(place, has_successor):
+    stream, expected = Stream(flow.folder("in"), "state"), put_log("a.parquet", 0)[1:]
+    assert stream.ids(items_max=1) == [0]
+    Path("in/day=2").mkdir()
+    Path("in/a.parquet").rename(place)
+    if has_successor:
+        expected += put_log("a.parquet", 3)
+    stream.restart()
+    with pytest.raises(InputError, match="another name, and move the partly read file back"):
+        stream.poll()
+    if has_successor:
+        Path("in/a.parquet").rename("in/b.parquet")
+    Path(place).rename("in/a.parquet")
+    stream.restart()
+    assert stream.ids() == expected
 
 
 @pytest.mark.slow
@@ -434,7 +510,7 @@ def test_a_running_job_names_a_file_that_grew_and_moved_to_another_worker(
     early = [number for _ in range(3) for number in stream.ids()]
     clock.ahead_s = 601
     assert early + stream.ids() == [1, 2]
-    assert f"{rotated} is read as a new file. If it was moved from {current}" in caplog.text
+    assert re.search(rf"{rotated} .* (from|of) {current},", caplog.text)
 
 
 def test_a_delta_table_that_was_restored_from_a_backup_stops_a_stream():

@@ -7,14 +7,17 @@ that order, so input that is sorted by time is read in time order.
 from __future__ import annotations
 
 import logging
+import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
 import pyarrow as pa
+from pyarrow.fs import FileSystem
 
 from laminar.errors import ConfigError
+from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.piece_reader import (
     LANES,
     PieceReader,
@@ -31,13 +34,14 @@ from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.location import is_uri
 from laminar.io.memory_budget import STREAM_LIMIT_BYTES
 from laminar.io.read.dataset import split_of, unify
-from laminar.io.read.discovery import find_sources
+from laminar.io.read.discovery import WILDCARD, find_sources
 from laminar.io.read.inspection import check_report_path, inspect_all
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import SourceFormat, Split, runs_of
 from laminar.io.read.reconcile import reconcile
-from laminar.io.read.sources import Kinds, local_path
+from laminar.io.read.sources import Kinds, local_path, on_filesystem
 from laminar.state.snapshot import Json
+from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.collapsed_uri import check_not_collapsed
 from laminar.support.redaction import without_secrets
 
@@ -82,8 +86,15 @@ class Files(FixedSource):
         pieces = tuple(runs_of(splits, len(splits) // LANES if rules.since_0_4 else 1))
         row_bytes = max(fact.row_bytes for fact in facts)
         planned = replace(self, pieces=pieces, schema=schema, row_bytes=row_bytes)
-        seen = {without_secrets(fact.source.name): fact.fingerprint for fact in facts}
+        moved = {given: name for given in self.inputs if (name := known_name(given)) != given}
+        seen = {_known_file(fact.source.name, moved): fact.fingerprint for fact in facts}
         return planned, seen | recorded(options, rules)
+
+    def oldest_ns(self) -> float:
+        """The modification time of the oldest file that was planned."""
+        names = {split.source for piece in self.pieces for split in piece}
+        infos = all_results(lambda name: on_filesystem(name, FileSystem.get_file_info), names)
+        return min((info.mtime_ns or 0 for info in infos), default=math.inf)
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -161,6 +172,16 @@ def folder(
         place = os.path.abspath(place)
     wanted = FileFilter(pattern, min_age_s)
     return Folder(place, _names(columns), options=options, skip_changes=skip_changes, wanted=wanted)
+
+
+def _known_file(name: str, moved: Mapping[str, str]) -> str:
+    """The name that a file had when each input in ``moved`` had its known name."""
+    for given, known in moved.items():
+        root = WILDCARD.split(given)[0]
+        if name == given or name.startswith(f"{given}/" if root == given else root):
+            pattern = given.removeprefix(root)
+            return without_secrets(known.removesuffix(pattern) + name.removeprefix(root))
+    return without_secrets(name)
 
 
 def _options(

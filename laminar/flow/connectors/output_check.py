@@ -139,6 +139,17 @@ class Registration(NamedTuple):
         return [cls(*match.groups()) for match in found if match]
 
 
+class JobIdentity(NamedTuple):
+    """What tells a job's commits from those of others if its store is lost."""
+
+    registrations: tuple[Registration, ...]
+    """For its paths as they are spelled, and for the places to which they lead."""
+    is_unique: bool
+    """Whether a job with the same name and sources is this one, wherever its store is."""
+    oldest_ns: Callable[[], float]
+    """The sources offer nothing that was written before this time. Blocks."""
+
+
 class SharedOutput(Protocol):
     """A table or topic, to which several jobs may write. Methods block."""
 
@@ -162,7 +173,7 @@ class JobCheck:
     store: Store
     job: str
     history: History
-    registration: Registration
+    identity: JobIdentity
     is_committed: bool
     """Whether the transactions of the last checkpoint are known to be published."""
     has_merged_records: bool
@@ -263,41 +274,87 @@ class OutputCheck:
             self._require_consent(output)
         run.ahead = max(run.ahead, last.id, key=lambda commit: commit.record)
 
-    def check_shared(self, output: SharedOutput, *, is_remote: bool) -> str | None:
-        """Check the commits of this job under any identity. Returns its own, if it has one."""
+    def check_shared(
+        self,
+        output: SharedOutput,
+        *,
+        is_remote: bool,
+        committed_ns: Callable[[str], float] | None = None,
+    ) -> str | None:
+        """Check the commits of this job under any identity. Returns its own, if it has one.
+
+        ``committed_ns`` dates the last commit of an identity, if the output is a table.
+        """
         run, identity = self.run, self._context(self.sink).stored_identity()
         if identity is not None:
             self.check_not_ahead(output, output.last_commit(identity))
-        own = run.registration._replace(identity=identity or "")
-        if own.store and is_remote and not is_uri(str(run.store)):
-            # Several machines may each have a store of this path, and write to one output.
-            own = own._replace(store=f"{own.store}{zlib.crc32(platform.node().encode()):08x}")
-        known = output.registrations()
-        outdated = [entry for entry in known if entry.identity == identity and entry != own]
-        alike = [entry for entry in known if entry.job == own.job and entry.identity != identity]
-        if alike:
-            siblings = self._identities()
-            alike = [entry for entry in alike if entry.identity not in siblings]
-        lost = [entry for entry in alike if own.store and entry.store == own.store]
-        # A store that replaces this one removes its registration. Release 0.5 made none.
-        if run.history.checkpoint and identity and (own in known or self.predates_receipts):
-            lost = []  # other machines or containers may have stores of the same path
-        if _has_rows_of(output, lost):
-            self._require_consent(output)
-        elif (run.history.checkpoint is None or own not in known) and _has_rows_of(output, alike):
+        own, known = self._registrations(identity, is_remote=is_remote), output.registrations()
+        alike, lost = self._predecessors(identity, own, known, is_table=committed_ns is not None)
+        is_new = run.history.checkpoint is None
+        if writers := _writers_among(lost, output):
+            if (
+                is_new
+                and committed_ns
+                and max(map(committed_ns, writers)) < run.identity.oldest_ns()
+            ):
+                run.notes.append(
+                    f"warning: {self._unrecorded(output)}. All input is newer than those rows, so "
+                    "it is read as new: rows repeat only if it has them again"
+                )
+            else:
+                self._require_consent(output, may_be_another_job=True)
+        elif (is_new or own.isdisjoint(known)) and _writers_among(alike, output):
             run.notes.append(
                 f"warning: {output} has rows of a job with the same name and sources, which the "
                 f"store {run.store} has no record of: if that was this job, its rows now repeat"
             )
-        if own not in known or outdated or lost:
-            run.writes.append(partial(self._register, output, own, [*outdated, *lost]))
+        # Without consent, a store elsewhere stays registered: its job may be running there.
+        gone = lost if run.allow_duplicates else _at_same_store(lost, own)
+        replaced = {identity, *(entry.identity for entry in gone)}
+        removed = [entry for entry in known if entry.identity in replaced and entry not in own]
+        if removed or not own.issubset(known):
+            run.writes.append(partial(self._register, output, own, removed))
         return identity
 
+    def _predecessors(
+        self,
+        identity: str | None,
+        own: set[Registration],
+        known: Sequence[Registration],
+        *,
+        is_table: bool,
+    ) -> tuple[list[Registration], list[Registration]]:
+        """The entries with this job's name and sources; and those that count as this job's."""
+        run, jobs = self.run, {entry.job for entry in own}
+        alike = [entry for entry in known if entry.job in jobs and entry.identity != identity]
+        if alike:
+            siblings = self._identities()
+            alike = [entry for entry in alike if entry.identity not in siblings]
+        is_new = run.history.checkpoint is None
+        if not is_new and identity and (self.predates_receipts or not own.isdisjoint(known)):
+            return alike, []  # other machines or containers may have stores of the same path
+        # A store that replaces this one removes its registration. Release 0.5 made none.
+        is_replaced = identity is not None and all(entry.identity != identity for entry in known)
+        if is_table and run.identity.is_unique and (is_new or is_replaced):
+            return alike, alike
+        return alike, _at_same_store(alike, own)
+
+    def _registrations(self, identity: str | None, *, is_remote: bool) -> set[Registration]:
+        # Several machines may each have a store of this path, and write to one output.
+        is_local_store = is_remote and not is_uri(str(self.run.store))
+        host = f"{zlib.crc32(platform.node().encode()):08x}" if is_local_store else ""
+        return {
+            Registration(entry.job, entry.store and entry.store + host, identity or "")
+            for entry in self.run.identity.registrations
+        }
+
     def _register(
-        self, output: SharedOutput, own: Registration, removed: Sequence[Registration]
+        self, output: SharedOutput, own: Iterable[Registration], removed: Sequence[Registration]
     ) -> None:
         identity = self._context(self.sink).identity()
-        output.register(own._replace(identity=identity), removed)
+        for entry in sorted(own):
+            output.register(entry._replace(identity=identity), removed)
+            removed = ()
 
     def _context(self, sink: str) -> SinkContext:
         return SinkContext(self.run.store, sink_prefix(self.run.job, sink), 0, 1, 0)
@@ -341,23 +398,32 @@ class OutputCheck:
         keys = (key for key in positions if key.startswith(receipt_prefix(self.sink)))
         return [msgspec.convert(positions[key], Receipt) for key in keys]
 
-    def _require_consent(self, output: object) -> None:
-        run = self.run
-        problem = (
-            f"{output} has rows of the job {run.job!r} that its store {run.store} has no record of"
-        )
-        if not run.allow_duplicates:
+    def _unrecorded(self, output: object) -> str:
+        job, store = self.run.job, self.run.store
+        return f"{output} has rows of the job {job!r} that its store {store} has no record of"
+
+    def _require_consent(self, output: object, *, may_be_another_job: bool = False) -> None:
+        problem = self._unrecorded(output)
+        if not self.run.allow_duplicates:
             raise OutputError(
                 f"{problem}: the store is missing, or an older copy. Put the latest store back; or "
                 f"run once with {ALLOW_DUPLICATES_OPTION}, which may write those rows again but "
                 f"loses none; or {START_OVER}"
+                + (". If this is another job, give it another name" if may_be_another_job else "")
             )
-        run.notes.append(f"warning: {problem}: they may now be written again")
+        self.run.notes.append(f"warning: {problem}: they may now be written again")
 
 
-def _has_rows_of(output: SharedOutput, jobs: Sequence[Registration]) -> bool:
-    has_committed = any(output.last_commit(job.identity).id != NO_COMMIT for job in jobs)
-    return has_committed and output.has_rows()
+def _at_same_store(jobs: Iterable[Registration], own: set[Registration]) -> list[Registration]:
+    stores = {entry.store for entry in own if entry.store}
+    return [job for job in jobs if job.store in stores]
+
+
+def _writers_among(jobs: Sequence[Registration], output: SharedOutput) -> set[str]:
+    """The identities that have committed, unless the output was emptied since."""
+    identities = {job.identity for job in jobs}
+    writers = {identity for identity in identities if output.last_commit(identity).id != NO_COMMIT}
+    return writers if writers and output.has_rows() else set()
 
 
 OUTPUT_CHECK: Final[ContextVar[OutputCheck | None]] = ContextVar("output_check", default=None)

@@ -25,6 +25,7 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.kept_types import KeptTypes
+from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.marks import (
     MARKS,
     Mark,
@@ -82,6 +83,8 @@ class ParquetFolder:
     file_age_s: float = 0.0
     types: OutputTypes | None = field(default=None, compare=False, repr=False, kw_only=True)
     """Set if a job has planned the sink; a table has types of its own."""
+    known_as: str = field(default="", compare=False, repr=False, kw_only=True)
+    """Set if a job has planned the sink; see :mod:`.known_paths`."""
     _policies: dict[str, RollingPolicy] = field(default_factory=dict, init=False, compare=False)
     _noted: set[str] = field(default_factory=set, init=False, compare=False)
 
@@ -95,7 +98,8 @@ class ParquetFolder:
 
     def planned(self, *, resuming: bool) -> Sink:
         """Check that the folder is writable, matches the store, and is empty for a new job."""
-        sink, check = replace(self, path=absolute(self.path)), OUTPUT_CHECK.get()
+        path, check = absolute(self.path), OUTPUT_CHECK.get()
+        sink = replace(self, path=path, known_as=known_name(path))
         with self.errors():
             files = StagedFolder(self.path)
             names = [] if resuming else files.names()
@@ -116,7 +120,8 @@ class ParquetFolder:
     def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
         """See :class:`~laminar.flow.connectors.output_check.CheckedSink`."""
         # A catalog may give a recreated table another location.
-        place = str(self.writing.table if self.kind == "iceberg" else self).rstrip("/")
+        name = display_name(location(self.known_as or self.path))
+        place = str(self.writing.table if self.kind == "iceberg" else name).rstrip("/")
         output = f"{zlib.crc32(os.fsencode(place)):08x}"
         published = [transaction for transaction in in_order(prepared) if transaction.files]
         if is_restored:

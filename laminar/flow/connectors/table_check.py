@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Final, TypeVar
 
 import pyarrow as pa
 
-from laminar.flow.connectors.marks import RECOVERED, lacks_rows, last_marked, read_marks
+from laminar.flow.connectors.marks import MARKS, RECOVERED, lacks_rows, last_marked, read_marks
 from laminar.flow.connectors.output_check import (
     NO_COMMIT,
     CommitId,
@@ -19,6 +20,8 @@ from laminar.flow.connectors.output_check import (
 )
 from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.io.commit.tables import Table, table_errors
+from laminar.io.location import below
+from laminar.io.read.listing import objects_below
 from laminar.io.read.tables.delta_transactions import transaction_versions
 from laminar.io.write.segments import SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
@@ -61,7 +64,9 @@ class TableCheck:
 
     def run(self) -> None:
         """Raises :class:`~laminar.errors.OutputError` if the table is ahead or behind."""
-        identity = self._check.check_shared(self, is_remote=not self._files.is_local)
+        identity = self._check.check_shared(
+            self, is_remote=not self._files.is_local, committed_ns=self._committed_ns
+        )
         expected = self._check.expected(self._sink)
         if identity is None or expected is None:
             return
@@ -101,6 +106,14 @@ class TableCheck:
         with self._sink.errors():
             self._files.replace(f"{REGISTRATIONS}/{added}", b"")
             self._files.delete(f"{REGISTRATIONS}/{registration}" for registration in removed)
+
+    def _committed_ns(self, identity: str) -> float:
+        """A mark is written after its rows were read. Without one, no input is known to be new."""
+        marks = objects_below(below(self._sink.path, self._store_of(identity).prefix + MARKS))
+        if not marks:
+            return math.inf
+        latest_ns = max(modified_ns for _, modified_ns in marks.values())
+        return latest_ns if latest_ns % 10**9 else latest_ns + 10**9  # it was rounded down
 
     def _has_all_parts(self, expected: Receipt) -> bool:
         slots, known = expected.writers, {}

@@ -16,6 +16,7 @@ from threading import Lock
 import pyarrow as pa
 
 from laminar.errors import ConfigError, OutputError
+from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.output_check import OUTPUT_CHECK, CommitId
 from laminar.flow.connectors.parquet_sink import (
     HIDDEN,
@@ -79,7 +80,8 @@ class TableSink(ParquetFolder):
         """Check that the table is writable and matches the store, and adopt its partitioning."""
         check = OUTPUT_CHECK.get()
         table = check.run.open_table(self.writing) if check else load_table(self.writing)
-        sink = replace(self, path=table.folder, writing=table.writing)
+        known_as = known_name(table.folder) if self.kind == "delta" else ""
+        sink = replace(self, path=table.folder, writing=table.writing, known_as=known_as)
         with sink.errors():
             if check is not None:
                 TableCheck(sink, table, sink._store_of, check).run()

@@ -15,6 +15,7 @@ from laminar.config import WORKERS_MAX, JobConfig
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
+from laminar.flow.control.job_identity import DEFAULT_NAME
 from laminar.flow.control.preparation import AVAILABLE_NOW_OPTION, check_finished, prepared
 from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
 from laminar.flow.control.scheduled_runs import PlannedLog, end_run, has_nothing_to_do
@@ -58,7 +59,7 @@ def run(
     *,
     workers: int | None = None,
     store: str | Path | Store = "state",
-    name: str = "job",
+    name: str = DEFAULT_NAME,
     checkpoint_every_s: float = 1.0,
     admin: str | None = None,
     on_progress: Callable[[Progress], None] | None = None,

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError
+from laminar.flow.connectors.known_paths import KnownPaths, Place
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.control.step_graph import (
     Edge,
@@ -64,6 +65,17 @@ class PlanRecord(_Header, omit_defaults=True):
     """Up to format 3, instead of the graph."""
     excluded: dict[str, dict[str, list[str]]] = {}
     """By source; see :attr:`.Outputs.excluded`."""
+    linked: dict[str, Place] = {}
+    """See :attr:`.KnownPaths.linked`. A release that ignores it finds the names that it knows."""
+
+    def known_paths(self) -> KnownPaths:
+        """The local sources and sinks of the latest run."""
+        names = []
+        for node in self.graph:
+            if node.target is not None:
+                is_list = node.what.get("kind") == "files"
+                names += node.target.split(", ") if is_list else [node.target]
+        return KnownPaths(names, self.linked)
 
     def graph_at(self, checkpoint: int | None, plan: Plan, job: str) -> Graph:
         """The steps of ``checkpoint``. A record of format 2 is only compared with ``plan``."""

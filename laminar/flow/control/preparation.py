@@ -16,10 +16,12 @@ from laminar.checkpoint.history import History, read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import ConfigError, InputError, JobTakenError
+from laminar.flow.connectors.known_paths import KnownPaths, using
 from laminar.flow.connectors.output_check import JobCheck
 from laminar.flow.connectors.source_context import Outputs, as_first_run, sources_prefix
 from laminar.flow.connectors.sources import START_OVER, ResumableSource
 from laminar.flow.control.job_changes import check_changes, check_checkpoint
+from laminar.flow.control.job_identity import identity_of
 from laminar.flow.control.plan_record import (
     COMMIT_ORDER_FORMAT,
     FORMAT,
@@ -33,7 +35,7 @@ from laminar.flow.control.scheduled_runs import has_unread, is_committed
 from laminar.flow.control.source_outputs import outputs_by_source
 from laminar.flow.control.step_graph import Graph, graph_of
 from laminar.flow.control.step_matching import Refusal, match_steps
-from laminar.flow.control.traits import registration_of, target_of
+from laminar.flow.control.traits import target_of
 from laminar.flow.execution_plan import Branch, Plan, make_plan
 from laminar.flow.stream import Job
 from laminar.io.commit.tables import load_table
@@ -72,16 +74,19 @@ def prepared(
     :class:`~laminar.errors.OutputError` when an output does not match the log's ``history``.
     """
     record = read_record(store, name) if resuming else None
-    plan, graph = _plan_of(job, record)
-    plan.available_now = available_now
-    plan.is_committed = at is not None and is_committed(store, name, at)
-    match = _match(plan, graph, record, name, at) if record else _Match([], graph, 0, [])
+    paths = record.known_paths() if record else KnownPaths((), {})
     open_table, own_folder = cache(load_table), f"{str(store).rstrip('/')}/{name}"
     known = record.excluded if record else {}
-    outputs = outputs_by_source(plan, open_table)
-    for source, reached in outputs.items():
-        outputs[source] = reached._replace(store=own_folder, excluded=dict(known.get(source, {})))
-    inputs = _inspect_sources(plan, record.inputs if record else {}, outputs)
+    with using(paths):
+        plan, graph = _plan_of(job, record)
+        plan.available_now = available_now
+        plan.is_committed = at is not None and is_committed(store, name, at)
+        match = _match(plan, graph, record, name, at) if record else _Match([], graph, 0, [])
+        outputs = {
+            source: reached._replace(store=own_folder, excluded=dict(known.get(source, {})))
+            for source, reached in outputs_by_source(plan, open_table).items()
+        }
+        inputs = _inspect_sources(plan, record.inputs if record else {}, outputs)
     excluded = known | {
         source: reached.excluded for source, reached in outputs.items() if reached.excluded
     }
@@ -90,7 +95,7 @@ def prepared(
         store,
         name,
         history,
-        registration_of(name, store, planned_sources),
+        identity_of(name, store, planned_sources),
         is_committed=plan.is_committed,
         has_merged_records=record is not None and record.format < COMMIT_ORDER_FORMAT,
         workers=workers,
@@ -98,7 +103,8 @@ def prepared(
         open_table=open_table,
     )
     resumed_sinks = {node.key[1] for node in match.before if node.key[0] == "sink"}
-    _inspect_sinks(plan, resumed_sinks, check, resuming=bool(record and record.inputs))
+    with using(paths):
+        _inspect_sinks(plan, resumed_sinks, check, resuming=bool(record and record.inputs))
     if record is None:
         if available_now and read_history(StoreLog(store, name)).checkpoint is not None:
             raise JobTakenError(f"another process has started the job {name!r} meanwhile")
@@ -113,8 +119,9 @@ def prepared(
         updated = msgspec.structs.replace(record, format=FORMAT, inputs=inputs)
     else:
         updated = record
-    if updated is not record or excluded != known:
-        write_record(store, name, msgspec.structs.replace(updated, excluded=excluded))
+    if updated is not record or excluded != known or paths.linked != updated.linked:
+        updated = msgspec.structs.replace(updated, excluded=excluded, linked=paths.linked)
+        write_record(store, name, updated)
     plan.newest_record = check.settle()
     if on_note is not None:
         for note in (*match.notes, *check.notes):
@@ -128,9 +135,10 @@ def check_finished(job: Job, store: Store, name: str, at: Checkpoint | None) -> 
     Raises what :func:`prepared` would for other steps or inputs.
     """
     record = read_record(store, name)
-    plan, graph = _plan_of(job, record)
-    _match(plan, graph, record, name, at)
-    _inspect_sources(plan, record.inputs, outputs_by_source(plan))
+    with using(record.known_paths()):
+        plan, graph = _plan_of(job, record)
+        _match(plan, graph, record, name, at)
+        _inspect_sources(plan, record.inputs, outputs_by_source(plan))
     return [
         f"{stage.source.kind} source {target_of(stage.source) or stage.name!r}"
         for stage in plan.sources

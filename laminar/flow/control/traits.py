@@ -7,10 +7,9 @@ they are. Credentials are left out.
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import date, timedelta
@@ -21,13 +20,10 @@ from typing import Final
 import pyarrow.compute as pc
 
 from laminar.flow.connectors.file_sources import Files
-from laminar.flow.connectors.output_check import Registration
+from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.parquet_sink import ParquetFolder, absolute
-from laminar.flow.connectors.sources import Source
 from laminar.flow.connectors.watching.source import Folder
 from laminar.io.location import display_name, is_uri
-from laminar.state.snapshot import Json
-from laminar.storage.store import Store
 from laminar.support.redaction import without_secrets
 
 DEPTH_MAX: Final = 4
@@ -38,36 +34,19 @@ _SECRET: Final = re.compile(
     r"secret|passw|pwd|token|credential|auth|_key|dsn|settings", re.IGNORECASE
 )
 
-_MODIFICATION_TIME: Final = re.compile(r'(": "\d+) -?\d+(?= )')
-"""The second word of a file's fingerprint."""
-
 
 def target_of(connector: object) -> str | None:
     """What a built-in source or sink reads or writes."""
     if isinstance(connector, Files):
-        return ", ".join(map(_text, connector.inputs))
+        return ", ".join(_text(known_name(given)) for given in connector.inputs)
     if isinstance(connector, Folder):
-        return _text(connector.display)
+        return _text(known_name(connector.display))
     if isinstance(connector, ParquetFolder):
-        return _text(connector.path if connector.writing.table else absolute(connector.path))
+        place = connector.path if connector.writing.table else absolute(connector.path)
+        return _text(known_name(place))
     if type(connector).__module__.startswith("laminar.flow.kafka."):  # an optional extra
         return getattr(connector, "topic", None)
     return None
-
-
-def registration_of(job: str, store: Store, sources: Sequence[tuple[Source, Json]]) -> Registration:
-    """What identifies a job if its store is lost. Each source comes with what it has planned."""
-    described, place = [], str(store).rstrip("/")
-    for source, facts in sources:
-        # The same path may hold other files each day, and each set of them is another job.
-        files = facts if isinstance(source, Files) else None
-        traits = traits_of(source) if target_of(source) else source.kind
-        described.append(json.dumps([traits, files], sort_keys=True))
-    is_known = all(target_of(source) for source, _ in sources)
-    exact = repr([job, *sorted(described)])
-    # Files that differ only in their times may be new data, so they cause a warning, not an error.
-    timeless = _MODIFICATION_TIME.sub(r"\1", exact)
-    return Registration(digest(timeless), digest(place + exact) if is_known else "")
 
 
 def traits_of(*values: object) -> list[str]:

@@ -50,12 +50,15 @@ class BacklogReader:
         self._scanned_bytes = 0
 
     def items(self, files: Sequence[UnreadFile]) -> Iterator[Item]:
-        """The rows of ``files``."""
+        """The rows of ``files``. Renamed ones come first, since others may have their names."""
         if self._times is not None and files:
             yield self._item(files[0], NO_ROWS, BEGIN_OF_TIME)
-            if sum(file.size_bytes for file in files) > HELD_BYTES_MAX:
-                yield from self._index(files, self._times)
-                files = sorted(files, key=lambda file: self._earliest[file.name])
+        for opened in filter(None, self._opener.each([file for file in files if file.renamed_to])):
+            yield from self._rows(opened, BEGIN_OF_TIME)
+        files = [file for file in files if not file.renamed_to]
+        if self._times is not None and sum(file.size_bytes for file in files) > HELD_BYTES_MAX:
+            yield from self._index(files, self._times)
+            files = sorted(files, key=lambda file: self._earliest[file.name])
         remaining = suffix_minima([self._earliest.get(file.name, BEGIN_OF_TIME) for file in files])
         for opened, after_file in zip(self._opener.each(files), remaining[1:], strict=True):
             if opened is not None:

@@ -1,5 +1,8 @@
 """Recognises a file that was read, and then appears under another name.
 
+Invariant: a file is reported only if it has, or starts with, the content of one that was read.
+Names, sizes and inodes only select the files to compare.
+
 Only a local rename is certain: it keeps the inode, the modification time and the content. Any other
 file with the content of a departed one may be new data, so it is read, with a warning.
 """
@@ -10,9 +13,8 @@ import heapq
 import json
 import math
 import os
-import time
 from collections import OrderedDict, deque
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from typing import Final, NamedTuple
@@ -28,21 +30,13 @@ from laminar.flow.connectors.watching.lanes import (
     missing_since,
     restored_lanes,
 )
-from laminar.flow.connectors.watching.move_hints import (
-    DISTINCTIVE_BYTES_MIN,
-    copy_hint,
-    hints_left,
-    hints_of_copy,
-    hints_of_recoding,
-    name_hint,
-)
-from laminar.flow.connectors.watching.watcher import CLOCK_SKEW_S_MAX, Watcher
+from laminar.flow.connectors.watching.watcher import Watcher, is_compressed
 from laminar.io.hive import keys_of
 from laminar.state.snapshot import Json
 
 RECENT_KEYS_MAX: Final = 200_000
 """Bounds what a running job keeps about files that depart. Each has a few keys."""
-EQUAL_SIZES_MAX: Final = 256
+ALIKE_FILES_MAX: Final = 256
 COPIES_COMPARED_MAX: Final = 4
 """Of the files with the name and size of a departed one, only the newest are opened."""
 
@@ -56,8 +50,7 @@ class Origin(NamedTuple):
 
 class _Departed(NamedTuple):
     name: str
-    version: Json = None
-    """None if only another worker knows it."""
+    version: Json
 
 
 class Departures:
@@ -76,15 +69,16 @@ class Departures:
         self._recent: OrderedDict[Hashable, _Departed] = OrderedDict()
         self._latest: list[_Departed] = []
         """The files of this worker whose departure the last listing has shown."""
-        self._hints: OrderedDict[Hashable, tuple[_Departed, float]] = OrderedDict()
-        """See :mod:`.move_hints`. Each file has the time at which it was found missing."""
-        self._by_size: OrderedDict[Hashable, deque[tuple[str, float]]] = OrderedDict()
-        """The files of other workers, and when they departed. Only checkpoints have their hash."""
+        self._of_others: OrderedDict[Hashable, deque[str]] = OrderedDict()
+        """The files of other workers, by size and by name. Only checkpoints have their hash."""
+        self._has_uncompressed = False
+        """Whether such a file has departed, so that a compressed one may have its content."""
         self._former_names: dict[str, list[str]] = {}
         """See :class:`.Watcher`. Kept until the file is read, which ``min_age_s`` may delay."""
         self._checkpointed: dict[str, Lane | None] = {}
         """Lanes of other workers, as they were loaded since the last listing."""
         self._last_positions = cache(self._read_last_positions)
+        self._begun_at_start = _begun(lane_positions(context.restored if context else {}))
 
     def update(self) -> None:
         """Call after each listing, before its files are read."""
@@ -100,7 +94,7 @@ class Departures:
         }
         for name, stamp in self._watcher.departed.items():
             self._index_recent(name, stamp)
-        for known in (self._recent, self._hints, self._by_size):
+        for known in (self._recent, self._of_others):
             while len(known) > RECENT_KEYS_MAX:
                 known.popitem(last=False)
 
@@ -115,23 +109,17 @@ class Departures:
         departed.sort(key=lambda file: (missing_since(file.version) or math.inf, file.version[1]))
         self._at_start = {}
         for file in departed:
-            self._at_start |= dict.fromkeys(_content_keys(*file), file)
-            self._leave_hints(file, file.version)
+            self._at_start |= dict.fromkeys(_keys(*file), file)
+            self._has_uncompressed |= not is_compressed(file.name)
         return [file.name for file in departed if missing_since(file.version) is None]
 
     def _index_recent(self, name: str, stamp: Json) -> None:
-        self._leave_hints(_Departed(name, self._own_version(name)), stamp)
-        if (lane := self._lanes.get(lane_of(name))) is None:
-            self._recent.update(dict.fromkeys(_listing_keys(name, stamp), _Departed(name)))
-            equal = self._by_size.setdefault(stamp[0], deque(maxlen=EQUAL_SIZES_MAX))
-            equal.append((name, time.time()))
-        elif version := lane.done.get(name):
-            file = _Departed(name, version)
-            self._recent.update(dict.fromkeys(_content_keys(name, version), file))
-
-    def _leave_hints(self, file: _Departed, stamp: Json) -> None:
-        missing_s = missing_since(stamp) or time.time()
-        self._hints.update(dict.fromkeys(hints_left(file.name, stamp), (file, missing_s)))
+        self._has_uncompressed |= not is_compressed(name)
+        if lane_of(name) not in self._lanes:
+            for key in (stamp[0], _namesake(name)):
+                self._of_others.setdefault(key, deque(maxlen=ALIKE_FILES_MAX)).append(name)
+        elif version := self._own_version(name):
+            self._recent.update(dict.fromkeys(_keys(name, version), _Departed(name, version)))
 
     def unnoticed_moves(self) -> Iterator[tuple[str, str]]:
         """The earlier and present names of read files whose move :meth:`origin_of` may not find."""
@@ -140,30 +128,22 @@ class Departures:
 
     def _moves_by_earlier_copies(self) -> Iterator[tuple[str, str]]:
         """A copy can be listed, and read, before its original is deleted."""
-        gone = {copy_hint(*file): file for file in self._latest if file.name not in self._watcher}
+        gone = [file for file in self._latest if file.name not in self._watcher]
         if not gone:
             return
-        base_names = {os.path.basename(file.name) for file in gone.values()}
+        base_names = {os.path.basename(file.name) for file in gone}
         alike: dict[Hashable, list[str]] = {}
         for name in self._watcher:
             if name.rpartition("/")[2] in base_names:
-                alike.setdefault(copy_hint(name, self._watcher.stamp(name)), []).append(name)
-        for hint, original in gone.items():
-            names = alike.get(hint, [])
+                alike.setdefault((_namesake(name), self._watcher.stamp(name)[0]), []).append(name)
+        present_version = cache(self._present_version)
+        for original in gone:
+            names = alike.get((_namesake(original.name), original.version[0]), [])
             for name in heapq.nlargest(COPIES_COMPARED_MAX, names, key=self._watcher.stamp):
                 is_unread = lane_of(name) in self._lanes and not self._own_version(name)
-                if not is_unread and self._is_copy(name, original.version, len(names)):
+                if not is_unread and _is_copy(present_version(name), original.version):
                     yield original.name, name
                     break
-
-    def _is_copy(self, name: str, original: Json, files_alike: int) -> bool:
-        is_distinctive = files_alike == 1 and original[0] >= DISTINCTIVE_BYTES_MIN
-        if is_distinctive and not self._watcher.hashes_content:
-            return True
-        version = self._present_version(name)
-        if not version or version[-1] != original[-1]:
-            return False
-        return not inode_of(version) or inode_of(version) != inode_of(original)  # else a rename
 
     def _moves_to_other_workers(self) -> Iterator[tuple[str, str]]:
         """The worker of the present name may have been too busy to list the earlier one."""
@@ -187,69 +167,35 @@ class Departures:
         return identified and identified[1]
 
     def origin_of(self, name: str, version: Json) -> Origin | None:
-        """Where an unread file was before, if it seems to have been moved."""
-        former_names = self._former_names.pop(name, [])
-        if not self._hints:  # every departed file leaves some
-            return None
-        same_file, same_content, same_inode = _content_keys(name, version)
-        if inode_of(version) and (found := self._find(same_file)):
-            return Origin(found.name, is_certain=True)
-        if origin := self._origin_in_other_lanes(name, version, former_names):
-            return origin
-        if found := self._find(same_content):
-            return Origin(found.name, is_certain=False)
-        found = self._find(same_inode) if inode_of(version) else None
-        if found and self._has_rows_of(name, version, found.version):
-            return Origin(found.name, is_certain=False)
-        earlier = self._hinted_origin(name, version) or self._origin_by_size(version)
-        return Origin(earlier, is_certain=False) if earlier else None
-
-    def _hinted_origin(self, name: str, version: Json) -> str | None:
-        hints = list(hints_of_recoding(name, version))
-        if not self._watcher.hashes_content:
-            hints += hints_of_copy(name, version)
-        for file, missing_s in filter(None, map(self._hints.get, hints)):
-            if _may_be_copy(version, missing_s):
-                return file.name
-        # A file that grows by being replaced gets another inode.
-        if self._watcher.hashes_content and (namesake := self._hints.get(name_hint(name))):
-            file, _ = namesake
-            versions = [file.version] if file.version else self._checkpointed_versions(file.name)
-            if any(self._has_rows_of(name, version, read) for read in versions):
-                return file.name
+        """Where the content of an unread file was read before, if it has departed from there."""
+        candidates = list(self._candidates(name, version, self._former_names.pop(name, [])))
+        for file in candidates:
+            if inode_of(version) and _identity(*file) == _identity(name, version):
+                return Origin(file.name, is_certain=True)
+        for file in candidates:
+            if self._has_rows_of(name, version, file.version):
+                return Origin(file.name, is_certain=False)
+        if self._has_uncompressed and (plain := self._watcher.decompressed_version(name)):
+            for file in self._candidates(name, plain, []):
+                if file.version[-1] == plain[-1]:
+                    return Origin(file.name, is_certain=False)
         return None
 
-    def _origin_by_size(self, version: Json) -> str | None:
-        for earlier, missing_s in self._by_size.get(version[0], ()):
-            if not _may_be_copy(version, missing_s):
-                continue
-            contents = [read[-1] for read in self._checkpointed_versions(earlier)]
-            if version[-1] in contents or (not contents and version[0] >= DISTINCTIVE_BYTES_MIN):
-                return earlier
-        return None
-
-    def _origin_in_other_lanes(
-        self, name: str, version: Json, former_names: list[str]
-    ) -> Origin | None:
+    def _candidates(self, name: str, version: Json, former_names: list[str]) -> Iterator[_Departed]:
         """Reads the last checkpoint, but only if the listings suggest a move."""
-        alike = [file.name for file in map(self._find, _listing_keys(name, version)) if file]
-        same_file, inode = _content_keys(name, version)[0], inode_of(version)
-        for earlier in (*former_names, *alike):
-            if lane_of(earlier) in self._lanes:
-                continue
-            versions = self._checkpointed_versions(earlier)
-            if inode and any(_content_keys(earlier, read)[0] == same_file for read in versions):
-                return Origin(earlier, is_certain=True)
-            if any(self._has_rows_of(name, version, read) for read in versions):
-                return Origin(earlier, is_certain=False)
-            # The other worker may have read it since the last checkpoint.
-            if earlier in former_names:
-                is_unknown = inode not in map(inode_of, versions)
-            else:
-                is_unknown = not (versions or earlier in self._watcher)
-            if is_unknown:
-                return Origin(earlier, is_certain=False)
-        return None
+        yield from filter(None, map(self._find, _keys(name, version)))
+        alike = (*self._of_others.get(version[0], ()), *self._of_others.get(_namesake(name), ()))
+        for earlier in dict.fromkeys((*former_names, *alike)):
+            if lane_of(earlier) not in self._lanes:
+                yield from (
+                    _Departed(earlier, read) for read in self._checkpointed_versions(earlier)
+                )
+
+    def partly_read(self, name: str) -> list[tuple[str, Json]]:
+        """The entries of ``Lane.begun``, of any worker, that an unread file may belong to."""
+        if name not in self._former_names:
+            return self._begun_at_start
+        return self._begun_at_start + _begun(self._last_positions())
 
     def _has_rows_of(self, name: str, version: Json, read: Json) -> bool:
         """Whether a file has, or starts with, the content of the version ``read``."""
@@ -307,20 +253,26 @@ def lane_positions(positions: Json) -> Iterator[Json]:
             yield from lane_positions(value)
 
 
-def _may_be_copy(version: Json, missing_s: float) -> bool:
-    """A copy is written before its original is found missing."""
-    return bool(version[1] / 1e9 <= missing_s + CLOCK_SKEW_S_MAX)
+def _begun(positions: Iterable[Json]) -> list[tuple[str, Json]]:
+    return [entry for position in positions for entry in position.get("begun", {}).items()]
 
 
-def _content_keys(name: str, version: Json) -> tuple[Hashable, Hashable, Hashable]:
-    """Identify a file's rows, which include its partition values; its content; and its inode."""
-    return (
-        (*version[:2], inode_of(version), version[-1], keys_of(name)),
-        version[-1],
-        inode_of(version),
-    )
+def _is_copy(version: Json, original: Json) -> bool:
+    if not version or version[-1] != original[-1]:
+        return False
+    return not inode_of(version) or inode_of(version) != inode_of(original)  # else a rename
 
 
-def _listing_keys(name: str, stamp: Json) -> tuple[Hashable, Hashable]:
-    """A move keeps the size, and usually the modification time or the last part of the name."""
-    return (stamp[0], stamp[1]), (stamp[0], os.path.basename(name))
+def _keys(name: str, version: Json) -> list[Hashable]:
+    """What a file may keep when it is renamed, copied, appended to, or rewritten with more rows."""
+    inodes = [inode_of(version)] if inode_of(version) else []
+    return [_identity(name, version), version[-1], *inodes, _namesake(name)]
+
+
+def _identity(name: str, version: Json) -> Hashable:
+    """Identifies a file and its rows, which include its partition values."""
+    return (*version[:2], inode_of(version), version[-1], keys_of(name))
+
+
+def _namesake(name: str) -> Hashable:
+    return os.path.basename(name), keys_of(name)

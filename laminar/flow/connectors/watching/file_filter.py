@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from laminar.errors import ConfigError
+from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.source_context import Outputs
 from laminar.io.location import display_name, location
 from laminar.io.read.sources import canonical_name, local_path
@@ -78,7 +79,7 @@ class FileFilter:
         inside = (place for place in places if place.startswith(watched) and place != watched)
         excluded = tuple(place.removeprefix(watched) for place in inside)
         recorded = {} if outputs.excluded is None else outputs.excluded
-        key = display_name(location(root)).rstrip("/")
+        key = display_name(location(known_name(root))).rstrip("/")
         former = tuple(folder for folder in recorded.get(key, ()) if folder not in excluded)
         if excluded:
             recorded[key] = sorted({*excluded, *former})

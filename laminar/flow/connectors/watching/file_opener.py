@@ -16,7 +16,8 @@ from laminar.flow.connectors.piece_reader import PieceReader
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.departures import Departures
 from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping, Typed
-from laminar.flow.connectors.watching.lanes import UnreadFile, inode_of, missing_since
+from laminar.flow.connectors.watching.lanes import Lane, UnreadFile, inode_of, missing_since
+from laminar.flow.connectors.watching.partly_read import PartlyRead, interrupted
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import outer_keys
 from laminar.io.location import below
@@ -80,11 +81,20 @@ class FileOpener:
         self, root: str, rules: Rules, watcher: Watcher, typing: FileTyping, departures: Departures
     ) -> None:
         self._departures = departures
+        self._partly_read = PartlyRead(root, rules, watcher)
         self._root, self._rules, self._watcher, self._typing = root, rules, watcher, typing
         self._outer_keys = () if rules.legacy else outer_keys(root, is_file=False)
         self._noted: set[str] = set()
         self.waiting: Sequence[str] = ()
         """The files, of any worker, from which the type of a new column is inferred."""
+
+    def continued(self, lane: Lane, name: str) -> UnreadFile:
+        """A partly read file, wherever it is now. Raises :class:`~laminar.errors.InputError`."""
+        present = self._partly_read.present_name(name, lane.begun[name])
+        if present is None:
+            raise interrupted(below(self._root, name), is_gone=name not in self._watcher)
+        renamed_to = None if present == name else present
+        return UnreadFile(lane, name, self._watcher.stamp(present)[0], renamed_to=renamed_to)
 
     def each(
         self, files: Sequence[UnreadFile], *, with_versions: bool = True
@@ -142,7 +152,7 @@ class FileOpener:
                     f"{file.in_table.name} has unread rows of its table, but was deleted, as by "
                     f"VACUUM or an expiry of snapshots: restore it, or {START_OVER}"
                 ) from error
-        if (identified := self._watcher.identified(file.name)) is None:
+        if (identified := self._watcher.identified(file.renamed_to or file.name)) is None:
             return None
         source, version = identified
         is_read, warning = self._compared(file, version)
@@ -163,12 +173,15 @@ class FileOpener:
         is_equal = file.content == version[-1]
         if before and is_equal and before[:2] == version[:2]:  # it was only hidden
             return True, ""
+        for earlier, begun in self._departures.partly_read(file.name):
+            if self._partly_read.is_renamed_to(earlier, begun, file.name):
+                return True, f"{_RENAMED} {earlier}"  # whose lane reads the rest
         origin = self._departures.origin_of(file.name, version)
         if origin and origin.is_certain and origin.name != file.name:
             return True, f"{_RENAMED} {origin.name}"
         if before and is_equal:
             return self._compared_to_equal(before, version)
-        if before and before[0]:  # an empty file had no rows to repeat
+        if before and before[0] and self._has_changed(file.name, before, version):
             return False, _CHANGED
         if origin:
             return False, (
@@ -177,11 +190,20 @@ class FileOpener:
             )
         return False, ""
 
-    def _compared_to_equal(self, before: Json, version: Json) -> tuple[bool, str]:
-        """Like :meth:`_compared`, for a file that differs from ``before`` only in its time."""
+    def _has_changed(self, name: str, before: Json, version: Json) -> bool:
+        """False for a new file that only has the name of one that was removed or rotated."""
+        if not self._has_left(before, version):
+            return True
+        return before[0] < version[0] and self._watcher.has_grown_from(name, before)
+
+    def _has_left(self, before: Json, version: Json) -> bool:
         is_replaced = inode_of(before) not in (0, inode_of(version))
         is_rotated = is_replaced and self._watcher.has_file(before)
-        if is_rotated or missing_since(before) is not None:
+        return is_rotated or missing_since(before) is not None
+
+    def _compared_to_equal(self, before: Json, version: Json) -> tuple[bool, str]:
+        """Like :meth:`_compared`, for a file that differs from ``before`` only in its time."""
+        if self._has_left(before, version):
             return False, _DELIVERED_AGAIN
         return True, _SAME_CONTENT
 
@@ -205,10 +227,7 @@ class FileOpener:
         facts, typing = typed.facts, self._typing
         start = begun or {"of": facts.fingerprint, "piece": 0, "rows": 0}
         if start["of"] != facts.fingerprint:
-            raise InputError(
-                f"{facts.source.name}: changed since the last checkpoint, when it was "
-                "partially read"
-            )
+            raise interrupted(facts.source.name, is_gone=False)
         reader = PieceReader(typed.schema, typing.columns, facts.row_bytes, typing.options)
         for number in range(start["piece"], len(facts.pieces)):
             rows = start["rows"] if number == start["piece"] else 0
@@ -220,7 +239,7 @@ class FileOpener:
         location = self._location(file)
         if opened is None:
             if file.name in file.lane.begun:
-                raise moved_away(location)
+                raise interrupted(location, is_gone=True)
             if file.content is None:
                 _log.warning("%s was moved away before it was read", without_secrets(location))
             return
@@ -241,11 +260,6 @@ class FileOpener:
         for name in names[:: len(names) // SAMPLED_FILES_MAX + 1]:
             with suppress(InputError):  # its own worker reports that
                 yield self._as_input(self._watcher.file(name))
-
-
-def moved_away(location: str) -> InputError:
-    """The error for a file that is gone although some of its rows are unread."""
-    return InputError(f"{location}: moved away before it was fully read")
 
 
 def _is_small(facts: FileFacts) -> bool:

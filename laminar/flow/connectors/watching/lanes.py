@@ -184,6 +184,8 @@ class UnreadFile(NamedTuple):
     """The file as its table's log describes it."""
     content: str | None = None
     """The content hash of an earlier file of this name that was read."""
+    renamed_to: str | None = None
+    """The present name of a partly read file. Another file may have ``name`` now."""
 
 
 def restored_lanes(positions: Mapping[str, Json], segments: Segments | None) -> dict[str, Lane]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import os
 import time
 import zlib
@@ -16,6 +17,7 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.flow.connectors.kept_types import KeptTypes
+from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.piece_reader import LANES, recorded
 from laminar.flow.connectors.source_context import (
     AVAILABLE_NOW,
@@ -28,7 +30,7 @@ from laminar.flow.connectors.sources import FolderItem, Item, Source, WatchedSou
 from laminar.flow.connectors.watching.backlog import NO_ROWS, BacklogReader
 from laminar.flow.connectors.watching.departures import Departures, lane_positions
 from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
-from laminar.flow.connectors.watching.file_opener import FileOpener, moved_away
+from laminar.flow.connectors.watching.file_opener import FileOpener
 from laminar.flow.connectors.watching.file_typing import FileTyping
 from laminar.flow.connectors.watching.lanes import (
     MISSING_SINCE,
@@ -99,6 +101,8 @@ class Folder(WatchedSource):
     available: Available | None = None
     wanted: FileFilter = ALL_FILES
     has_one_reader: bool = False
+    known_as: str = ""
+    """Set if a job has planned the source; see :mod:`..known_paths`."""
 
     @property
     def is_remote(self) -> bool:
@@ -113,7 +117,7 @@ class Folder(WatchedSource):
     @property
     def store_prefix(self) -> str:
         """Starts this folder's objects in the store; a user's source may read several folders."""
-        return f"{zlib.crc32(os.fsencode(self.display)):08x}/"
+        return f"{zlib.crc32(os.fsencode(self.known_as or self.display)):08x}/"
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -134,15 +138,17 @@ class Folder(WatchedSource):
         has_one_reader = False
         if outputs.order == "direct":
             has_one_reader = bool((available or folder._available()).versions)
+        name = known_name(self.display)
         planned = replace(
             folder,
+            known_as=name,
             text_keys=text,
             rules=rules,
             outputs=outputs,
             available=available,
             has_one_reader=has_one_reader,
         )
-        return planned, {self.display: "folder", **more} if more else self.display
+        return planned, {name: "folder", **more} if more else name
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -176,6 +182,12 @@ class Folder(WatchedSource):
             if lane.begun or lane.review_files(watcher, now_s) or lane.has_unreported_changes:
                 return True
         return False
+
+    def oldest_ns(self) -> float:
+        """The modification time of the oldest file. A table's files do not date its rows."""
+        watcher = replace(self, wanted=replace(self.wanted, min_age_s=0.0)).watcher()
+        times = [watcher.stamp(name)[1] for name in watcher.poll()]
+        return -math.inf if watcher.tables else min(times, default=math.inf)
 
     def watcher(self) -> Watcher:
         """A watcher that has seen no file yet."""
@@ -279,13 +291,15 @@ class _Reading:
     def _backlog(self) -> list[UnreadFile]:
         """This worker's unread files: any that are partly read, then the oldest first."""
         changed, tables = self._listing()
-        begun = [name for lane in self._lanes.values() for name in lane.begun]
-        for name in begun:
-            is_in_table = any(_is_in_table(name, key) for key in tables)
-            if name not in self._watcher and not is_in_table:
-                raise moved_away(below(self._folder.path, name))
-        names = dict.fromkeys([*filter(self._watcher.__contains__, begun), *changed])
-        backlog = list(_unread_files(names, self._lanes, self._watcher))
+        backlog = [
+            self._opener.continued(lane, name)
+            for lane in self._lanes.values()
+            for name in lane.begun
+            if name in self._watcher or not any(_is_in_table(name, key) for key in tables)
+        ]
+        in_place = {file.name for file in backlog if not file.renamed_to}
+        names = (name for name in changed if name not in in_place)
+        backlog += _unread_files(names, self._lanes, self._watcher)
         for file in backlog:
             self._check_not_in_table(file, tables)
         for lane in self._lanes.values():

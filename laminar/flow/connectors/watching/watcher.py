@@ -17,12 +17,14 @@ from functools import cache
 from hashlib import file_digest, sha256
 from typing import Final
 
+import pyarrow as pa
+
 from laminar.errors import InputError
 from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.discovery import UNREAD_LOGS, is_hidden, is_in_table, plain_file
 from laminar.io.read.plan import SourceFormat
-from laminar.io.read.sources import Kinds, SourceFile
+from laminar.io.read.sources import COMPRESSED, Kinds, SourceFile
 from laminar.state.snapshot import Json
 
 NOTES_MAX: Final = 100
@@ -47,9 +49,6 @@ class _Directory:
 
 class Watcher(ABC):
     """The input files of a folder or a prefix, by their relative names. Methods block."""
-
-    hashes_content = False
-    """Whether a copy always has the content hash of its original. An entity tag may change."""
 
     def __init__(self, input_format: SourceFormat | None, wanted: FileFilter) -> None:
         self.departed: dict[str, list[int]] = {}
@@ -112,6 +111,10 @@ class Watcher(ABC):
     def has_grown_from(self, name: str, version: Json) -> bool:
         """Whether a file is known to start with the content of ``version``."""
         return False
+
+    def decompressed_version(self, name: str) -> Json:
+        """The version of a compressed file's content, without a time; None if it is unknown."""
+        return None
 
     def has_file(self, version: Json) -> bool:
         """Whether the last poll has seen the very file of ``version``, under any name."""
@@ -176,8 +179,6 @@ class Watcher(ABC):
 class FolderWatcher(Watcher):
     """Watches a local folder. A file is reported under one name, whatever links it has."""
 
-    hashes_content = True
-
     def __init__(
         self, root: str, input_format: SourceFormat | None = None, wanted: FileFilter = ALL_FILES
     ) -> None:
@@ -231,6 +232,20 @@ class FolderWatcher(Watcher):
                 digest.update(block)
                 remaining -= len(block)
         return digest.hexdigest().startswith(version[-1])
+
+    def decompressed_version(self, name: str) -> Json:
+        """See :class:`Watcher`."""
+        if not is_compressed(name):
+            return None
+        digest, size_bytes = sha256(), 0
+        try:
+            with pa.input_stream(self._root + name) as file:
+                while block := file.read(1 << 20):
+                    digest.update(block)
+                    size_bytes += len(block)
+        except OSError:  # reading its rows reports that
+            return None
+        return [size_bytes, 0, digest.hexdigest()[:16]]
 
     def is_unchanged(self, name: str, version: Json) -> bool:
         """See :class:`Watcher`. A file that has left a link behind has moved."""
@@ -360,6 +375,11 @@ class FolderWatcher(Watcher):
             return True
         self._links[path] = own
         return False
+
+
+def is_compressed(name: str) -> bool:
+    """Whether a file has the extension of a compression format."""
+    return os.path.splitext(name)[1].lower() in COMPRESSED
 
 
 def _status(path: str) -> os.stat_result | None:
