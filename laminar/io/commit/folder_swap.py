@@ -91,7 +91,7 @@ def _keep_files(source: Path, target: Path, folder: Path, dropped: Container[str
     """Hard-link the files in ``folder`` of the earlier output into the new one."""
     if dropped is None:
         return
-    parents = set()
+    parents: set[Path] = set()
     for name in outputs.parts_in(source / folder):
         path = folder / name
         if str(path) not in dropped and not (target / path).exists():

@@ -53,8 +53,9 @@ class BacklogReader:
         """The rows of ``files``. Renamed ones come first, since others may have their names."""
         if self._times is not None and files:
             yield self._item(files[0], NO_ROWS, BEGIN_OF_TIME)
-        for opened in filter(None, self._opener.each([file for file in files if file.renamed_to])):
-            yield from self._rows(opened, BEGIN_OF_TIME)
+        renamed = self._opener.each([file for file in files if file.renamed_to])
+        for continued in filter(None, renamed):
+            yield from self._rows(continued, BEGIN_OF_TIME)
         files = [file for file in files if not file.renamed_to]
         if self._times is not None and sum(file.size_bytes for file in files) > HELD_BYTES_MAX:
             yield from self._index(files, self._times)
