@@ -344,6 +344,18 @@ def test_partly_read_logs_survive_rotations(seed):
     assert sorted(read + stream.ids()) == written
 
 
+def test_rotated_files_are_skipped_although_their_worker_has_missed_several_rotations():
+    current, stream = name_for(0, "current"), Stream(flow.folder("in"), "state")
+    for number in range(4):
+        if number:
+            Path("in", current).rename(f"in/{name_for(1, f'day{number}-')}")
+        put(current, {"id": number})
+        stream.restart(2)
+        assert stream.poll(workers=1)["id"].to_pylist() == [number]
+    stream.restart(2)
+    assert stream.ids() == []
+
+
 def test_a_running_worker_skips_a_renamed_file_that_another_has_begun():
     current, rotated = (name_for(n, "log", ".parquet") for n in range(2))
     stream = Stream(flow.folder("in"), "state", workers=2)

@@ -292,11 +292,8 @@ class OutputCheck:
         alike, lost = self._predecessors(identity, own, known, is_table=committed_ns is not None)
         is_new = run.history.checkpoint is None
         if writers := _writers_among(lost, output):
-            if (
-                is_new
-                and committed_ns
-                and max(map(committed_ns, writers)) < run.identity.oldest_ns()
-            ):
+            last_ns = max(map(committed_ns, writers)) if is_new and committed_ns else None
+            if last_ns is not None and last_ns < run.identity.oldest_ns():
                 run.notes.append(
                     f"warning: {self._unrecorded(output)}. All input is newer than those rows, so "
                     "it is read as new: rows repeat only if it has them again"

@@ -104,7 +104,7 @@ class Departures:
         for lane in (*self._lanes.values(), *self._restored_others()):
             for name, version in lane.done.items():
                 if version and not self._watcher.is_unchanged(name, version):
-                    departed.append(_Departed(name.removesuffix(REPLACED), version))
+                    departed.append(_Departed(name.rstrip(REPLACED), version))
         # Inodes are reused, so the latest file must win.
         departed.sort(key=lambda file: (missing_since(file.version) or math.inf, file.version[1]))
         self._at_start = {}
@@ -228,7 +228,7 @@ class Departures:
         if split not in self._checkpointed:
             self._checkpointed[split] = self._checkpointed_lane(split)
         lane = self._checkpointed[split]
-        return [*filter(None, map(lane.done.get, (name, name + REPLACED)))] if lane else []
+        return lane.versions(name) if lane else []
 
     def _read_last_positions(self) -> list[Json]:
         retained = self._context.retained_positions() if self._context else None

@@ -34,7 +34,10 @@ REMEMBERED_S: Final = 7 * 86_400
 """How long a file or table is remembered after it was found missing: it may only be hidden."""
 MISSING_SINCE: Final = "missing_since"
 REPLACED: Final = "/"
-"""Follows a name in :attr:`Lane.done` for its previous version, which counts as a missing file."""
+"""Follows a name in :attr:`Lane.done` for its previous version, twice for the one before, and so
+on. These count as missing files."""
+REPLACED_VERSIONS_MAX: Final = 8
+"""A busy worker may miss so many rotations, and still recognise the files that they rename."""
 
 _SEGMENT: Final = re.compile(r"\b(\d+)-(\d+)-([0-9a-f]{8})([0-9a-f]{4})\b")
 """The lane, a number that increases, the checksum, and a random part."""
@@ -42,7 +45,7 @@ _SEGMENT: Final = re.compile(r"\b(\d+)-(\d+)-([0-9a-f]{8})([0-9a-f]{4})\b")
 
 def lane_of(name: str) -> str:
     """The split that reads the file of this name."""
-    return str(zlib.crc32(name.removesuffix(REPLACED).encode()) % LANES)
+    return str(zlib.crc32(name.rstrip(REPLACED).encode()) % LANES)
 
 
 def inode_of(version: Json) -> int:
@@ -118,8 +121,14 @@ class Lane:
         self.begun.pop(name, None)
         before = self.done.get(name)
         if before and version and _identity(before) != _identity(version):
-            self.done[name + REPLACED] = before
+            for age, earlier in enumerate(self.versions(name)[:REPLACED_VERSIONS_MAX], 1):
+                self.done[name + REPLACED * age] = earlier
         self.done[name] = version
+
+    def versions(self, name: str) -> list[Json]:
+        """The versions that were read under a name, newest first."""
+        names = (name + REPLACED * age for age in range(REPLACED_VERSIONS_MAX + 1))
+        return [*filter(None, map(self.done.get, names))]
 
     def review_files(self, watcher: Watcher, now_s: int) -> set[str]:
         """Record which files are missing. Returns those to :meth:`forget`."""
