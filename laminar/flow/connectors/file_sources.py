@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 import pyarrow as pa
-from pyarrow.fs import FileSystem
 
 from laminar.errors import ConfigError
 from laminar.flow.connectors.known_paths import known_name
@@ -33,13 +32,14 @@ from laminar.flow.connectors.watching.source import Folder
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.location import is_uri
 from laminar.io.memory_budget import STREAM_LIMIT_BYTES
+from laminar.io.read.access.input_file import modified_ns
 from laminar.io.read.dataset import split_of, unify
 from laminar.io.read.discovery import WILDCARD, find_sources
 from laminar.io.read.inspection import check_report_path, inspect_all
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import SourceFormat, Split, runs_of
 from laminar.io.read.reconcile import reconcile
-from laminar.io.read.sources import Kinds, local_path, on_filesystem
+from laminar.io.read.sources import Kinds, local_path
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.collapsed_uri import check_not_collapsed
@@ -93,8 +93,7 @@ class Files(FixedSource):
     def oldest_ns(self) -> float:
         """The modification time of the oldest file that was planned."""
         names = {split.source for piece in self.pieces for split in piece}
-        infos = all_results(lambda name: on_filesystem(name, FileSystem.get_file_info), names)
-        return min((info.mtime_ns or 0 for info in infos), default=math.inf)
+        return min((time_ns or 0 for time_ns in all_results(modified_ns, names)), default=math.inf)
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""

@@ -30,10 +30,11 @@ from laminar.state.snapshot import Json
 from laminar.storage.store import Store
 from laminar.support.format_versions import check_version
 
-FORMAT: Final = 7
+FORMAT: Final = 8
 """Since format 5, the positions of a watched folder may name objects in the store. Since format 6,
 they list the files of a table that were read beyond its cursor. Since format 7, they say since when
-a file or table is missing, a Delta cursor has a checksum, and sinks have receipts among them."""
+a file or table is missing, a Delta cursor has a checksum, and sinks have receipts among them. Since
+format 8, they have several earlier versions of a file, and a path may have another one's name."""
 COMMIT_ORDER_FORMAT: Final = 5
 """From this format on, each checkpoint has a log record of its own."""
 GRAPH_FORMAT: Final = 4
@@ -66,7 +67,7 @@ class PlanRecord(_Header, omit_defaults=True):
     excluded: dict[str, dict[str, list[str]]] = {}
     """By source; see :attr:`.Outputs.excluded`."""
     linked: dict[str, Place] = {}
-    """See :attr:`.KnownPaths.linked`. A release that ignores it finds the names that it knows."""
+    """See :attr:`.KnownPaths.linked`."""
 
     def known_paths(self) -> KnownPaths:
         """The local sources and sinks of the latest run."""

@@ -92,7 +92,7 @@ class InputFile:
         """
         if self.remote and self.remote.tag and rules.since_0_4:
             return tagged_fingerprint(self.size, self.remote.tag)
-        modified_ns = self._status.st_mtime_ns if self._status else _modified_ns(self.name)
+        modified_ns = self._status.st_mtime_ns if self._status else modified_ns(self.name)
         if rules.since_0_4:
             return f"{self.size} {modified_ns} {xxhash.xxh3_64_hexdigest(self.tail)}"
         tail = hashlib.blake2b(self.tail, digest_size=8).hexdigest()
@@ -164,10 +164,11 @@ def _still_there(split: Split) -> Iterator[None]:
         ) from error
 
 
-def _modified_ns(name: str) -> int | None:
+def modified_ns(name: str) -> int | None:
+    """The modification time of a file or an object; None if it is missing."""
     info = on_filesystem(name, lambda files, path: files.get_file_info(path))
-    modified_ns: int | None = info.mtime_ns
-    return modified_ns
+    time_ns: int | None = info.mtime_ns
+    return time_ns
 
 
 def _planned_version(split: Split) -> Version | None:
