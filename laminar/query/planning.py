@@ -465,8 +465,9 @@ def _distribute(
             if number in compiled.script.ranked:
                 exchange = rank_in_ranges(exchange, schema_of)
         except NotDistributableError as error:
-            exchange = single_exchange(_decode_subtrees(engine, physical), compiled.schemas[number])
-            parts[number] = single_part(plan, engine, compiled, number, functions, str(error))
+            subtrees = list(_decode_subtrees(engine, physical))
+            exchange = single_exchange(subtrees, compiled.schemas[number])
+            parts[number] = single_part(plan, engine, compiled, number, functions, error, subtrees)
         exchanges.append(exchange)
         pruner.shared.append(estimate(exchange))
     root = cut_query(compiled.plans[-1])

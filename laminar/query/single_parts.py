@@ -19,9 +19,11 @@ from laminar.batch.scheduling.stages import Input
 from laminar.io.schema import pack_schema
 from laminar.query.compiling import Compiled
 from laminar.query.distribution.cutting import spread
+from laminar.query.distribution.filters.indexes import has_only_safe_predicates
 from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine, engine_partitions
 from laminar.query.engine_errors import engine_errors
+from laminar.query.inputs.store import TABLES_FOLDER, number_in_path
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory
 from laminar.query.plan import building
@@ -38,10 +40,32 @@ _FULL_SORT: Final = re.compile(r"^ *SortExec: expr=", re.MULTILINE)
 
 def single_exchange(subtrees: Iterable[Operator], schema: pa.Schema) -> Exchange:
     """Build the exchange for a part, with the scans of its ``subtrees`` for estimates of sizes."""
-    operators = chain.from_iterable(map(ops.walk_operators, subtrees))
-    scans = tuple(operator for operator in operators if operator.kind in ops.FILE_SCANS)
+    scans = _scans_in(subtrees)
     rows = Operator(Kind.UNION, Message(), scans) if scans else building.empty(Message())
     return replace(spread(rows, schema), is_single_task=True)
+
+
+def _scans_in(subtrees: Iterable[Operator]) -> tuple[Operator, ...]:
+    operators = chain.from_iterable(map(ops.walk_operators, subtrees))
+    return tuple(operator for operator in operators if operator.kind in ops.FILE_SCANS)
+
+
+def _with_pruning(part: QueryPlan, physical: Any, subtrees: Iterable[Operator]) -> QueryPlan:
+    """Let DataFusion skip row groups where that is safe. A recursion scans them in each iteration.
+
+    Laminar cannot do that itself, because the task plans its scans.
+    """
+    scans = [scan for scan in _scans_in(subtrees) if scan.kind is Kind.PARQUET_SCAN]
+    if len(scans) != physical.display_indent().count("file_type=parquet"):
+        return part  # a scan was not understood
+    unsafe_scans = [scan for scan in scans if not has_only_safe_predicates(scan)]
+    excluded = {number_in_path(scan, TABLES_FOLDER) for scan in unsafe_scans}
+    tables = {
+        number: replace(table, is_pruned_by_engine=table.has_trusted_indexes)
+        for number, table in part.tables.items()
+        if number not in excluded
+    }
+    return replace(part, tables={**part.tables, **tables})
 
 
 def single_part(
@@ -50,12 +74,14 @@ def single_part(
     compiled: Compiled,
     number: int,
     functions: Sequence[str],
-    reason: str,
+    reason: Exception,
+    subtrees: Iterable[Operator],
 ) -> QueryPlan:
     """Plan the shared query ``number``. ``reason`` names what cannot be distributed."""
     script = Script(compiled.script.shared[number])
     tables = {key: table for key, table in plan.tables.items() if script.reads(table.private_name)}
     part = replace(plan, tables=tables, script=script, schema=compiled.schemas[number])
+    part = _with_pruning(part, compiled.plans[number], subtrees)
     if tables or any(script.reads(shared_name(earlier)) for earlier in range(number)):
         note = f"a part of the query runs in one task, because it has {reason}"
         part = replace(part, notes=(note,))

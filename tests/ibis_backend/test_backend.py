@@ -186,4 +186,8 @@ def test_a_column_of_uuids_is_opened_compared_and_returned(connection, tmp_path)
     assert values(users.id) == values(users.id.cast("string")) == [str(first), str(second), None]
     assert values(users.filter(users.id == second).n) == [2]
     assert values(users.owner["id"]) == [first.bytes, second.bytes, None]
+    assert users.select(s=ibis.struct({"id": users.id}), n="n").order_by("n").s.to_pyarrow()[
+        0
+    ].as_py() == {"id": str(first)}
+    assert sorted(users.id.collect().to_pyarrow().as_py()) == [str(first), str(second)]
     connection.drop_table("users")

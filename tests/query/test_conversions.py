@@ -127,6 +127,10 @@ def test_parameters_keep_their_types(inputs):
         ("ts = $11", "2026-03-05 11:30", True),
         ("to_timestamp(text) = to_timestamp($12)", "2026-03-05T11:30", True),
         (f"id = any([$13, '{SECOND}'])", str(FIRST), True),
+        ("id <> all($14)", [str(SECOND)], True),
+        ("id = any($15)", [], False),
+        ("-0.0 * n = any($16)", [0.0, 5.0, 6.0, 7.0], True),
+        ("nullif(n, 1) = any($17) and nullif(n, 1) = any([3])", [2], None),
     ]
     items = ", ".join(text.replace("$", "$p") for text, _, _ in cases)
     params = {f"p{number}": value for number, (_, value, _) in enumerate(cases)}
@@ -142,6 +146,7 @@ def test_parameters_keep_their_types(inputs):
             'column 24: REPLACE names no column: emial .*"Email"',
         ),
         ("select t.* replace (1 as email) from t", "REPLACE names no column: email"),
+        ('select * replace (1 as "e-mail") from (select n + 1 from t)', "REPLACE names no column"),
         ("select n from t where id = 'seven'", "the text 'seven' is compared with a UUID"),
         ("select n from t where id = text", "(?i)a text is compared with a UUID, but is none"),
         ("select odd::timestamp from t", "2026-03-05 25:61"),

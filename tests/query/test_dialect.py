@@ -15,7 +15,7 @@ EXAMPLES = re.findall(r"\. \| `(.*)` \| `(.*)` \|$", DIALECT_SECTION, re.MULTILI
 
 
 def test_all_examples_are_extracted_from_the_guide():
-    assert len(EXAMPLES) == 14
+    assert len(EXAMPLES) == 15
 
 
 @pytest.mark.slow

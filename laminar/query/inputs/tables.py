@@ -74,6 +74,8 @@ class Table:
     """The columns that have the value of their Hive folder in every file."""
     is_plain: bool = False
     """Whether DataFusion's Parquet scan gives the values that Laminar's reader gives."""
+    is_pruned_by_engine: bool = False
+    """Whether DataFusion may skip row groups by their statistics; see ``single_parts``."""
     has_file_column: bool = False
     """Whether scans of the table have :data:`FILE_COLUMN` as their last column."""
     time_zone: str | None = None
@@ -388,7 +390,7 @@ class Table:
             quoted_name,
             url,
             folder_types,
-            parquet_pruning=False,  # this argument overrides the session's setting
+            parquet_pruning=self.is_pruned_by_engine,
             schema=stored,
             file_sort_order=_NO_ORDER,
         )

@@ -175,10 +175,12 @@ def _queries(rng):
         yield f"select count(*), sum(id) from t where {name} {rng.choice('<=>')} ({keys})"
     limited = f"select * from t where {rng.choice(filters)} limit {GROUP_ROWS + 1}"
     yield f"select count(*) from ({limited})"
-    yield (  # one task runs this, without a serialized plan
-        f"with recursive r(c) as (select count(*) from t where {rng.choice(filters)} "
-        "union all select c from r where false) select * from r"
-    )
+    for text in rng.sample(filters, 3):  # one task runs this, without a serialized plan
+        step = f"select c + 1, id from r, t where c = 0 and {text}"
+        yield (
+            f"with recursive r(c, k) as (select 0, 0::bigint union all {step}) "
+            "select count(*), sum(k) from r"
+        )
 
 
 def _without_nan(row):

@@ -9,6 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 from deltalake import BloomFilterProperties, ColumnProperties, WriterProperties, write_deltalake
 
+from laminar.errors import QueryError
 from tests.query.filters.incomplete_statistics import (
     GROUP_ROWS,
     LONG_TEXT,
@@ -137,3 +138,21 @@ def test_only_tested_conditions_and_writers_use_indexes(condition, writer, is_in
     outcome = run(f"select id from t where {condition}", {"t": tmp_path}, workers=1)
     assert rows_of(outcome.table) == [(1,)]
     assert ("indexes" in outcome.mechanisms) == is_indexed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("condition", ["id >= 2", "id >= 2 and s is null"])
+def test_a_recursion_skips_row_groups_only_by_tested_conditions(condition, tmp_path):
+    path = tmp_path / "0.parquet"
+    pq.write_table(pa.table({"id": range(4), "s": [0, 0, None, None]}), path, row_group_size=2)
+    end = pq.read_metadata(path).row_group(1).column(0).dictionary_page_offset
+    damaged = bytearray(path.read_bytes())
+    damaged[4:end] = bytes(end - 4)  # only the last row group can be read
+    path.write_bytes(damaged)
+    step = f"select id + 1 from r join t on id = n where {condition}"
+    text = f"with recursive r(n) as (select 2 union all {step}) select n from r order by n"
+    if "null" in condition:
+        with pytest.raises(QueryError, match="Parquet"):
+            run(text, {"t": tmp_path}, workers=1)
+    else:
+        assert rows_of(run(text, {"t": tmp_path}, workers=1).table) == [(2,), (3,), (4,)]

@@ -92,11 +92,11 @@ class InputFile:
         """
         if self.remote and self.remote.tag and rules.since_0_4:
             return tagged_fingerprint(self.size, self.remote.tag)
-        modified_ns = self._status.st_mtime_ns if self._status else modified_ns(self.name)
+        time_ns = self._status.st_mtime_ns if self._status else modified_ns(self.name)
         if rules.since_0_4:
-            return f"{self.size} {modified_ns} {xxhash.xxh3_64_hexdigest(self.tail)}"
+            return f"{self.size} {time_ns} {xxhash.xxh3_64_hexdigest(self.tail)}"
         tail = hashlib.blake2b(self.tail, digest_size=8).hexdigest()
-        return f"{self.size} {modified_ns} None {tail}"
+        return f"{self.size} {time_ns} None {tail}"
 
     def check(self, split: Split) -> None:
         """Raise :class:`~laminar.errors.InputError` unless it was opened as it was planned."""

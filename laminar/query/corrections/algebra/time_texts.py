@@ -14,8 +14,11 @@ WITHOUT_SECONDS: Final = re.compile(r"^([0-9-]{10}[Tt ][0-9]{2}:[0-9]{2})($|[^:.
 _MINUTES_END: Final = len("2026-03-05 11:30")
 
 
-def with_seconds(text: Expr) -> Expr:
-    """Return ``text`` with ``:00`` after its minutes, if it is a timestamp without seconds."""
+def with_seconds(text: Expr, otherwise: Expr | None = None) -> Expr:
+    """Return ``text`` with ``:00`` after its minutes, if it is a timestamp without seconds.
+
+    ``otherwise`` may replace a text that is not a literal, and clearly no such timestamp.
+    """
     if (literal := ex.string_of(text)) is not None:
         return ex.string(WITHOUT_SECONDS.sub(r"\1:00\2", literal))
     # This test is several times faster than the pattern.
@@ -23,4 +26,5 @@ def with_seconds(text: Expr) -> Expr:
     after_minutes = ex.call("substr", text, ex.number(_MINUTES_END + 1), ex.number(1))
     may_lack_seconds = ex.all_of([has_minutes, ex.infix("<>", after_minutes, ex.string(":"))])
     pattern, replacement = ex.string(WITHOUT_SECONDS.pattern), ex.string("${1}:00${2}")
-    return ex.case(may_lack_seconds, ex.call("regexp_replace", text, pattern, replacement), text)
+    completed = ex.call("regexp_replace", text, pattern, replacement)
+    return ex.case(may_lack_seconds, completed, otherwise or text)

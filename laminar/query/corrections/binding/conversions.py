@@ -27,7 +27,7 @@ from laminar.io.nested import is_list, is_text, storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.instants import EPOCH_UNITS
+from laminar.query.corrections.algebra.instants import EPOCH_UNITS, is_instant
 from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS, with_seconds
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rules.barriers import fail_if
@@ -69,6 +69,8 @@ def _converted(node: Expr, catalog: Catalog) -> Expr:
         if any(pat.is_temporal(_type_of(operand, catalog)) for operand in node.args):
             return node.with_args(_with_type(operand, catalog) for operand in node.args)
         return node
+    if node.op == "ALLOP" and "<>" in node.template and _is_uuid(_type_of(node.args[0], catalog)):
+        return ex.negated(_converted(Expr("ANYOP", "({0} = ANY({1}))", node.args), catalog))
     if (operands := ex.value_and_list(node)) is not None:
         converted = dict(zip(operands, _unified_with_list(node, *operands, catalog), strict=True))
         return node.with_args(converted[operand] for operand in node.args)
@@ -107,20 +109,17 @@ def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -
     if not is_list(list_type):
         return value, items
     item_type = list_type.value_type
-    if items.op == "PARAMETER" and _is_uuid(value_type) and is_text(item_type):
-        texts = catalog.value_of(items) or ()
-        uuids = [_uuid_literal(text) for text in texts]
-        return value, ex.call("make_array", *uuids) if uuids else _cast_items(
-            items, value_type, catalog
-        )
+    if _is_uuid(value_type) and items.op == "PARAMETER":
+        if is_text(item_type):
+            literals = ", ".join(_uuid_literal(text).key for text in catalog.value_of(items) or ())
+            items = ex.leaf("VALUE", f"make_array({literals})")  # no rule needs to visit them
+        return value, _cast_items(items, value_type, catalog)
     if items.op == "make_array":
         value, *elements = _unified([value, *items.args], catalog, are_compared=True)
         if tuple(elements) != items.args:
             return value, items.with_args(elements)
     if not pat.is_null(_type_of(node, catalog)):  # DataFusion accepts the operands
         return value, items
-    if _is_uuid(value_type) and pat.is_binary(item_type):  # a parameter with Python's UUIDs
-        return value, _cast_items(items, value_type, catalog)
     are_times = pat.is_time(value_type) and pat.is_time(item_type)
     are_timestamps = pat.is_timestamp(value_type) and pat.is_timestamp(item_type)
     if are_times or are_timestamps:
@@ -152,7 +151,7 @@ def _lacks_seconds(value: Expr, catalog: Catalog) -> bool:
 def _as_timestamp_text(value: Expr, catalog: Catalog) -> Expr:
     if value.op in ("STRING", "PARAMETER") and not _lacks_seconds(value, catalog):
         return value
-    if not is_text(_type_of(value, catalog)):
+    if not is_text(_type_of(value, catalog)) or is_instant(value, catalog):  # as from nvl
         return value
     return with_seconds(_with_type(value, catalog))
 
@@ -161,7 +160,7 @@ def _as_uuid(value: Expr, catalog: Catalog) -> Expr:
     if not is_text(_type_of(value, catalog)):
         return value
     if value.is_constant:
-        return _uuid_literal(ex.string_of(value) or catalog.value_of(value))
+        return ex.cast(_uuid_literal(ex.string_of(value) or catalog.value_of(value)), _UUID)
     options = ex.string(_UUID_PUNCTUATION), ex.string(""), ex.string("g")
     digits = ex.call("regexp_replace", value, *options)
     is_invalid = ex.negated(ex.call("regexp_like", digits, ex.string(_UUID_DIGITS)))
@@ -171,11 +170,11 @@ def _as_uuid(value: Expr, catalog: Catalog) -> Expr:
 
 def _uuid_literal(text: str | None) -> Expr:
     if text is None:
-        return ex.cast(ex.NULL, _UUID)
+        return ex.NULL
     digits = re.sub(_UUID_PUNCTUATION, "", text)
     if not re.fullmatch(_UUID_DIGITS, digits):
         raise QueryError(f"invalid query: the text {text!r} {_NO_UUID}")
-    return ex.cast(ex.leaf("VALUE", f"(x'{digits}')"), _UUID)
+    return ex.leaf("VALUE", f"(x'{digits}')")
 
 
 def _with_type(value: Expr, catalog: Catalog) -> Expr:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from typing import Final
 
 import pyarrow as pa
 
@@ -19,6 +21,9 @@ from laminar.query.corrections.binding.syntax import (
     variant,
 )
 from laminar.query.corrections.faults import UNPLANNED_FAULTS, Fault, UncheckedError
+
+_COMPUTED_NAME: Final = re.compile(r"\w\(|\w [-+*/%|]+ \w")
+"""Matches DataFusion's name for a value without an alias, such as ``sum(t.x)`` or ``t.a + t.b``."""
 
 
 def bind_select_item(item: Node, scope: Scope) -> list[Entry]:
@@ -147,7 +152,7 @@ def _replaced_name(identifier: Node, names: Sequence[str | None], scope: Scope) 
     if spelled in names:
         return spelled
     if name_of(identifier) not in names:
-        if None in names and not spelled.isidentifier():  # DataFusion names a value by its text
+        if None in names and _COMPUTED_NAME.search(spelled):
             raise UncheckedError(f"no column named {spelled}")
         known = ", ".join(quoted(name) for name in names if name)
         refuse(identifier, f"REPLACE names no column: {spelled} is not one of {known}")

@@ -34,6 +34,12 @@ def use_indexes(query: QueryContext, scan: Operator) -> Operator:
     return scans.with_indexes(scan, tests)
 
 
+def has_only_safe_predicates(scan: Operator) -> bool:
+    """Whether DataFusion may also test the predicates of a scan on the bounds of row groups."""
+    types = [column.type for column in columns.file_columns(scan)]
+    return all(_is_safe(predicate, types) for predicate in scans.predicates_of(scan))
+
+
 def _is_safe(condition: Expression, types: Sequence[pa.DataType]) -> bool:
     parsed = Parsed.of(condition)
     if parsed.operator in ("And", "Or"):

@@ -44,6 +44,12 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
         before: INTERVAL '1 day' = INTERVAL '24 hours'
         after:  canonical(INTERVAL '1 day') = canonical(INTERVAL '24 hours')
     """
+    if (operands := ex.value_and_list(node)) and node.op not in catalog.user_functions:
+        value, items = operands  # DataFusion searches a constant list by the bits of a float
+        if items.is_constant and pat.is_floating(catalog.type_of(value)):
+            return node.with_args(
+                canonical(arg, catalog) if arg is value else arg for arg in node.args
+            )
     is_choice = node.op in _CHOICES and len(node.args) > 1
     is_comparison = node.op in (*ex.COMPARISONS, "IN")
     if not (is_choice or is_comparison) or node.op in catalog.user_functions:

@@ -73,7 +73,9 @@ def parse_without_seconds(node: Expr, catalog: Catalog) -> Expr:
         return node
     catalog.faults.add(Fault.CONVERSION)
     first_attempt = ex.call("arrow_try_cast", text, ex.string(catalog.type_name(target)))
-    return ex.call("coalesce", first_attempt, node.with_args([with_seconds(text), *others]))
+    # Only a cast that raises an error needs the other texts once more.
+    completed = with_seconds(text, otherwise=ex.NULL if is_try_cast(node) else text)
+    return ex.call("coalesce", first_attempt, node.with_args([completed, *others]))
 
 
 def is_try_cast(node: Expr) -> bool:

@@ -2,14 +2,37 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from laminar.io.nested import is_list
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation
 from laminar.query.corrections.faults import Fault
 
 
-def correct_failed_search(node: Expr, catalog: Catalog) -> Expr:
+def correct_failed_searches(rows: Relation, catalog: Catalog) -> Relation:
+    """Correct the searches of an operator. A condition treats null as false, so it needs less."""
+
+    def in_value(value: Expr) -> Expr:
+        return value.mapped(partial(_correct_search, catalog=catalog))
+
+    def in_condition(condition: Expr) -> Expr:
+        if condition.op in ("AND", "OR"):
+            return condition.with_args(map(in_condition, condition.args))
+        if condition.op == "ANYOP":
+            return condition.with_args(map(in_value, condition.args))
+        return in_value(condition)
+
+    if not any(value.has("ANYOP", *ex.MEMBERSHIP_FUNCTIONS) for value in rows.expressions):
+        return rows
+    if isinstance(rows, Filter | Join):
+        return rows.mapped(in_condition)
+    return rows.mapped(in_value) if isinstance(rows, Project) else rows
+
+
+def _correct_search(node: Expr, catalog: Catalog) -> Expr:
     """Without a match, make ``ANY`` null and ``array_has`` false. DataFusion can give the opposite.
 
     ::

@@ -106,6 +106,8 @@ def _value_tested_by_list(condition: Expr) -> Expr | None:
         condition = condition.args[0]
     if condition.op == "IN":
         return condition.args[0]
+    if (operands := ex.value_and_list(condition)) is not None and operands[1].is_constant:
+        return operands[0]
     if condition.op == "OR" and all(branch.op in ("=", "IN") for branch in condition.args):
         return condition.args[0].args[0]
     return None
