@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks import consensus, data, parquet, release, stream
-from benchmarks.batch import join, sql, sql_clusters
+from benchmarks.batch import join, sql, sql_clusters, sql_tpcds
 from benchmarks.contest import Contest, Contestant, Sample, log, run_contest
 from benchmarks.fabric import join as task_join
 from benchmarks.large import share
@@ -131,6 +131,11 @@ def _tpch(engine: str, full_scale: int, settings: Settings, code: Path) -> Conte
     return Contestant.from_trial(OURS, trial)
 
 
+def _tpcds(full_scale: int, settings: Settings, code: Path) -> Contestant:
+    scale = parquet.scaled(settings, full_scale)
+    return sql_tpcds.Suite(settings, scale, inside=release.importing(code)).contestants(sql.OURS)[0]
+
+
 class Part(NamedTuple):
     """A part with one contest. ``contestant`` takes the folder that contains the package."""
 
@@ -147,6 +152,8 @@ SIMPLE_PARTS = {
     "ray": Part("Join in Ray tasks", "seconds", _ray_join),
     "tpch": Part("TPC-H SF 1", "seconds", partial(_tpch, sql.SINGLE_CALLS, 1)),
     "tpch10": Part("TPC-H SF 10 in a context", "seconds", partial(_tpch, sql.OURS, 10), warm_ups=0),
+    "tpcds": Part("TPC-DS SF 1 in a context", "CPU seconds", partial(_tpcds, 1), warm_ups=0),
+    "tpcds10": Part("TPC-DS SF 10 in a context", "CPU seconds", partial(_tpcds, 10), warm_ups=0),
     "loss": Part(
         f"TPC-H query {LOSS_QUERY} at SF 10 loses one of eight workers",
         "CPU seconds",

@@ -48,31 +48,35 @@ def contests(settings: Settings) -> Iterator[Contest]:
     large, small = scaled(settings, 10), scaled(settings, 1)
     yield contest(
         title=f"TPC-DS SF {large:g}",
-        groups=[_Suite(settings, large).contestants("DuckDB", OURS)],
+        groups=[Suite(settings, large).contestants("DuckDB", OURS)],
         targets={(OURS, "DuckDB"): 1 / 1.9},
         ceilings={SLOW: 0},
     )
     yield contest(
         title=f"TPC-DS SF {large:g} without query {UNFINISHED_BY_SAIL}",
-        groups=[_Suite(settings, large, UNFINISHED_BY_SAIL).contestants("Sail", OURS)],
+        groups=[Suite(settings, large, UNFINISHED_BY_SAIL).contestants("Sail", OURS)],
         targets={(OURS, "Sail"): 1 / 0.7},
         repeats=1,
     )
     yield contest(
         title=f"TPC-DS SF {small:g}: short queries",
-        groups=[_Suite(settings, small).contestants("DuckDB", OURS)],
+        groups=[Suite(settings, small).contestants("DuckDB", OURS)],
     )
 
 
 @dataclass(frozen=True)
-class _Suite:
+class Suite:
+    """The queries at one scale; ``inside`` is a prefix of each engine's command."""
+
     settings: Settings
     scale: float
     omitted: int | None = None
+    inside: Sequence[str] = ()
     limits: dict[int, float] = field(default_factory=dict)
     """The CPU seconds above which each query counts as slow."""
 
     def contestants(self, *engines: str) -> list[Contestant]:
+        """One for each engine."""
         return [
             Contestant.from_trial(engine, partial(self._trial, engine), ours=engine == OURS)
             for engine in engines
@@ -102,8 +106,8 @@ class _Suite:
         settings.scratch.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
             Path(scratch, QUERIES_FILE).write_text(json.dumps(list(queries.values())))
-            options = {"engine": engine, "tables": tables}
-            child = Child("sql:run", settings.logs, python=python, scratch=scratch, **options)
+            options = {"engine": engine, "tables": tables, "scratch": scratch}
+            child = Child("sql:run", settings.logs, inside=self.inside, python=python, **options)
             try:
                 reports = {number: child.expect(QUERY_TIMEOUT_SECONDS) for number in queries}
             finally:
