@@ -13,6 +13,7 @@ which a user's sink delegates.
 from __future__ import annotations
 
 import json
+import math
 import platform
 import re
 import secrets
@@ -139,15 +140,19 @@ class Registration(NamedTuple):
         return [cls(*match.groups()) for match in found if match]
 
 
+class EmptySourcesError(OutputError):
+    """A job has lost its store, and has no input yet whose age could show that it is new."""
+
+
 class JobIdentity(NamedTuple):
     """What tells a job's commits from those of others if its store is lost."""
 
     registrations: tuple[Registration, ...]
-    """For its paths as they are spelled, and for the places to which they lead."""
+    """For its paths as they are spelled; and for the places to which they lead, with patterns."""
     is_unique: bool
     """Whether a job with the same name and sources is this one, wherever its store is."""
     oldest_ns: Callable[[], float]
-    """The sources offer nothing that was written before this time. Blocks."""
+    """The sources offer nothing that was written before this time; infinite if they are empty."""
 
 
 class SharedOutput(Protocol):
@@ -293,13 +298,7 @@ class OutputCheck:
         is_new = run.history.checkpoint is None
         if writers := _writers_among(lost, output):
             last_ns = max(map(committed_ns, writers)) if is_new and committed_ns else None
-            if last_ns is not None and last_ns < run.identity.oldest_ns():
-                run.notes.append(
-                    f"warning: {self._unrecorded(output)}. All input is newer than those rows, so "
-                    "it is read as new: rows repeat only if it has them again"
-                )
-            else:
-                self._require_consent(output, may_be_another_job=True)
+            self._require_newer_input(output, last_ns)
         elif (is_new or own.isdisjoint(known)) and _writers_among(alike, output):
             run.notes.append(
                 f"warning: {output} has rows of a job with the same name and sources, which the "
@@ -312,6 +311,19 @@ class OutputCheck:
         if removed or not own.issubset(known):
             run.writes.append(partial(self._register, output, own, removed))
         return identity
+
+    def _require_newer_input(self, output: SharedOutput, committed_ns: float | None) -> None:
+        """Without that, or the user's consent, a job that has lost its store must not run."""
+        oldest_ns = -math.inf if committed_ns is None else self.run.identity.oldest_ns()
+        if (committed_ns or 0) < oldest_ns < math.inf:
+            self.run.notes.append(
+                f"warning: {self._unrecorded(output)}. All input is newer than those rows, so "
+                "it is read as new: rows repeat only if it has them again"
+            )
+            return
+        # An empty folder may only be unmounted, and have the old files later.
+        kind = EmptySourcesError if oldest_ns == math.inf else OutputError
+        self._require_consent(output, kind, ". If this is another job, give it another name")
 
     def _predecessors(
         self,
@@ -333,7 +345,12 @@ class OutputCheck:
         # A store that replaces this one removes its registration. Release 0.5 made none.
         is_replaced = identity is not None and all(entry.identity != identity for entry in known)
         if is_table and run.identity.is_unique and (is_new or is_replaced):
-            return alike, alike
+            # Another folder behind the same link, or another pattern, is another source.
+            exact = run.identity.registrations[-1].job
+            others = {entry.identity for entry in known if entry.job not in jobs}
+            others -= {entry.identity for entry in alike if entry.job == exact}
+            same = [entry for entry in alike if entry.identity not in others]
+            return alike, list({*same, *_at_same_store(alike, own)})
         return alike, _at_same_store(alike, own)
 
     def _registrations(self, identity: str | None, *, is_remote: bool) -> set[Registration]:
@@ -399,14 +416,15 @@ class OutputCheck:
         job, store = self.run.job, self.run.store
         return f"{output} has rows of the job {job!r} that its store {store} has no record of"
 
-    def _require_consent(self, output: object, *, may_be_another_job: bool = False) -> None:
+    def _require_consent(
+        self, output: object, kind: type[OutputError] = OutputError, hint: str = ""
+    ) -> None:
         problem = self._unrecorded(output)
         if not self.run.allow_duplicates:
-            raise OutputError(
+            raise kind(
                 f"{problem}: the store is missing, or an older copy. Put the latest store back; or "
                 f"run once with {ALLOW_DUPLICATES_OPTION}, which may write those rows again but "
-                f"loses none; or {START_OVER}"
-                + (". If this is another job, give it another name" if may_be_another_job else "")
+                f"loses none; or {START_OVER}{hint}"
             )
         self.run.notes.append(f"warning: {problem}: they may now be written again")
 

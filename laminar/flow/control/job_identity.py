@@ -13,6 +13,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 from laminar.flow.connectors.file_sources import Files
@@ -38,9 +39,9 @@ def identity_of(job: str, store: Store, planned: Sequence[tuple[Source, Json]]) 
     # The same path may hold other files each day. Without a name, each set of them is another job.
     files = [facts if isinstance(source, Files) else None for source, facts in planned]
     spelled = _registration(job, place, sources, files)
-    real_files = [None] * len(files) if is_unique else files
+    real_files = list(map(_pattern_of, sources)) if is_unique else files
     real = _registration(job, _real(place), list(map(_without_links, sources)), real_files)
-    return JobIdentity((spelled, real), is_unique, lambda: min(map(_oldest_ns, sources)))
+    return JobIdentity((spelled, real), is_unique, partial(_oldest_of_all_ns, sources))
 
 
 def _registration(
@@ -60,6 +61,16 @@ def _registration(
 def _may_repeat(source: Source) -> bool:
     """Whether a new job gets the rows that an earlier one got from an equal source."""
     return bool(target_of(source)) and getattr(source, "start", None) != "latest"
+
+
+def _pattern_of(source: Source) -> str | None:
+    return source.wanted.pattern if isinstance(source, Folder) else None
+
+
+def _oldest_of_all_ns(sources: Sequence[Source]) -> float:
+    """Infinite if all sources are empty. If only some are, nothing is known of their input."""
+    times = set(map(_oldest_ns, sources))
+    return -math.inf if math.inf in times and len(times) > 1 else min(times)
 
 
 def _oldest_ns(source: Source) -> float:

@@ -13,6 +13,7 @@ from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.config import WORKERS_MAX, JobConfig
 from laminar.errors import ConfigError
+from laminar.flow.connectors.output_check import EmptySourcesError
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
 from laminar.flow.control.job_identity import DEFAULT_NAME
@@ -119,18 +120,24 @@ def run(
         if history.finished:
             _report_finished(name, check_finished(job, opened, name, at), notify)
             return None
-        plan = prepared(
-            job,
-            opened,
-            name,
-            resuming=at is not None,
-            at=at,
-            on_note=notify,
-            available_now=available_now,
-            history=history,
-            workers=local_workers,
-            allow_duplicates=allow_duplicates,
-        )
+        try:
+            plan = prepared(
+                job,
+                opened,
+                name,
+                resuming=at is not None,
+                at=at,
+                on_note=notify,
+                available_now=available_now,
+                history=history,
+                workers=local_workers,
+                allow_duplicates=allow_duplicates,
+            )
+        except EmptySourcesError:
+            if not available_now:
+                raise
+            notify("caught up: there is no input")  # the next run repeats the check
+            return None
         if available_now and at is not None and has_nothing_to_do(plan, opened, name, at):
             notify(f"caught up: nothing is new since checkpoint {at.id}")
             skipped_run = progress_without_workers(at)

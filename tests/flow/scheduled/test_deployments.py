@@ -134,3 +134,33 @@ def test_a_named_job_is_refused_although_its_input_has_grown(kind, request):
     with pytest.raises(OutputError, match="has no record of"):
         run("b")
     loader.check("a")
+
+
+def test_an_empty_folder_does_not_replace_a_lost_store(request):
+    job = Loader("delta", request)
+    job.run("a")
+    shutil.rmtree("state")
+    Path("in/a.csv").rename("unmounted.csv")
+    assert job.run() is None
+    with pytest.raises(OutputError, match="has no record of"):
+        flow.run(flow.read(flow.folder("in")).write(job.sink), workers=1)
+    Path("unmounted.csv").rename("in/a.csv")
+    with pytest.raises(OutputError, match="has no record of"):
+        job.run()
+    job.check("a")
+
+
+def test_jobs_of_one_name_with_other_patterns_share_a_table(request):
+    def run(pattern, store):
+        job = flow.read(flow.folder("in", pattern=pattern)).write(loader.sink)
+        flow.run(job, workers=1, name="orders", store=store, available_now=True)
+
+    loader = Loader("delta", request)
+    for value in "ab":
+        Path(f"in/{value}.csv").write_text(f"value\n{value}\n")
+    run("a*", "first")
+    run("b*", "second")
+    for pattern in "a*", None:
+        with pytest.raises(OutputError, match="has no record of"):
+            run(pattern, "third")
+    loader.check("ab")

@@ -71,8 +71,8 @@ class Departures:
         """The files of this worker whose departure the last listing has shown."""
         self._of_others: OrderedDict[Hashable, deque[str]] = OrderedDict()
         """The files of other workers, by size and by name. Only checkpoints have their hash."""
-        self._has_uncompressed = False
-        """Whether such a file has departed, so that a compressed one may have its content."""
+        self._uncompressed: OrderedDict[Hashable, None] = OrderedDict()
+        """What departed files would keep if they were compressed; see :func:`_stem_keys`."""
         self._former_names: dict[str, list[str]] = {}
         """See :class:`.Watcher`. Kept until the file is read, which ``min_age_s`` may delay."""
         self._checkpointed: dict[str, Lane | None] = {}
@@ -94,7 +94,7 @@ class Departures:
         }
         for name, stamp in self._watcher.departed.items():
             self._index_recent(name, stamp)
-        for known in (self._recent, self._of_others):
+        for known in (self._recent, self._of_others, self._uncompressed):
             while len(known) > RECENT_KEYS_MAX:
                 known.popitem(last=False)
 
@@ -110,16 +110,20 @@ class Departures:
         self._at_start = {}
         for file in departed:
             self._at_start |= dict.fromkeys(_keys(*file), file)
-            self._has_uncompressed |= not is_compressed(file.name)
+            self._remember_if_uncompressed(*file)
         return [file.name for file in departed if missing_since(file.version) is None]
 
     def _index_recent(self, name: str, stamp: Json) -> None:
-        self._has_uncompressed |= not is_compressed(name)
+        self._remember_if_uncompressed(name, stamp)
         if lane_of(name) not in self._lanes:
             for key in (stamp[0], _namesake(name)):
                 self._of_others.setdefault(key, deque(maxlen=ALIKE_FILES_MAX)).append(name)
         elif version := self._own_version(name):
             self._recent.update(dict.fromkeys(_keys(name, version), _Departed(name, version)))
+
+    def _remember_if_uncompressed(self, name: str, stamp: Json) -> None:
+        if not is_compressed(name):
+            self._uncompressed.update(dict.fromkeys(_stem_keys(name, stamp)))
 
     def unnoticed_moves(self) -> Iterator[tuple[str, str]]:
         """The earlier and present names of read files whose move :meth:`origin_of` may not find."""
@@ -175,7 +179,8 @@ class Departures:
         for file in candidates:
             if self._has_rows_of(name, version, file.version):
                 return Origin(file.name, is_certain=False)
-        if self._has_uncompressed and (plain := self._watcher.decompressed_version(name)):
+        may_be_compressed = any(key in self._uncompressed for key in _stem_keys(name, version))
+        if may_be_compressed and (plain := self._watcher.decompressed_version(name)):
             for file in self._candidates(name, plain, []):
                 if file.version[-1] == plain[-1]:
                     return Origin(file.name, is_certain=False)
@@ -272,6 +277,11 @@ def _keys(name: str, version: Json) -> list[Hashable]:
 def _identity(name: str, version: Json) -> Hashable:
     """Identifies a file and its rows, which include its partition values."""
     return (*version[:2], inode_of(version), version[-1], keys_of(name))
+
+
+def _stem_keys(name: str, stamp: Json) -> tuple[Hashable, Hashable]:
+    """Tools that compress a file keep its time, or its name before their extension."""
+    return stamp[1] // 10**9, _namesake(os.path.splitext(name)[0] if is_compressed(name) else name)
 
 
 def _namesake(name: str) -> Hashable:
