@@ -7,6 +7,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
+from laminar import flow
 from laminar.arrow.dictionaries import dictionaries_in
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.part_files import FolderFiles
@@ -86,3 +87,19 @@ def test_the_files_of_a_job_do_not_repeat_a_large_dictionary(job, output_format,
     columns = [read(path)["user"] for path in out.glob("part-*")]
     assert sorted(name for column in columns for name in column.to_pylist()) == sorted(NAMES)
     assert sum(len(categories(column)) for column in columns) == len(NAMES)
+
+
+@pytest.mark.parametrize("checkpoints", [1, 2], ids=["one segment", "merged segments"])
+def test_the_files_of_a_stream_do_not_repeat_a_large_dictionary(checkpoints, tmp_path):
+    sink = flow.parquet(tmp_path, partition_by="day", file_age_s=3600)
+    for number in range(checkpoints):
+        codes = [2 * number, 2 * number + 1]
+        columns = {"user": categorical(codes), "rank": categorical(codes, ordered=True)}
+        transaction = sink.begin(1, f"worker-{number:06}")
+        transaction.write(pa.record_batch({"day": [0, 1], **columns}))
+        sink.commit([transaction.finish() if number == checkpoints - 1 else transaction.prepare()])
+    for day in (0, 1):
+        (path,) = tmp_path.glob(f"day={day}/*.parquet")
+        rows, used = pq.ParquetFile(path).read(), NAMES[day : 2 * checkpoints : 2]
+        assert rows["user"].to_pylist() == rows["rank"].to_pylist() == used
+        assert (categories(rows["user"]), categories(rows["rank"])) == (used, NAMES)
