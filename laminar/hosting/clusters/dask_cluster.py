@@ -343,7 +343,8 @@ class DaskCluster:
             self._request(wanted if self._unplaced else 0, usable)
         self._check_any_usable(usable)
         cores = [max(0, load.free) for load in loads.values()]
-        shortage = self._shortage(wanted, sum(cores)) if self._unplaced else ""
+        queued = (self._is_queued(name, usable) for name in set(placed).difference(withdrawn))
+        shortage = self._shortage(wanted, sum(cores)) if self._unplaced or any(queued) else ""
         spare = (min(load.free // self.size.threads, load.agents_max) for load in loads.values())
         return Review(shortage, withdrawn, sum(max(0, int(count)) for count in spare))
 

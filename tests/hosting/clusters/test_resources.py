@@ -124,7 +124,8 @@ def test_each_dask_job_takes_a_free_gpu_or_waits(gpus):
 def test_a_job_queues_behind_tasks_of_dask_only_if_no_gpu_is_free(gpus):
     gpus.hold("big")
     assert gpus.launch(gpus.job(), "agent-a") == "small"
-    assert gpus.launch(gpus.job(), "agent-b") == "big"
+    assert gpus.launch(queued := gpus.job(), "agent-b") == "big"
+    assert "GPU=1" in queued.review(["agent-b"]).shortage
 
 
 @needs_dask
@@ -135,6 +136,6 @@ def test_the_later_of_two_jobs_that_chose_one_gpu_moves(gpus):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(second, "_loads", lambda _: stale)
         assert gpus.launch(second, "agent-b") == "big"
-    assert not first.review(["agent-a"]).withdrawn
+    assert first.review(["agent-a"])[:2] == ("", [])
     assert second.review(["agent-b"]).withdrawn == ["agent-b"]
     assert gpus.launch(second, "agent-c") == "small"
