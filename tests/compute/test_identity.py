@@ -4,11 +4,14 @@ import hashlib
 import os
 import subprocess
 import sys
+from argparse import Namespace
+from functools import partial
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 
+from laminar.compute.resume import pickle_digest
 from laminar.compute.resume.identity import Identity
 
 VALUES = [
@@ -164,6 +167,23 @@ def test_the_arguments_that_release_0_6_stored_with_a_resume_flag_still_match(mo
     now = identity_of(len)
     stored = hashlib.blake2b(b"['--resume']", digest_size=8).hexdigest()
     assert not list(now.changes_since(msgspec.structs.replace(now, arguments=stored)))
+
+
+@pytest.mark.parametrize("earlier", [None, False, True])
+@pytest.mark.parametrize("later", [None, False, True])
+def test_the_value_of_a_parsed_resume_flag_is_ignored(earlier, later, monkeypatch):
+    def identity(flag, day=1):
+        words = {None: [], False: ["--no-resume"], True: ["--resume"]}[flag]
+        monkeypatch.setattr(sys, "argv", ["job.py", *words])
+        return identity_of(partial(max, Namespace(resume=flag, day=day)))
+
+    stored, other_day = identity(earlier), identity(earlier, day=2)
+    assert not list(identity(later).changes_since(stored))
+    assert list(identity(later).changes_since(other_day))
+    with monkeypatch.context() as release_0_6:
+        release_0_6.setattr(pickle_digest, "_has_resume_flag", lambda _: False)
+        stored = identity(later)
+    assert not list(identity(later).changes_since(stored))
 
 
 def test_no_argument_or_value_is_stored(monkeypatch):

@@ -291,6 +291,16 @@ def test_the_resume_flag_of_the_program_is_not_another_argument(job, monkeypatch
 
 
 @pytest.mark.slow
+def test_a_run_that_starts_over_for_a_changed_value_recommends_a_name(job):
+    copy, settings = job.function, {"resume": False}
+    job.function = lambda t: settings and copy(t)
+    job.stop()
+    settings["resume"] = True
+    (note,) = job.run().notes
+    assert note.endswith("name each run, as in resume='monday'")
+
+
+@pytest.mark.slow
 def test_an_input_that_was_read_in_place_is_verified_by_the_resumed_run(job):
     laminar.run_shuffle(job.source, by="id", out=job.folder / "parts", partitions=16, workers=1)
     job.source = job.folder / "parts"

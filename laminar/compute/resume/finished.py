@@ -16,7 +16,7 @@ from laminar.batch.output.results import TaskFiles
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.plan import ComputePlan
 from laminar.compute.results.agreement import Agreement, files_of
-from laminar.compute.resume.identity import Identity
+from laminar.compute.resume.identity import FUNCTION_CHANGED, Identity
 from laminar.compute.resume.manifest import MapManifest
 from laminar.compute.resume.saver import Saver
 from laminar.errors import FunctionError, ResumeError
@@ -67,6 +67,8 @@ class FinishedPartitions:
             return
         change = earlier.function_change(self._identity)
         if change and self._spec.resume_name is None:
+            if change == FUNCTION_CHANGED:  # the value may be a script's own --resume flag
+                change += "; to continue despite that, name each run, as in resume='monday'"
             self._mismatch = ResumeError(change)
         else:
             self.earlier = earlier

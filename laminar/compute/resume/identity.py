@@ -25,8 +25,10 @@ from laminar.hosting.user_modules import module_sources, user_modules_among
 if TYPE_CHECKING:
     from laminar.compute.resume.pickle_digest import PickleContents
 
-RESUME_FLAG: Final = "--resume"
+RESUME_FLAGS: Final = ("--resume", "--no-resume")
 """A script's own way to ask for ``resume=True``, which the interrupted run did not have."""
+
+FUNCTION_CHANGED: Final = "the function has changed, or a value that it uses"
 
 _QUOTED_NAME: Final = re.compile(r"""["'](\w++)["']""")
 _EXPANDED_NAME: Final = re.compile(r"\$\{?(\w+)")
@@ -38,7 +40,10 @@ class Identity(msgspec.Struct, frozen=True):
     code: str
     """The function, and the code and plain values that it reaches in the user's modules."""
     sent: str = ""
-    """Everything in the function's pickle."""
+    """Everything in the function's pickle: digests separated by spaces, of which one must match.
+
+    A second one includes the value of a parsed ``--resume`` flag, as that of release 0.6 does.
+    """
     arguments: str = ""
     environment: dict[str, str] = {}
     """The environment variables whose names occur in the function or in the user's modules."""
@@ -66,8 +71,8 @@ class Identity(msgspec.Struct, frozen=True):
         texts.update(sent.variables, _QUOTED_NAME.findall(code), _EXPANDED_NAME.findall(code))
         return cls(
             digest_of_values(values),
-            sent.digest,
-            _text_digest(repr([argument for argument in sys.argv[1:] if argument != RESUME_FLAG])),
+            f"{sent.digest} {sent.verbatim_digest}".rstrip(),
+            _text_digest(repr([word for word in sys.argv[1:] if word not in RESUME_FLAGS])),
             {name: _text_digest(os.environ[name]) for name in texts.intersection(os.environ)},
             {name: _text_digest(source) for name, source in sources.items()},
         )
@@ -81,8 +86,9 @@ class Identity(msgspec.Struct, frozen=True):
         for name in sorted(self.modules.keys() & earlier.modules.keys()):
             if self.modules[name] != earlier.modules[name]:
                 yield f"the module {name} has changed"
-        if (self.code, self.sent) != (earlier.code, earlier.sent):
-            yield "the function has changed, or a value that it uses"
+        common_digests = set(self.sent.split(" ")).intersection(earlier.sent.split(" "))
+        if self.code != earlier.code or not common_digests:
+            yield FUNCTION_CHANGED
         differing = self.environment.items() ^ earlier.environment.items()
         for name in sorted({name for name, _ in differing}):
             yield f"the environment variable {name} has changed"

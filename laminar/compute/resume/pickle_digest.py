@@ -37,6 +37,8 @@ class PickleContents:
     """What :func:`inspect_pickle` has found."""
 
     digest: str = ""
+    verbatim_digest: str = ""
+    """With the value of a parsed ``--resume`` flag, if that makes a difference."""
     variables: set[str] = field(default_factory=set)
     """The names of environment variables that occur in the pickle."""
     imports: set[str] = field(default_factory=set)
@@ -45,22 +47,33 @@ class PickleContents:
 
 def inspect_pickle(function: object) -> PickleContents:
     """Pickle ``function`` without keeping the bytes."""
-    digest, contents = xxhash.xxh3_128(), PickleContents()
+    contents = PickleContents()
+    contents.digest, has_flag = _digest(function, contents, ignores_flag=True)
+    if has_flag:
+        contents.verbatim_digest, _ = _digest(function, contents, ignores_flag=False)
+    return contents
+
+
+def _digest(function: object, contents: PickleContents, *, ignores_flag: bool) -> tuple[str, bool]:
+    """The digest, and whether it has ignored a flag."""
+    digest = xxhash.xxh3_128()
 
     def write(data: Any) -> None:
         digest.update(data if isinstance(data, bytes | bytearray) else data.raw())
 
+    pickler = _StablePickler(SimpleNamespace(write=write), contents, ignores_flag=ignores_flag)
     try:
-        _StablePickler(SimpleNamespace(write=write), contents).dump(function)
-        contents.digest = digest.hexdigest()
+        pickler.dump(function)
     except Exception:  # noqa: BLE001 - a user's __repr__, or the depth; the job itself can run
-        contents.digest = secrets.token_hex(16)  # matches no other run
-    return contents
+        return secrets.token_hex(16), False  # matches no other run
+    return digest.hexdigest(), pickler.has_ignored_flag
 
 
 class _StablePickler(FunctionPickler):
-    def __init__(self, file: object, contents: PickleContents) -> None:
+    def __init__(self, file: object, contents: PickleContents, *, ignores_flag: bool) -> None:
         super().__init__(file)
+        self.has_ignored_flag = False
+        self._ignores_flag = ignores_flag
         self._contents = contents
         self._variables = set(os.environ)
         self._numbered: dict[int, tuple[int, object]] = {}
@@ -93,8 +106,8 @@ class _StablePickler(FunctionPickler):
             return tuple, (_code_fields(value),)
         if isinstance(value, TypeVar):
             return str, (value.__name__,)
-        if type(value) is Namespace and vars(value).get("resume") is True:
-            # The parsed --resume flag of a script: digest its arguments as they are without it.
+        if self._ignores_flag and _has_resume_flag(value):
+            self.has_ignored_flag = True
             return Namespace(**vars(value) | {"resume": False}).__reduce_ex__(self.proto)
         reduced = super().reducer_override(value)
         if reduced is NotImplemented or not isinstance(value, type):
@@ -102,6 +115,12 @@ class _StablePickler(FunctionPickler):
         constructor, arguments, *rest = reduced
         stable = [argument for argument in arguments if not _is_class_id(argument)]
         return constructor, tuple(stable), *rest
+
+
+def _has_resume_flag(value: object) -> bool:
+    """Whether these are a script's parsed arguments, with a ``--resume`` that is on or unset."""
+    flag = vars(value).get("resume", False) if type(value) is Namespace else False
+    return flag is True or flag is None
 
 
 def _digest_of_plain(items: Collection[Any]) -> int:
