@@ -1,5 +1,6 @@
 """Invariant: a function that works in a script works on a worker process, in any kind of job."""
 
+import asyncio
 import gc
 import multiprocessing
 import os
@@ -13,6 +14,7 @@ import weakref
 import datafusion
 import numpy as np
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 import laminar
@@ -50,6 +52,55 @@ assert rows["n"].to_pylist() == [7, 7]
 rates = flow.read(flow.files("in.parquet")).map(lambda batch: pa.table({"n": [rate()]}))
 flow.run(rates.write(flow.parquet("out")), workers=1, store="state")
 assert pq.read_table("out")["n"].to_pylist() == [7]
+"""
+
+POOL_SCRIPT = """
+import dataclasses, functools, multiprocessing, pickle
+import datafusion, laminar, pyarrow as pa, pyarrow.parquet as pq
+from laminar import flow
+
+@dataclasses.dataclass
+class Point:
+    x: int
+
+def prepare(offset):  # the worker's own __main__ has this name and the next
+    global OFFSET
+    OFFSET = offset
+
+def load(point):
+    return Point(point.x + OFFSET)
+
+@functools.cache
+def double(x):
+    return 2 * x
+
+def values(ids, method="fork"):
+    with multiprocessing.get_context(method).Pool(1, prepare, [10]) as pool:
+        points = pool.map(load, [Point(x) for x in ids.to_pylist()])
+        assert all(type(point) is Point for point in points)
+        return pa.array(pool.map(double, [point.x for point in points]))
+
+def mapped(batch):
+    return {"n": values(batch["id"])}
+
+def spawning(batch):
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        try:
+            pool.map(repr, [Point(1)])
+        except pickle.PicklingError:  # instead of a pool that hangs
+            return mapped(batch)
+
+pq.write_table(pa.table({"id": [1]}), "in.parquet")
+udfs = [datafusion.udf(values, [pa.int64()], pa.int64(), "stable", name) for name in "fg"]
+with laminar.Context({"t": "in.parquet"}, workers=1) as context:
+    for function in (mapped, spawning):
+        assert context.map_batches(function, "t").read_all().to_pylist() == [{"n": 22}]
+    rows = context.sql("select f(g(f(id))) as n from t", udfs=udfs).read_all()
+    assert rows.to_pylist() == [{"n": 148}]
+
+stream = flow.read(flow.files("in.parquet")).map(mapped)
+flow.run(stream.write(flow.parquet("out")), workers=1, store="state")
+assert pq.read_table("out").to_pylist() == [{"n": 22}]
 """
 
 TERMINATED_SCRIPT = """
@@ -178,3 +229,80 @@ def test_sigterm_is_noticed_while_the_main_thread_runs_native_code():
 def test_streams_aggregates_and_windows_can_call_a_cached_function_of_the_script(tmp_path):
     (tmp_path / "job.py").write_text(CACHING_SCRIPT)
     subprocess.run([sys.executable, "job.py"], cwd=tmp_path, check=True, timeout=120)
+
+
+@pytest.mark.slow
+def test_a_forked_pool_can_call_the_functions_and_classes_of_the_script(tmp_path):
+    (tmp_path / "job.py").write_text(POOL_SCRIPT)
+    subprocess.run([sys.executable, "job.py"], cwd=tmp_path, check=True, timeout=120)
+
+
+@pytest.mark.slow
+def test_a_pool_that_is_older_than_a_function_refuses_it(context):
+    def start_pool():
+        if "pool" not in vars(multiprocessing.util):
+            multiprocessing.util.pool = multiprocessing.get_context("fork").Pool(1)
+
+    def later():
+        return 1
+
+    def use_pool():
+        with vars(multiprocessing.util).pop("pool") as pool:
+            return pool.apply(later)
+
+    run(context, "batches", start_pool)
+    with pytest.raises(FunctionError, match="started before the worker received later"):
+        run(context, "batches", use_pool)
+
+
+@pytest.mark.slow
+def test_the_alarm_of_a_failed_call_is_cancelled_before_its_retry(context, tmp_path):
+    def flaky(batch):
+        if (tmp_path / "failed").exists():
+            return {"seconds": [signal.alarm(0)]}
+        (tmp_path / "failed").touch()
+        signal.alarm(600)
+        raise ConnectionError
+
+    result = context.map_batches(flaky, "t", partitions=1, retries=1)
+    assert result.read_all().to_pydict() == {"seconds": [0]}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("handler", ["exit", "SIG_DFL", "SIG_IGN", "event loop"])
+def test_sigterm_drains_a_worker_whatever_handler_the_function_has_set(handler, tmp_path):
+    async def serve():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, sys.exit, 143)
+        signal.raise_signal(signal.SIGTERM)
+        await asyncio.Event().wait()
+
+    def preempted(batch):
+        if not (tmp_path / "signalled").exists():
+            (tmp_path / "signalled").touch()
+            if handler == "event loop":
+                asyncio.run(serve())
+            signal.signal(signal.SIGTERM, getattr(signal, handler, sys.exit))
+            signal.raise_signal(signal.SIGTERM)
+        return batch
+
+    with laminar.Context({"t": ROWS}, workers=1) as context:
+        first = run(context, "batches", os.getpid)
+        summary = context.map_batches(preempted, "t", out=tmp_path / "out", partitions=1)
+        assert pq.read_table(tmp_path / "out") == ROWS
+        assert summary.retries == (handler == "event loop")
+        # The signal's report may follow the result, but the worker then gets no further work.
+        assert any(run(context, "batches", os.getpid) != first for _ in range(100))
+
+
+@pytest.mark.slow
+def test_a_fork_gets_the_sigterm_handler_of_the_function(context):
+    def exit_code():
+        previous = signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
+        fork = multiprocessing.get_context("fork")
+        child = fork.Process(target=signal.raise_signal, args=[signal.SIGTERM])
+        child.start()
+        signal.signal(signal.SIGTERM, previous)
+        child.join()
+        return child.exitcode
+
+    assert run(context, "batches", exit_code) == [7, 7]

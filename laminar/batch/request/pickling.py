@@ -9,12 +9,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, lru_cache
 from operator import attrgetter
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import Any, Final
 
 import cloudpickle
 
+from laminar.batch.worker.script_code import received
+
 _CACHED_FUNCTION: Final = type(cache(id))
+_DEFINITIONS: Final = (FunctionType, type, _CACHED_FUNCTION)
 
 
 class FunctionPickler(cloudpickle.Pickler):  # type: ignore[misc]
@@ -31,9 +34,28 @@ class FunctionPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return super().reducer_override(value)
 
 
+class _Sender(FunctionPickler):
+    """Pickles itself as its function, followed by the definitions that this sends by value."""
+
+    def __init__(self, file: io.BytesIO, function: object) -> None:
+        super().__init__(file)
+        self._function = function
+        self._definitions: list[object] = []
+
+    def reducer_override(self, value: Any) -> Any:
+        if value is self:  # the list is complete by the time that it is pickled
+            return received, (self._function, self._definitions)
+        reduced = super().reducer_override(value)
+        if reduced is not NotImplemented and isinstance(value, _DEFINITIONS):
+            self._definitions.append(value)
+        return reduced
+
+
 def pickled(function: object) -> bytes:
     """Raises ``TypeError`` or ``pickle.PicklingError``."""
-    FunctionPickler(file := io.BytesIO()).dump(function)
+    sender = _Sender(file := io.BytesIO(), function)
+    sender.dump(sender)
+    sender.clear_memo()  # a cycle would keep the function's values alive
     return file.getvalue()
 
 

@@ -20,6 +20,7 @@ Setting up the process:
 
 - ``allocators``: settings for jemalloc and mimalloc.
 - ``environment``: checks the output and spill folders when a job first uses them.
+- ``script_code``: lets a function's forked pool call the code of the job's script.
 - ``signals``: lets a user's function have the main thread, and receives SIGTERM.
 - ``user_code``: the driver's modules and log levels.
 - ``without_pandas``: a faster start, without importing pandas.

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import os
 import shutil
+import signal
 import tempfile
 import threading
 import time
@@ -23,12 +24,13 @@ from typing import Final, NoReturn
 import pyarrow as pa
 
 from laminar.batch import protocol
-from laminar.batch.protocol import Draining, FromWorker, LinkFailure, Ready
+from laminar.batch.protocol import Draining, Failed, FromWorker, LinkFailure, Ready
 from laminar.batch.summary import report_interval_min_s
 from laminar.batch.worker.attempt import Resources
 from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES
 from laminar.batch.worker.executor import Executor
 from laminar.batch.worker.process_memory import rss_bytes
+from laminar.batch.worker.script_code import share_script_with_forks
 from laminar.batch.worker.signals import MainThread, Termination
 from laminar.blocking.node import BlockingNode, connect
 from laminar.cluster.memory import InMemoryKv
@@ -135,6 +137,13 @@ class _Process:
         termination.wait()
         self.send(Draining())
 
+    def send_for_task(self, termination: Termination, message: FromWorker) -> None:
+        """An event loop in the function sees SIGTERM too, so its error may be due to that."""
+        if termination.has_arrived and isinstance(message, Failed) and message.raised_by:
+            self.send(Draining())
+            self.exit(128 + signal.SIGTERM)  # another worker repeats the call
+        self.send(message)
+
     async def watch_links(self, node: Node) -> None:
         await report_links(node.sender, lambda *report: self.send(LinkFailure(*report)))
 
@@ -193,9 +202,10 @@ def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
     pipes = DriverPipes()
     process = _Process(pipes, limit_bytes)
     with worker_node(name, cluster, limit_bytes, pipes.read_network()) as node:
+        share_script_with_forks()
         termination = Termination()
         main_thread = MainThread()
-        worker = Resources(node, process.folder, process.send)
+        worker = Resources(node, process.folder, partial(process.send_for_task, termination))
         executor = Executor(worker, threads, process.fail, main_thread)
         forward_warnings(executor.warn)
         process.send(Ready(node.local_addr))

@@ -20,6 +20,7 @@ from laminar.batch.request.spec import JobSpec
 from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.calls import is_raised_by_user
 from laminar.batch.worker.results import durable_output
+from laminar.batch.worker.signals import cancel_alarm
 from laminar.compute.batches.batching import row_range, with_batch_rows
 from laminar.compute.batches.row_locations import Preceding, describe_rows
 from laminar.compute.batches.slices import Slice
@@ -133,6 +134,7 @@ class BatchWork:
                         has_rows = True
                         yield batch
                 except FunctionError as error:
+                    cancel_alarm()
                     if has_rows or not self.retries or not is_raised_by_user(error):
                         raise  # the driver decides, and discards what the task has written
                     if failures > self.retries:

@@ -23,6 +23,7 @@ from typing import Final, NoReturn
 import anyio
 import pyarrow as pa
 
+from laminar.batch.worker.script_code import share_script_with_forks
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.job import Job
 from laminar.config import JobConfig
@@ -86,6 +87,7 @@ def main() -> NoReturn:
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]
     install_modules(head["modules"])
     set_log_levels(head.get("logs", {}))
+    share_script_with_forks()
     assignment: Assignment = pickle.loads(pipes.receive())
     shuffle = network.configure(assignment.node.shuffle, assignment.node.node)
     node = replace(assignment.node, listen=network.listen, shuffle=shuffle)
