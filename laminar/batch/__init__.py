@@ -5,6 +5,7 @@ Shared by SQL, ``map_partitions`` and ``laminar shuffle``:
 - ``request``: the user's options, and the job specification that is built from them.
 - ``planner``: lists and inspects the inputs.
 - ``output``: publishes the result.
+- ``function_results``: converts what a user's function returns; streams use it too.
 - ``summary``: the progress snapshots and the final statistics that users get.
 - ``report``: the dashboard, the saved report and ``EXPLAIN ANALYZE``.
 - ``events``: the logger for losses, retries and warnings.

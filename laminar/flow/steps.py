@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -24,8 +24,8 @@ WINDOW: Final = "window"
 WINDOW_END: Final = "window_end"
 """The column that holds the end of a session."""
 
-Function: TypeAlias = Callable[[pa.RecordBatch], ArrowData | None]
-"""Transforms a batch into any Arrow-compatible data, or None for no rows."""
+Function: TypeAlias = Callable[[pa.RecordBatch], ArrowData | Mapping[str, Any] | None]
+"""Transforms a batch into any Arrow-compatible data, a dict of columns, or None for no rows."""
 
 Condition: TypeAlias = pc.Expression | Callable[[pa.RecordBatch], object]
 """``pc.field("price") > 100``, or a function that returns a boolean array."""

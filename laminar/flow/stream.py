@@ -55,8 +55,8 @@ class Stream:
         """Transform each batch.
 
         ``function`` takes a ``pyarrow.RecordBatch`` and returns Arrow-compatible data (pyarrow,
-        polars, pandas, DuckDB), or None for no rows. It runs in a thread and may block. After a
-        failure it receives the same rows again, possibly in different batches.
+        polars, pandas, DuckDB), a dict of columns, or None for no rows. It runs in a thread and may
+        block. After a failure it receives the same rows again, possibly in different batches.
         """
         return self._then(steps.Map(function))
 

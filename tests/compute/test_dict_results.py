@@ -43,6 +43,46 @@ def test_each_item_of_a_column_is_a_row(values, kind):
     assert (column.type, column.to_pylist()) == (kind, expected)
 
 
+@pytest.mark.parametrize("container", [list, iter, pd.Series])
+def test_a_list_of_matrices_is_a_column_of_nested_lists(container):
+    matrices = [CUBE[0], CUBE[0, :0], None, CUBE[1].T]
+    column = converted({"boxes": container(matrices)})["boxes"]
+    assert column.type == pa.list_(pa.list_(pa.float32()))
+    assert column.to_pylist() == [None if it is None else it.tolist() for it in matrices]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("partitions", [1, 2])
+@pytest.mark.parametrize(
+    ("result", "remedy", "corrected"),
+    [
+        (
+            lambda n: {"x": np.ones((1, 2, n + 1))},
+            r"list\(matrix\)\)$",
+            lambda n: {"x": list(np.ones((1, 2, n + 1)))},
+        ),
+        (
+            lambda n: {"x": [n and 0.5]},
+            r"in a dict.*pa.array\(values, type\)",
+            lambda n: {"x": pa.array([n and 0.5], pa.float64())},
+        ),
+        (
+            lambda n: dict.fromkeys("ab" if n else "ba", (1,)),
+            r"\(the order of the columns[^;]*$",
+            lambda n: dict.fromkeys("ab", (1,)),
+        ),
+    ],
+)
+def test_dicts_that_disagree_get_a_remedy_that_works(result, remedy, corrected, partitions):
+    def run(function):
+        options = {"batch_rows": 3, "partitions": partitions, "workers": 1}
+        return laminar.map_batches(lambda t: function(t["id"][0].as_py()), IDS, **options)
+
+    with pytest.raises(FunctionError, match=remedy):
+        run(result)
+    assert run(corrected).read_all().num_rows == 2
+
+
 def test_columns_may_be_arrow_data():
     columns = {"a": pa.chunked_array([[1], [2]]), "b": pa.array([3, 4]), "c": pl.Series([5, None])}
     assert converted(columns).to_pydict() == {"a": [1, 2], "b": [3, 4], "c": [5, None]}
@@ -56,7 +96,9 @@ def test_columns_may_be_arrow_data():
         ({"a": {"x": [1]}}, "column 'a'.*a single dict"),
         ({"a": {1, 2}}, "column 'a'.*a single set"),
         ({"a": np.float32(1)}, "column 'a'.*a single float32"),
-        ([{"a": 1}], "column 'a'.*give it a list"),
+        ({"a": 1}, "column 'a'.*give it a list"),
+        ([{"a": 1}], "from_pylist.*yield"),
+        ([IDS, UserDict(tokens=[1, 2], mask=[1, 1])], "from_pylist.*yield"),
         ({"a": None}, "column 'a'.*give it a list"),
         ({"a": [1, "x"]}, "column 'a'.*same type"),
         ({"a": np.ones((2, 0))}, "column 'a'.*empty vectors"),

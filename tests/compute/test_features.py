@@ -5,6 +5,7 @@
 
 import json
 
+import numpy as np
 import pandas as pd
 import polars as pl
 import pyarrow as pa
@@ -12,8 +13,11 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
-from laminar.compute.results import metadata
-from laminar.compute.results.metadata import ResultMetadata
+from laminar import flow
+from laminar.batch.function_results import metadata
+from laminar.batch.function_results.metadata import ResultMetadata
+from laminar.flow.operators.row_functions import Evaluation
+from laminar.flow.steps import Map
 from laminar.io.dialects.hugging_face import features_of
 
 pytestmark = pytest.mark.usefixtures("on_threads")
@@ -129,7 +133,6 @@ def test_a_large_result_is_converted_in_slices(monkeypatch):
     ("name", "values"),
     [
         ("label", pa.array([0.0, 1.0])),
-        ("label", pa.array([0, 1], pa.int8())),
         ("tags", pa.array([["cat"]])),
         ("image", pa.array([{"bytes": b"x", "path": 1}])),
         ("image", pa.array([{"bytes": b"x"}])),
@@ -138,6 +141,14 @@ def test_a_large_result_is_converted_in_slices(monkeypatch):
 def test_a_replaced_column_keeps_its_own_type_and_has_no_feature(name, values):
     result = applied(dataset(), {name: values}, warnings := [])
     assert (result[name].chunk(0), features_of(result.schema), warnings) == (values, {}, [])
+
+
+def test_labels_of_another_integer_type_get_a_warning():
+    labels = pa.array([0, 1], pa.int32())
+    result = applied(dataset(), {"label": labels}, warnings := [])
+    assert (result["label"].chunk(0), features_of(result.schema)) == (labels, {})
+    (warning,) = warnings
+    assert "'label' loses its class names, because it was returned as int32" in warning
 
 
 def test_labels_that_pandas_turns_into_floats_get_a_warning():
@@ -157,3 +168,61 @@ def test_an_append_keeps_the_types_of_the_existing_files(function, had_features,
     laminar.map_batches(function, earlier, **options)
     laminar.map_batches(function, rows, append=True, **options)
     assert pq.read_table(tmp_path / "out").to_pylist() == rows.to_pylist() * 2
+
+
+def streamed(rows, *functions):
+    return Evaluation(rows.to_batches()[0]).after([Map(function) for function in functions])
+
+
+@pytest.mark.parametrize("first", FUNCTIONS.values(), ids=FUNCTIONS)
+@pytest.mark.parametrize("second", [lambda rows: rows, FUNCTIONS["polars"]], ids=["same", "polars"])
+def test_features_survive_the_maps_of_a_stream(first, second, tmp_path):
+    batch = streamed(dataset(), first, second)
+    plain = streamed(dataset().replace_schema_metadata(), first, second)
+    assert batch.schema.types == plain.schema.types  # as a union or stored state needs them
+    sink = flow.parquet(tmp_path)
+    transaction = sink.begin(1, "worker-000001")
+    transaction.write(batch)
+    sink.commit([transaction.prepare()])
+    (file,) = tmp_path.glob("*.parquet")
+    assert pq.read_table(file).to_pylist() == dataset().to_pylist()
+    check_features(pq.read_schema(file))
+    assert not any(key.startswith(b"laminar") for key in pq.read_schema(file).metadata)
+
+
+def test_a_feature_that_one_map_of_a_stream_has_lost_does_not_return():
+    def named(rows):
+        return pl.DataFrame(rows).with_columns(label=pl.lit("cat"))
+
+    def renumbered(rows):
+        return pl.DataFrame(rows).with_columns(label=pl.col("id"))
+
+    features = features_of(streamed(dataset(), named, renumbered).schema)
+    assert features.keys() == COLUMNS.keys() - {"label"}
+
+
+def test_the_map_of_a_stream_copies_the_arrays_of_a_dict():
+    matrix = np.ones((1, 2))
+    batch = streamed(dataset(), lambda _: {"vector": matrix})
+    matrix[:] = 0
+    assert batch.to_pydict() == {"vector": [[1, 1]]}
+    with pytest.raises(ValueError, match=r"map\(\) returned, column 'a'"):
+        streamed(dataset(), lambda _: {"a": "text"})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("had_features", [False, True])
+def test_a_stream_keeps_the_types_of_its_folder(had_features, tmp_path):
+    """Release 0.6 wrote the types that a result without features has."""
+    rows, out = dataset(), tmp_path / "out"
+    (source := tmp_path / "in").mkdir()
+    earlier = rows if had_features else rows.replace_schema_metadata()
+    for name, table in [("a", earlier), ("b", rows)]:
+        pq.write_table(table, source / f"{name}.parquet")
+        stream = flow.read(flow.folder(source)).map(pl.DataFrame)
+        flow.run(
+            stream.write(flow.parquet(out)), workers=1, store=tmp_path / "state", available_now=True
+        )
+    first, second = map(pq.read_table, sorted(out.glob("*.parquet")))
+    assert first == second
+    assert (first["text"].type == pa.string()) == had_features

@@ -95,6 +95,18 @@ def _check_same_columns(
             raise FunctionError(
                 f"the results have different schemas: partition {first_partition} has "
                 f"{expected} where partition {partition} has {found}; "
-                "return the same columns and types for every partition (with pandas, use "
-                "read_pandas(types_mapper=pandas.ArrowDtype))"
+                "return the same columns and types for every partition "
+                f"({schema_remedy(first.columns[start:], result.columns[start:])})"
             ) from None
+
+
+def schema_remedy(first: Sequence[str], later: Sequence[str]) -> str:
+    """How to make two results agree, given the descriptions of their columns."""
+    if sorted(first) == sorted(later):
+        return "the order of the columns, or of a dict's keys, counts too"
+    if any("fixed_size_list" in column for column in set(first) ^ set(later)):
+        return "for a matrix whose width varies, return list(matrix)"
+    return (
+        "in a dict, state the type with pa.array(values, type); with pandas, use "
+        "read_pandas(types_mapper=pandas.ArrowDtype)"
+    )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
@@ -10,8 +10,8 @@ import pyarrow as pa
 from laminar.arrow.codec import empty_batch
 from laminar.arrow.pandas_index import with_named_index
 from laminar.arrow.readers import RepeatableReader
+from laminar.batch.function_results.columns import is_dict, table_of
 from laminar.compute.function import user_code
-from laminar.compute.results.columns import table_of
 from laminar.errors import FunctionError
 
 RESULT_BATCH_ROWS: Final = 16_384
@@ -37,6 +37,12 @@ def result_batches(function: object, result: Any, subject: Subject) -> Iterator[
     if isinstance(result, pa.RecordBatch):
         yield result
         return
+    if isinstance(result, list) and any(map(is_dict, result)):
+        # Rows whose values are all lists would pass for columns.
+        raise FunctionError(
+            f"the function returned a list of dicts for {subject()}: if each dict is a row, return "
+            "pa.Table.from_pylist(rows); if each is a dict of columns, yield them one by one"
+        )
     with user_code(lambda: f"the function failed on {subject()}", function):
         empty: list[pa.RecordBatch] = []
         parts = result if has_parts(result) else [result]
@@ -62,7 +68,7 @@ def _as_reader(data: Any, subject: Subject) -> pa.RecordBatchReader:
     if library == "pandas" and type(data).__name__ == "DataFrame":
         # By default, whether row numbers become a column depends on which rows a filter kept.
         data = pa.Table.from_pandas(data, preserve_index=False)
-    if isinstance(data, Mapping) and not hasattr(data, "__arrow_c_stream__"):
+    if is_dict(data):
         try:
             return table_of(data).to_reader()
         except ValueError as error:

@@ -12,6 +12,7 @@ import pyarrow as pa
 from laminar.arrow.buffer.table_spill import TableSpill
 from laminar.arrow.codec import size_of
 from laminar.batch.output.results import TaskFiles, describe_columns
+from laminar.compute.results.agreement import schema_remedy
 from laminar.compute.results.result_type import (
     ResultType,
     TypeConflictError,
@@ -127,8 +128,9 @@ class TypeSettler:
         return read_back()
 
     def _conflict(self, first: pa.Schema, later: pa.Schema) -> FunctionError:
+        columns = describe_columns(first), describe_columns(later)
         return FunctionError(
             f"the result of partition {self._partition} has different schemas: "
-            f"first {', '.join(describe_columns(first))}, "
-            f"then {', '.join(describe_columns(later))}; always return the same columns and types"
+            f"first {', '.join(columns[0])}, then {', '.join(columns[1])}; "
+            f"always return the same columns and types ({schema_remedy(*columns)})"
         )

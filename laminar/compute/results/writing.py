@@ -9,11 +9,11 @@ from typing import Final
 
 import pyarrow as pa
 
+from laminar.batch.function_results.metadata import ResultMetadata, for_one_file
 from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.results import write_files
-from laminar.compute.results.metadata import ResultMetadata, for_one_file
 from laminar.compute.results.settling import TypeSettler
 from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.memory_budget import divide

@@ -50,6 +50,11 @@ class OutputTypes:
         self._earlier = kept.schema
         """The types of earlier runs, whose files may be gone."""
 
+    @property
+    def schema(self) -> pa.Schema:
+        """The columns that the folder is known to have."""
+        return self._kept.schema
+
     def adopt_files(self, *, is_restored: bool = False) -> None:
         """Forget the types of an emptied folder; take those of its files if the store has none.
 

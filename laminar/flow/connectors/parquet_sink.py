@@ -23,6 +23,7 @@ from typing import Final, Literal, TypeAlias, get_args
 
 import pyarrow as pa
 
+from laminar.batch.function_results.stream_features import with_feature_types
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.known_paths import known_name
@@ -205,7 +206,8 @@ class ParquetFolder:
     def in_kept_types(self, stored: pa.Schema) -> pa.Schema:
         """A result of :meth:`stored_schema`, with the types of the folder's other files."""
         if self.types is None:
-            return stored
+            return with_feature_types(stored, None)
+        stored = with_feature_types(stored, self.types.schema)
         fitted, notes = self.types.fitted(stored, self.writing.partition_by)
         self._warn_once(notes)
         return fitted

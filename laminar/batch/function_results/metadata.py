@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from laminar.arrow.codec import copied
 from laminar.arrow.row_sizes import bounded_slices
-from laminar.compute.results.features import Described, fitted, have_same_values
+from laminar.batch.function_results.features import Described, fitted, have_same_values
 from laminar.io.dialects import geo, hugging_face, pandas
 from laminar.io.dialects.hugging_face import denies_features, features_of, with_features
 from laminar.io.memory_budget import BATCH_BYTES_MAX
@@ -58,10 +58,9 @@ class ResultMetadata:
             yield batch
             return
         if self._last is None or not schema.equals(self._last[0], check_metadata=True):
-            self._last = (schema, self._described(schema))
+            self._last = (schema, self.described(schema))
         described = self._last[1]
-        if self._labels:
-            self._check_labels(batch)
+        self.check_labels(batch, described)
         if not self._inherited:
             yield batch.replace_schema_metadata(described.metadata)
         elif described.types == schema.types:
@@ -72,7 +71,8 @@ class ResultMetadata:
             for part in bounded_slices(batch, BATCH_BYTES_MAX):
                 yield conform(copied(part), described)
 
-    def _described(self, schema: pa.Schema) -> pa.Schema:
+    def described(self, schema: pa.Schema) -> pa.Schema:
+        """The schema that :meth:`applied` gives to a batch of ``schema``."""
         # pandas adds this entry itself, and it describes the index of a single frame.
         entries: Any = dict(schema.metadata or {})
         entries.pop(pandas.KEY, None)
@@ -101,16 +101,27 @@ class ResultMetadata:
             return next(column for column in columns if column.feature is not None)
         return Described(columns[0].field if columns else field, None)
 
-    def _check_labels(self, batch: pa.RecordBatch) -> None:
-        """Converting the floats back would give batches different types, if some are meant."""
-        for field, column in zip(batch.schema, batch.columns, strict=True):
-            is_suspect = field.name in self._labels and pa.types.is_floating(field.type)
-            if is_suspect and 0 < column.null_count < len(column):
-                self._labels.remove(field.name)
+    def check_labels(self, batch: pa.RecordBatch, described: pa.Schema) -> None:
+        """Warn of labels of another numeric type. Those may be meant, so they are not converted."""
+        for name in sorted(self._labels):
+            if (index := batch.schema.get_field_index(name)) < 0:
+                continue
+            column = batch.column(index)
+            kind = column.type
+            if pa.types.is_floating(kind) and 0 < column.null_count < len(column):
+                cause = (
+                    "floats, which pandas makes of integers with nulls: convert the input with "
+                    "types_mapper=pandas.ArrowDtype"
+                )
+            elif pa.types.is_integer(kind) and kind != pa.int64():
+                cause = f"{kind}: return int64 to keep them"
+            else:
+                continue
+            self._labels.remove(name)
+            if name not in features_of(described):
                 self._warn(
-                    f"warning: column {field.name!r} loses its class names, because it was "
-                    "returned as floats, which pandas makes of integers with nulls: convert the "
-                    "input with types_mapper=pandas.ArrowDtype"
+                    f"warning: column {name!r} loses its class names, because it was returned as "
+                    + cause
                 )
 
 

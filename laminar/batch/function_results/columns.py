@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Set
+from collections.abc import Iterator, Mapping, Set
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
+
+
+def is_dict(data: object) -> bool:
+    """Whether ``data`` is a mapping that does not convert itself to Arrow."""
+    return isinstance(data, Mapping) and not hasattr(data, "__arrow_c_stream__")
 
 
 def table_of(columns: Mapping[Any, Any]) -> pa.Table:
@@ -37,7 +42,22 @@ def _column_of(values: Any) -> Any:
         raise TypeError(f"it is a single {type(values).__name__}")
     if dimensions > 1:
         return _vectors(values if np.ma.isMaskedArray(values) else np.asarray(values))
-    return pa.array(values)
+    values = list(values) if isinstance(values, Iterator) else values
+    try:
+        return pa.array(values)
+    except pa.ArrowException:
+        if not any(getattr(value, "ndim", 0) > 1 for value in values):
+            raise
+    return pa.array([_nested_lists(value) for value in values])
+
+
+def _nested_lists(value: Any) -> Any:
+    """Pyarrow converts only arrays of one dimension within a list."""
+    if getattr(value, "ndim", 0) <= 1:
+        return value
+    if np.ma.isMaskedArray(value):
+        return value.tolist()
+    return [_nested_lists(row) for row in np.asarray(value)]
 
 
 def _vectors(matrix: Any) -> Any:

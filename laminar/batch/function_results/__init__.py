@@ -1,0 +1,1 @@
+"""Converts what a function returns, in batch maps and in streams."""

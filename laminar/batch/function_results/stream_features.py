@@ -1,0 +1,57 @@
+"""Carries Hugging Face features through the maps of a stream, to its Parquet files. Pure.
+
+Invariant: a column keeps the type that the function gave it, because unions and stored state depend
+on that. A batch only names the types that its features need, and the sink converts to them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import pyarrow as pa
+
+from laminar.batch.function_results.metadata import ResultMetadata
+from laminar.io.dialects import hugging_face
+from laminar.io.dialects.hugging_face import features_of, with_features
+from laminar.io.schema import pack_schema, unpack_schema
+
+TYPES_KEY: Final = b"laminar.feature_types"
+"""In the metadata of a batch: the packed schema that its features describe."""
+
+
+def with_input_features(
+    result: pa.RecordBatch, given: pa.Schema, warn: Callable[[str], None]
+) -> pa.RecordBatch:
+    """The ``result`` of a function whose input had the schema ``given``."""
+    entries = given.metadata
+    if not entries or hugging_face.KEY not in entries:
+        return result
+    if TYPES_KEY in entries:
+        given = unpack_schema(entries[TYPES_KEY].decode())
+    own = _without_types(result.schema)
+    describer = ResultMetadata([given], warn, lambda: None)
+    described = describer.described(own)
+    describer.check_labels(result, described)
+    features = features_of(described)
+    metadata: Any = with_features(own, features).metadata
+    if features and not described.equals(own.with_metadata(described.metadata or {}), True):
+        metadata = {**metadata, TYPES_KEY: pack_schema(described)}
+    return result.replace_schema_metadata(metadata)
+
+
+def with_feature_types(schema: pa.Schema, existing: pa.Schema | None) -> pa.Schema:
+    """The schema of a file for such results. Columns of ``existing`` files keep their types."""
+    packed = (schema.metadata or {}).get(TYPES_KEY)
+    if packed is None:
+        return schema
+    own, given = _without_types(schema), unpack_schema(packed.decode())
+    described = ResultMetadata([given], lambda _: None, lambda: existing).described(own)
+    entries: Any = own.metadata
+    return with_features(pa.schema(described).with_metadata(entries), features_of(described))
+
+
+def _without_types(schema: pa.Schema) -> pa.Schema:
+    entries: Any = dict(schema.metadata or {})
+    entries.pop(TYPES_KEY, None)
+    return schema.with_metadata(entries)
