@@ -72,7 +72,12 @@ class Termination:
         # Python writes a signal's number at once, even while the main thread is in native code.
         signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
         signal.signal(signal.SIGTERM, self._on_signal)
-        signal.signal = wraps(signal.signal)(partial(self._set_handler))
+
+        @wraps(signal.signal)  # a function, which libraries can still pickle by that name
+        def set_handler(signalnum: int, handler: Any) -> Any:
+            return self._set_handler(signalnum, handler)
+
+        signal.signal = set_handler
         os.register_at_fork(
             before=self._block, after_in_parent=self._unblock, after_in_child=self._reset_in_child
         )
