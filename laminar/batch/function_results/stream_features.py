@@ -16,7 +16,7 @@ from laminar.io.dialects import hugging_face
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.schema import pack_schema, unpack_schema
 
-TYPES_KEY: Final = b"laminar.feature_types"
+TYPES_KEY: Final = b"laminar:feature_types"
 """In the metadata of a batch: the packed schema that its features describe."""
 
 
