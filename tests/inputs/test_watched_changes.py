@@ -222,6 +222,8 @@ def test_a_copy_is_named_once_its_original_is_gone(
     stream, content = Stream(flow.folder("in"), "state", workers=2), Path("in/a.csv").read_bytes()
     assert read() == [1]
     Path("in", copy).write_bytes(gzip.compress(content) if copy.endswith(".gz") else content)
+    if copy == "a.1.csv.gz":  # gzip keeps the time
+        os.utime(f"in/{copy}", (1, 1))
     early = read() if is_deleted_later else []
     assert not caplog.text
     Path("in/a.csv").unlink()

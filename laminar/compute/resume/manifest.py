@@ -25,7 +25,8 @@ from laminar.io.target import File
 from laminar.partition.hash_names import HashName
 from laminar.support.format_versions import check_header
 
-FORMAT: Final = 2
+FORMAT: Final = 3
+"""Since version 3, ``Identity.sent`` may have two digests."""
 
 _INPUT_OPTIONS: Final = [
     *("INPUT", "--by"),
