@@ -315,15 +315,16 @@ def test_an_input_that_was_read_in_place_is_verified_by_the_resumed_run(job):
 def test_a_newer_manifest_is_refused(job):
     job.stop()
     text = job.manifest.read_bytes()
-    job.manifest.write_bytes(text.replace(b"map 2", b"map 3"))
-    with pytest.raises(NewerFormatError, match="format version 3"):
+    job.manifest.write_bytes(text.replace(b"map 3", b"map 4"))
+    with pytest.raises(NewerFormatError, match="format version 4"):
         job.run()
     job.manifest.write_bytes(text)
     job.run()
     assert job.calls == 8
 
 
-def test_the_stored_form_of_version_2():
+@pytest.mark.parametrize("version", [2, 3])
+def test_the_stored_form(version):
     source = {
         "options": {"--by": ["k"]},
         "fingerprints": {"a": "1"},
@@ -351,10 +352,10 @@ def test_the_stored_form_of_version_2():
         "division": [["a", [0, 1], 900]],
         "slices": [[0, 1, 5, None]],
     }
-    text = b"laminar map 2\n" + with_checksum(stored)
+    text = b"laminar map %d\n" % version + with_checksum(stored)
     manifest = MapManifest.decode(text, "path")
     assert manifest.results[3].rows == 5
-    assert manifest.encode(manifest.results) == text
+    assert manifest.encode(manifest.results) == b"laminar map 3\n" + with_checksum(stored)
 
 
 DRIVER = """
