@@ -155,3 +155,14 @@ def test_parameters_keep_their_types(inputs):
 def test_errors_name_the_mistake(text, message, inputs):
     with pytest.raises(QueryError, match=message):
         run(text, inputs, workers=1)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select nvl(text, ts) from t where n = 1",
+        "select ts from (select text ts from t) a join (select ts from t where n = 1) b using (ts)",
+    ],
+)
+def test_a_text_that_stays_text_gets_no_seconds(text, inputs):
+    assert run(text, inputs, workers=1).table[0].to_pylist() == ["2026-03-05 11:30"]

@@ -58,7 +58,7 @@ SWAPPED_BYTES_MIN: Final = 1 << 20
 """A join without keys keeps a build side of up to this size, even if the other side is smaller."""
 
 SWAPPED_BYTES_MAX: Final = 8 << 20
-"""The probe side of such a join is broadcast only up to this size, before any filter."""
+"""It keeps one of up to this size if the other side is larger than this before its filters."""
 
 
 class _Needs(NamedTuple):
@@ -342,9 +342,11 @@ class _Cutter:
     def _is_much_larger(self, first: Plan, second: Plan) -> bool:
         estimate = self.estimate(second)
         # The effect of a filter is a guess, and a wrong guess would broadcast a large table.
-        if max(estimate.rows, estimate.table_rows) * estimate.row_bytes > SWAPPED_BYTES_MAX:
-            return False
-        return self.estimate(first).size_bytes > max(SWAPPED_BYTES_MIN, 4 * estimate.size_bytes)
+        unfiltered_bytes = max(estimate.rows, estimate.table_rows) * estimate.row_bytes
+        kept_bytes = (
+            SWAPPED_BYTES_MAX if unfiltered_bytes > SWAPPED_BYTES_MAX else SWAPPED_BYTES_MIN
+        )
+        return self.estimate(first).size_bytes > max(kept_bytes, 4 * estimate.size_bytes)
 
     def _cut_shared_build_join(self, join: Operator, needs: _Needs) -> Plan:
         """Cut a join in which every partition of the probe side needs the whole build side."""

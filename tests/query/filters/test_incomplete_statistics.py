@@ -1,13 +1,22 @@
 """Invariant: a query gives the same rows as without statistics, page indexes and Bloom filters."""
 
+import os
 import random
 
 import duckdb
+import numpy as np
 import polars as pl
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from deltalake import BloomFilterProperties, ColumnProperties, WriterProperties, write_deltalake
+from deltalake import (
+    BloomFilterProperties,
+    ColumnProperties,
+    WriterProperties,
+    convert_to_deltalake,
+    write_deltalake,
+)
+from pyiceberg.catalog.sql import SqlCatalog
 
 from laminar.errors import QueryError
 from tests.query.filters.incomplete_statistics import (
@@ -156,3 +165,33 @@ def test_a_recursion_skips_row_groups_only_by_tested_conditions(condition, tmp_p
             run(text, {"t": tmp_path}, workers=1)
     else:
         assert rows_of(run(text, {"t": tmp_path}, workers=1).table) == [(2,), (3,), (4,)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["iceberg", "delta"])
+def test_wrong_bounds_in_the_log_of_a_table_lose_no_row(kind, tmp_path):
+    path = tmp_path / "t" / "part-00000-0a.parquet"
+    path.parent.mkdir()
+    rows = pa.table({"s": ["A", "A", LONG_TEXT, "B"]})
+    pq.write_table(rows, path, row_group_size=2)
+    os.utime(path, (1, 1))
+    table = path.parent
+    if kind == "delta":
+        convert_to_deltalake(table)
+    else:
+        with SqlCatalog("test", uri="sqlite:///:memory:", warehouse=tmp_path.as_uri()) as catalog:
+            catalog.create_namespace("lake")
+            iceberg = catalog.create_table("lake.t", rows.schema)
+            iceberg.add_files([path.as_uri()])
+            table = iceberg.metadata_location
+    for text, where in ("select s from t where s = 'B'", None), ("select s from t", "s = 'B'"):
+        assert rows_of(run(text, {"t": table}, workers=1, where=where).table) == [("B",)]
+
+
+@pytest.mark.slow
+def test_a_join_without_keys_broadcasts_the_few_filtered_rows_of_a_large_table(tmp_path):
+    pq.write_table(pa.table({"id": np.arange(1_500_000)}), tmp_path / "0.parquet")
+    text = "select count(*) from t a join t b on a.id < b.id where b.id = 77"
+    outcome = run(text, {"t": tmp_path}, workers=1)
+    assert rows_of(outcome.table) == [(77,)]
+    assert max(stage.rows for stage in outcome.sizes) < 100

@@ -23,7 +23,7 @@ from laminar.io.read.sources import (
     plain_name,
     with_access_of,
 )
-from laminar.io.read.tables.delta_statistics import Statistics
+from laminar.io.read.tables.delta_statistics import Statistics, has_right_text_bounds
 from laminar.io.read.tables.scan import pack_deleted
 from laminar.io.schema_union import wider
 from laminar.storage.cloud.clients import delta_options
@@ -90,7 +90,8 @@ class DeltaVersion:
             deleted = vectors.pop(file_name(root, path, is_plain=True), b"") if vectors else b""
             if names is None or name in names:
                 keys = tuple(zip(keys_now, values, strict=True))
-                known = partial(statistics.of, row)
+                has_text_bounds = has_right_text_bounds(path, written, metadata.created_time)
+                known = partial(statistics.of, row, has_text_bounds)
                 file = SourceFile(
                     name, "parquet", size, keys, schema, fields, deleted, statistics=known
                 )

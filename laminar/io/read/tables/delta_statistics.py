@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
@@ -15,9 +16,23 @@ _LAST_CHARACTER: Final = "\U0010ffff"
 _TIE_BREAKERS: Final = f"\x7f\ufffd{_LAST_CHARACTER}"
 """Writers cut a long maximum, and some append one of these, which is not always enough."""
 
+_NATIVE_NAME: Final = re.compile(r"[-.]c\d{3}\.")
+"""As in ``part-00000-UUID-c000.snappy.parquet``."""
+
 _MILLISECOND_US: Final = 1000
 _YEAR_1900_DAYS: Final = -25_567
 """Before 1900, calendars and the offsets of time zones differ between writers."""
+
+
+def has_right_text_bounds(path: str, modified_ms: int, table_created_ms: int | None) -> bool:
+    """Whether a file is from Spark, from ``deltalake``'s own writer, or was committed by Laminar.
+
+    pyarrow omits a row group's bound if that text is long. ``convert_to_deltalake``, and early
+    releases of ``deltalake``, then record the bounds of the other row groups as those of the file.
+    """
+    name = path.rpartition("/")[2]
+    may_be_converted = table_created_ms is None or modified_ms < table_created_ms
+    return name.startswith("part-") and (bool(_NATIVE_NAME.search(name)) or not may_be_converted)
 
 
 class Statistics:
@@ -27,12 +42,18 @@ class Statistics:
         self._actions, self._names = actions, names
         self._columns: dict[str, list[tuple[Any, Any, bool]]] = {}
 
-    def of(self, file: int, columns: Collection[str]) -> Ranges:
+    def of(self, file: int, has_text_bounds: bool, columns: Collection[str]) -> Ranges:
         """The value ranges of ``columns`` for the file in row ``file`` of the actions."""
         for name in columns:
             if name not in self._columns:
                 self._columns[name] = self._ranges(name)
-        return {name: self._columns[name][file] for name in columns}
+        ranges = {name: self._columns[name][file] for name in columns}
+        for name, (low, high, nulls) in ranges.items():
+            if not has_text_bounds and any(
+                is_text(it.type) for it in (low, high) if it is not None
+            ):
+                ranges[name] = None, None, nulls
+        return ranges
 
     def _ranges(self, name: str) -> list[tuple[Any, Any, bool]]:
         low, high, nulls = (self._values(part, name) for part in ("min", "max", "null_count"))

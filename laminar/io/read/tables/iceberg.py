@@ -201,6 +201,10 @@ class IcebergVersion:
                 decoded_bound((bounds or {}).get(field.field_id), field.field_type, kind)
                 for bounds in (file.lower_bounds, file.upper_bounds)
             )
+            # pyarrow omits a row group's bound if that text is long, and PyIceberg then records
+            # the bounds of the other row groups as those of the file.
+            if is_text(kind) and len(file.split_offsets or ()) > 1:
+                low = high = None
             found[name] = low, high, (file.null_value_counts or {}).get(field.field_id) != 0
         return found
 

@@ -33,7 +33,7 @@ from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rules.barriers import fail_if
 
 _COMPARISONS: Final = (*ex.COMPARISONS, "IN")
-_CHOICES: Final = ("coalesce", "nvl", "ifnull", "nullif", "greatest", "least", "make_array")
+_CHOICES: Final = ("coalesce", "nullif", "greatest", "least", "make_array")
 _PARSERS: Final = (*EPOCH_UNITS, "to_date", "to_unixtime")
 _TIME_POSITIONS: Final = {"ATTIMEZONE": 0, "date_trunc": 1, "date_part": 1, "date_bin": 2}
 """The operand that each of these operators reads as a timestamp, if it is text."""
@@ -52,6 +52,8 @@ def with_conversions(node: Expr, catalog: Catalog) -> Expr:
     converted = _converted(node, catalog)
     if converted == node:
         return node
+    if node.op in (*_CHOICES, "UNION", "CASE") and is_text(_type_of(node, catalog)):
+        return node  # DataFusion converts the other operands to text, and the texts must stay
     catalog.faults.add(Fault.CONVERSION)
     return converted
 

@@ -108,20 +108,19 @@ def _bind_join(
     entries = [*left.entries, *right.entries]
     key_pairs = {}
     for name in _shared_key_names(constraint, left, right):
-        equality = ex.infix("=", _find_join_key(left, name), _find_join_key(right, name))
-        left_key, right_key = with_conversions(equality, scope.catalog).args
-        key_pairs[name] = left_key, right_key
+        key_pairs[name] = (_find_join_key(left, name), _find_join_key(right, name))
     if constraint_kind == "On":
         condition = bind(body, scope.child(entries))
     else:
-        condition = ex.all_of(ex.infix("=", *pair) for pair in key_pairs.values())
+        equalities = (ex.infix("=", *pair) for pair in key_pairs.values())
+        condition = ex.all_of(with_conversions(test, scope.catalog) for test in equalities)
 
     if constraint_kind in ("Using", "Natural") and kind != "inner":
         scope.catalog.faults.add(Fault.USING)
     join = Join(kind, left.relation, right.relation, condition)
     if kind in ("semi", "anti"):
         return BoundRelation(join, left.entries)
-    return _merge_join_keys(join, entries, key_pairs)
+    return _merge_join_keys(join, entries, key_pairs, scope)
 
 
 def _shared_key_names(constraint: Node, left: BoundRelation, right: BoundRelation) -> list[str]:
@@ -148,14 +147,17 @@ def _find_join_key(side: BoundRelation, name: str) -> Expr:
 
 
 def _merge_join_keys(
-    join: Join, input_entries: Sequence[Entry], key_pairs: Mapping[str, tuple[Expr, Expr]]
+    join: Join,
+    input_entries: Sequence[Entry],
+    key_pairs: Mapping[str, tuple[Expr, Expr]],
+    scope: Scope,
 ) -> BoundRelation:
     """Expose each pair of ``USING`` keys as one column, at the position of the left key."""
     rows: Relation = join
     entries = list(input_entries)
     for name, (left_key, right_key) in key_pairs.items():
         if join.kind == "full":
-            merged_value = ex.call("coalesce", left_key, right_key)
+            merged_value = with_conversions(ex.call("coalesce", left_key, right_key), scope.catalog)
         elif join.kind == "right":
             merged_value = right_key
         else:

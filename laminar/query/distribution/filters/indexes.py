@@ -1,8 +1,8 @@
 """Lets a Parquet scan skip rows by page indexes and Bloom filters, where that is known to be safe.
 
 DataFusion uses no statistics unless this module permits it. It permits a comparison of a column
-with literals, if the column's type has no NaN and the files come from a tested writer.
-``tests/query/filters/test_incomplete_statistics.py`` must cover whatever is added here.
+with literals, and ``IS NOT NULL``, if the column's type has no NaN and the files come from a tested
+writer. ``tests/query/filters/test_incomplete_statistics.py`` must cover whatever is added.
 """
 
 from __future__ import annotations
@@ -45,7 +45,8 @@ def _is_safe(condition: Expression, types: Sequence[pa.DataType]) -> bool:
     if parsed.operator in ("And", "Or"):
         return all(_is_safe(operand, types) for operand in parsed.operands)
     is_list = parsed.node is Node.IN_LIST and not parsed.is_negated
-    if not is_list and parsed.operator not in expressions.MIRRORED:
+    is_not_null = parsed.node is Node.IS_NOT_NULL  # right even if a null count is taken for zero
+    if not (is_list or is_not_null) and parsed.operator not in expressions.MIRRORED:
         return False
     values = parsed.children  # without the literals
     return len(values) == 1 and _has_safe_bounds(values[0], types)
