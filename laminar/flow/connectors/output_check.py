@@ -148,7 +148,8 @@ class JobIdentity(NamedTuple):
     """What tells a job's commits from those of others if its store is lost."""
 
     registrations: tuple[Registration, ...]
-    """For its paths as they are spelled; and for the places to which they lead, with patterns."""
+    """That of release 0.6; then, with any patterns, for its paths as they are spelled, and for the
+    places to which they lead."""
     is_unique: bool
     """Whether a job with the same name and sources is this one, wherever its store is."""
     oldest_ns: Callable[[], float]
@@ -345,10 +346,10 @@ class OutputCheck:
         # A store that replaces this one removes its registration. Release 0.5 made none.
         is_replaced = identity is not None and all(entry.identity != identity for entry in known)
         if is_table and run.identity.is_unique and (is_new or is_replaced):
-            # Another folder behind the same link, or another pattern, is another source.
-            exact = run.identity.registrations[-1].job
+            # Another pattern is another source, which the first registration does not show.
+            exact = {entry.job for entry in run.identity.registrations[1:]}
             others = {entry.identity for entry in known if entry.job not in jobs}
-            others -= {entry.identity for entry in alike if entry.job == exact}
+            others -= {entry.identity for entry in alike if entry.job in exact}
             same = [entry for entry in alike if entry.identity not in others]
             return alike, list({*same, *_at_same_store(alike, own)})
         return alike, _at_same_store(alike, own)

@@ -39,9 +39,10 @@ def identity_of(job: str, store: Store, planned: Sequence[tuple[Source, Json]]) 
     # The same path may hold other files each day. Without a name, each set of them is another job.
     files = [facts if isinstance(source, Files) else None for source, facts in planned]
     spelled = _registration(job, place, sources, files)
-    real_files = list(map(_pattern_of, sources)) if is_unique else files
-    real = _registration(job, _real(place), list(map(_without_links, sources)), real_files)
-    return JobIdentity((spelled, real), is_unique, partial(_oldest_of_all_ns, sources))
+    details = list(map(_pattern_of, sources)) if is_unique else files
+    exact = _registration(job, place, sources, details)
+    real = _registration(job, _real(place), list(map(_without_links, sources)), details)
+    return JobIdentity((spelled, exact, real), is_unique, partial(_oldest_of_all_ns, sources))
 
 
 def _registration(
