@@ -295,6 +295,16 @@ def test_sigterm_drains_a_worker_whatever_handler_the_function_has_set(handler, 
 
 
 @pytest.mark.slow
+def test_a_function_that_always_fails_after_its_own_sigterm_fails_the_job():
+    def fatal(_):
+        signal.raise_signal(signal.SIGTERM)
+        raise ValueError("the licence has expired")
+
+    with pytest.raises(laminar.LaminarError, match="the licence has expired"):
+        laminar.map_batches(fatal, ROWS, partitions=1, workers=1)
+
+
+@pytest.mark.slow
 def test_a_fork_gets_the_sigterm_handler_of_the_function(context):
     def exit_code():
         previous = signal.signal(signal.SIGTERM, lambda *_: os._exit(7))

@@ -247,11 +247,10 @@ class Dispatcher:
     def worker_lost(self, member: Member, reason: str) -> None:
         """Remove a worker whose process has exited, and reschedule its work."""
         self._members.remove(member)
-        has_crashed = member.worker.process.has_crashed and member not in self._draining
         self._draining.discard(member)
         for attempt, retry_at in member.retry_at.items():
             self.scheduler.attempt_raised(attempt, retry_at)
-        self.scheduler.worker_lost(member.node, reason, crashed=has_crashed)
+        self.scheduler.worker_lost(member.node, reason, crashed=member.worker.process.has_crashed)
         if self.job:
             self._report_loss(self.job, member, reason)
         member.progress = None

@@ -117,7 +117,7 @@ class ResultMetadata:
                 cause = f"{kind}: return int64 to keep them"
             else:
                 continue
-            self._labels.remove(name)
+            self._labels.discard(name)
             if name not in features_of(described):
                 self._warn(
                     f"warning: column {name!r} loses its class names, because it was returned as "

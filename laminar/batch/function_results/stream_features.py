@@ -7,6 +7,7 @@ on that. A batch only names the types that its features need, and the sink conve
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Final
 
 import pyarrow as pa
@@ -19,6 +20,8 @@ from laminar.io.schema import pack_schema, unpack_schema
 TYPES_KEY: Final = b"laminar:feature_types"
 """In the metadata of a batch: the packed schema that its features describe."""
 
+DESCRIPTIONS_MAX: Final = 32
+
 
 def with_input_features(
     result: pa.RecordBatch, given: pa.Schema, warn: Callable[[str], None]
@@ -27,17 +30,28 @@ def with_input_features(
     entries = given.metadata
     if not entries or hugging_face.KEY not in entries:
         return result
-    if TYPES_KEY in entries:
-        given = unpack_schema(entries[TYPES_KEY].decode())
-    own = _without_types(result.schema)
+    describer, described, metadata = _description(
+        pack_schema(given), pack_schema(result.schema), warn
+    )
+    describer.check_labels(result, described)
+    return result.replace_schema_metadata(metadata)
+
+
+@lru_cache(maxsize=DESCRIPTIONS_MAX)
+def _description(
+    packed_input: str, packed_result: str, warn: Callable[[str], None]
+) -> tuple[ResultMetadata, pa.Schema, Any]:
+    """Parsing the features would cost more than most functions do."""
+    given, own = unpack_schema(packed_input), _without_types(unpack_schema(packed_result))
+    if packed_types := (given.metadata or {}).get(TYPES_KEY):
+        given = unpack_schema(packed_types.decode())
     describer = ResultMetadata([given], warn, lambda: None)
     described = describer.described(own)
-    describer.check_labels(result, described)
     features = features_of(described)
     metadata: Any = with_features(own, features).metadata
     if features and not described.equals(own.with_metadata(described.metadata or {}), True):
         metadata = {**metadata, TYPES_KEY: pack_schema(described)}
-    return result.replace_schema_metadata(metadata)
+    return describer, described, metadata
 
 
 def with_feature_types(schema: pa.Schema, existing: pa.Schema | None) -> pa.Schema:

@@ -11,6 +11,7 @@ import logging
 import os
 import shutil
 import signal
+import sys
 import tempfile
 import threading
 import time
@@ -140,8 +141,9 @@ class _Process:
     def send_for_task(self, termination: Termination, message: FromWorker) -> None:
         """An event loop in the function sees SIGTERM too, so its error may be due to that."""
         if termination.has_arrived and isinstance(message, Failed) and message.raised_by:
-            self.send(Draining())
-            self.exit(128 + signal.SIGTERM)  # another worker repeats the call
+            # Another worker repeats the call. This counts as a crash, which limits the repeats.
+            sys.stderr.write(f"{message.message}\n")
+            self.exit(128 + signal.SIGTERM)
         self.send(message)
 
     async def watch_links(self, node: Node) -> None:

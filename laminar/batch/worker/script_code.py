@@ -31,8 +31,10 @@ class _Definitions:
         os.register_at_fork(before=self._on_fork)
 
     def add(self, definition: object) -> None:
-        from multiprocessing.reduction import ForkingPickler  # loads slowly
+        from multiprocessing.context import get_spawning_popen  # loads slowly
+        from multiprocessing.reduction import ForkingPickler
 
+        self._spawning_popen = get_spawning_popen
         ForkingPickler.reducer_override = self._reduce  # type: ignore[method-assign,assignment]
         if (key := id(definition)) not in self._by_id:
             reference = weakref.ref(definition, lambda _: self._by_id.pop(key))
@@ -46,9 +48,7 @@ class _Definitions:
         self._children_are_forks = True
 
     def _reduce(self, value: Any) -> Any:
-        from multiprocessing.context import get_spawning_popen
-
-        if get_spawning_popen() is not None:
+        if self._spawning_popen() is not None:
             self._children_are_forks = False
         if self._children_are_forks and (entry := self._by_id.get(id(value))):
             return _inherited, (id(value), entry[0], getattr(value, "__name__", "a function"))
