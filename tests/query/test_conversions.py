@@ -86,6 +86,7 @@ QUERIES = {
     for subject, expressions in EXPRESSIONS.items()
 } | {
     "union": "select opens from t union select closes from t union select time '01:00'",
+    "except": "select opens from t except all select closes from t",
     "join": "select a.n, b.n from t a join t b on a.id = b.id_text",
     "using": "select n, opens from t join (select closes opens from t) b using (opens)",
     "values": "select * from (values (timestamp '2026-03-05 11:30'), (null))",
@@ -161,6 +162,7 @@ def test_errors_name_the_mistake(text, message, inputs):
     "text",
     [
         "select nvl(text, ts) from t where n = 1",
+        "select text from t intersect select ts from t where n = 1",
         "select ts from (select text ts from t) a join (select ts from t where n = 1) b using (ts)",
     ],
 )

@@ -13,7 +13,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.batch.function_results.metadata import ResultMetadata
-from laminar.io.dialects import hugging_face
+from laminar.io.dialects import hugging_face, pandas
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.schema import pack_schema, unpack_schema
 
@@ -30,10 +30,13 @@ def with_input_features(
     entries = given.metadata
     if not entries or hugging_face.KEY not in entries:
         return result
-    describer, described, metadata = _description(
-        pack_schema(given), pack_schema(result.schema), warn
-    )
+    own_entries: Any = dict(result.schema.metadata or {})
+    index = own_entries.pop(pandas.KEY, None)  # it differs with each number of rows
+    own = pack_schema(result.schema.with_metadata(own_entries))
+    describer, described, metadata = _description(pack_schema(given), own, warn)
     describer.check_labels(result, described)
+    if index is not None:
+        metadata = {**(metadata or {}), pandas.KEY: index}
     return result.replace_schema_metadata(metadata)
 
 

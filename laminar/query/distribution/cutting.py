@@ -58,7 +58,10 @@ SWAPPED_BYTES_MIN: Final = 1 << 20
 """A join without keys keeps a build side of up to this size, even if the other side is smaller."""
 
 SWAPPED_BYTES_MAX: Final = 8 << 20
-"""It keeps one of up to this size if the other side is larger than this before its filters."""
+"""If the probe side of such a join could exceed this size, its greatest plausible size counts."""
+
+GUESS_ERROR_MAX: Final = 1000
+"""A filter may keep this many times the estimated rows. Only statistics give far fewer rows."""
 
 
 class _Needs(NamedTuple):
@@ -342,11 +345,10 @@ class _Cutter:
     def _is_much_larger(self, first: Plan, second: Plan) -> bool:
         estimate = self.estimate(second)
         # The effect of a filter is a guess, and a wrong guess would broadcast a large table.
-        unfiltered_bytes = max(estimate.rows, estimate.table_rows) * estimate.row_bytes
-        kept_bytes = (
-            SWAPPED_BYTES_MAX if unfiltered_bytes > SWAPPED_BYTES_MAX else SWAPPED_BYTES_MIN
-        )
-        return self.estimate(first).size_bytes > max(kept_bytes, 4 * estimate.size_bytes)
+        unfiltered_rows = max(estimate.rows, estimate.table_rows)
+        bytes_max = min(unfiltered_rows, GUESS_ERROR_MAX * estimate.rows) * estimate.row_bytes
+        second_bytes = estimate.size_bytes if bytes_max <= SWAPPED_BYTES_MAX else bytes_max
+        return self.estimate(first).size_bytes > max(SWAPPED_BYTES_MIN, 4 * second_bytes)
 
     def _cut_shared_build_join(self, join: Operator, needs: _Needs) -> Plan:
         """Cut a join in which every partition of the probe side needs the whole build side."""

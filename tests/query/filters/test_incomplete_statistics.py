@@ -170,7 +170,7 @@ def test_a_recursion_skips_row_groups_only_by_tested_conditions(condition, tmp_p
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["iceberg", "delta"])
 def test_wrong_bounds_in_the_log_of_a_table_lose_no_row(kind, tmp_path):
-    path = tmp_path / "t" / "part-00000-0a.parquet"
+    path = tmp_path / "t" / "part-00000-0a-c000.snappy.parquet"
     path.parent.mkdir()
     rows = pa.table({"s": ["A", "A", LONG_TEXT, "B"]})
     pq.write_table(rows, path, row_group_size=2)
@@ -194,4 +194,19 @@ def test_a_join_without_keys_broadcasts_the_few_filtered_rows_of_a_large_table(t
     text = "select count(*) from t a join t b on a.id < b.id where b.id = 77"
     outcome = run(text, {"t": tmp_path}, workers=1)
     assert rows_of(outcome.table) == [(77,)]
+    assert max(stage.rows for stage in outcome.sizes) < 100
+
+
+@pytest.mark.slow
+def test_a_join_without_keys_broadcasts_no_larger_table_on_a_guess(tmp_path):
+    inputs = {"a": tmp_path / "a.parquet", "b": tmp_path / "b.parquet"}
+    for name, count in ("a", 1_200_000), ("b", 2_000_000):
+        ids = np.arange(count)
+        states = pa.array(["new", "old"]).take((ids > 1).astype(int))
+        pq.write_table(
+            pa.table({"id": ids, "state": states, "gone": pa.nulls(count, pa.int8())}), inputs[name]
+        )
+    conditions = "a.state not like 'o%' and b.gone is null and b.state like '%d'"
+    outcome = run(f"select count(*) from a join b on a.id + 2 > b.id where {conditions}", inputs)
+    assert rows_of(outcome.table) == [(1,)]
     assert max(stage.rows for stage in outcome.sizes) < 100

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
@@ -16,23 +15,19 @@ _LAST_CHARACTER: Final = "\U0010ffff"
 _TIE_BREAKERS: Final = f"\x7f\ufffd{_LAST_CHARACTER}"
 """Writers cut a long maximum, and some append one of these, which is not always enough."""
 
-_NATIVE_NAME: Final = re.compile(r"[-.]c\d{3}\.")
-"""As in ``part-00000-UUID-c000.snappy.parquet``."""
-
 _MILLISECOND_US: Final = 1000
 _YEAR_1900_DAYS: Final = -25_567
 """Before 1900, calendars and the offsets of time zones differ between writers."""
 
 
 def has_right_text_bounds(path: str, modified_ms: int, table_created_ms: int | None) -> bool:
-    """Whether a file is from Spark, from ``deltalake``'s own writer, or was committed by Laminar.
+    """Whether a file was written for this table, and not by an early release of ``deltalake``.
 
-    pyarrow omits a row group's bound if that text is long. ``convert_to_deltalake``, and early
-    releases of ``deltalake``, then record the bounds of the other row groups as those of the file.
+    pyarrow and Spark omit a row group's bound if that text is long. ``convert_to_deltalake``, and
+    those releases, then record the bounds of the other row groups as those of the file.
     """
-    name = path.rpartition("/")[2]
-    may_be_converted = table_created_ms is None or modified_ms < table_created_ms
-    return name.startswith("part-") and (bool(_NATIVE_NAME.search(name)) or not may_be_converted)
+    is_newer_than_table = table_created_ms is not None and modified_ms >= table_created_ms
+    return is_newer_than_table and path.rpartition("/")[2].startswith("part-")
 
 
 class Statistics:

@@ -238,11 +238,11 @@ def _bind_set_operation(operation: Node, scope: Scope) -> BoundRelation:
     if len(column_counts) > 1:
         raise UncheckedError("a set operation on queries with different numbers of columns")
 
-    relations = _with_common_types([branch.relation for branch in branches], scope.catalog)
+    relations = [branch.relation for branch in branches]
     is_all = quantifier.startswith("All")
     result: Relation
     if operation["op"] == "Union":
-        result = rel.union(relations)
+        result = rel.union(_with_common_types(relations, scope.catalog))
         if not is_all:
             result = rel.distinct(result)
     else:
@@ -312,7 +312,9 @@ def _intersect_or_except(
     else:
         left = rel.distinct(left)
     join_kind: rel.JoinKind = "semi" if op == "Intersect" else "anti"
-    join = rel.Join(join_kind, left, right, ex.null_safe_equal(left.columns, right.columns))
+    equalities = ex.conjuncts(ex.null_safe_equal(left.columns, right.columns))
+    condition = ex.all_of(with_conversions(test, scope.catalog) for test in equalities)
+    join = rel.Join(join_kind, left, right, condition)
     return rel.Project(join, rel.passthrough_items(result_columns))
 
 
