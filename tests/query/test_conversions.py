@@ -87,6 +87,7 @@ QUERIES = {
 } | {
     "union": "select opens from t union select closes from t union select time '01:00'",
     "except": "select opens from t except all select closes from t",
+    "spellings": "select id from t, range(2) where n = 2 except all select id_text from t",
     "join": "select a.n, b.n from t a join t b on a.id = b.id_text",
     "using": "select n, opens from t join (select closes opens from t) b using (opens)",
     "values": "select * from (values (timestamp '2026-03-05 11:30'), (null))",

@@ -30,14 +30,18 @@ def with_input_features(
     entries = given.metadata
     if not entries or hugging_face.KEY not in entries:
         return result
-    own_entries: Any = dict(result.schema.metadata or {})
-    index = own_entries.pop(pandas.KEY, None)  # it differs with each number of rows
-    own = pack_schema(result.schema.with_metadata(own_entries))
-    describer, described, metadata = _description(pack_schema(given), own, warn)
+    describer, described, metadata = _description(_packed(given), _packed(result.schema), warn)
     describer.check_labels(result, described)
-    if index is not None:
+    if index := (result.schema.metadata or {}).get(pandas.KEY):
         metadata = {**(metadata or {}), pandas.KEY: index}
     return result.replace_schema_metadata(metadata)
+
+
+def _packed(schema: pa.Schema) -> str:
+    """Without the entry of pandas, which differs with each number of rows."""
+    entries: Any = dict(schema.metadata or {})
+    entries.pop(pandas.KEY, None)
+    return pack_schema(schema.with_metadata(entries))
 
 
 @lru_cache(maxsize=DESCRIPTIONS_MAX)

@@ -60,8 +60,8 @@ SWAPPED_BYTES_MIN: Final = 1 << 20
 SWAPPED_BYTES_MAX: Final = 8 << 20
 """If the probe side of such a join could exceed this size, its greatest plausible size counts."""
 
-GUESS_ERROR_MAX: Final = 1000
-"""A filter may keep this many times the estimated rows. Only statistics give far fewer rows."""
+GUESS_ERROR_MAX: Final = 10_000
+"""A filter may keep this many times the estimated rows, as if three guesses were wrong."""
 
 
 class _Needs(NamedTuple):

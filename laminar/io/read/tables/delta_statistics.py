@@ -26,7 +26,7 @@ def has_right_text_bounds(path: str, modified_ms: int, table_created_ms: int | N
     pyarrow and Spark omit a row group's bound if that text is long. ``convert_to_deltalake``, and
     those releases, then record the bounds of the other row groups as those of the file.
     """
-    is_newer_than_table = table_created_ms is not None and modified_ms >= table_created_ms
+    is_newer_than_table = table_created_ms is not None and modified_ms > table_created_ms
     return is_newer_than_table and path.rpartition("/")[2].startswith("part-")
 
 

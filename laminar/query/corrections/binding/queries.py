@@ -305,16 +305,20 @@ def _intersect_or_except(
                 ON (l.k IS NOT DISTINCT FROM r.k) AND (l.n IS NOT DISTINCT FROM r.n)
     """
     result_columns = left.columns
+    if not is_all:
+        left = rel.distinct(left)
+    # The result keeps its values, but duplicates are counted as they are compared.
+    equalities = ex.conjuncts(ex.null_safe_equal(left.columns, right.columns))
+    converted = [with_conversions(test, scope.catalog).args for test in equalities]
+    left_keys, right_keys = (list(keys) for keys in zip(*converted, strict=True))
     if is_all:
         scope.catalog.faults.add(Fault.SET_DUPLICATES)
-        left, _ = rel.append_row_number(left, left.columns)
-        right, _ = rel.append_row_number(right, right.columns)
-    else:
-        left = rel.distinct(left)
+        left, left_number = rel.append_row_number(left, left_keys)
+        right, right_number = rel.append_row_number(right, right_keys)
+        left_keys.append(left_number)
+        right_keys.append(right_number)
     join_kind: rel.JoinKind = "semi" if op == "Intersect" else "anti"
-    equalities = ex.conjuncts(ex.null_safe_equal(left.columns, right.columns))
-    condition = ex.all_of(with_conversions(test, scope.catalog) for test in equalities)
-    join = rel.Join(join_kind, left, right, condition)
+    join = rel.Join(join_kind, left, right, ex.null_safe_equal(left_keys, right_keys))
     return rel.Project(join, rel.passthrough_items(result_columns))
 
 
