@@ -163,6 +163,8 @@ class _Reader:
             case ast.Attribute(owner, name) if re.match("_[a-z]", name, re.IGNORECASE):
                 is_own = ast.unparse(owner) in ("self", "os") or name in ("_replace", "_asdict")
                 statement.is_internal |= not is_own
+            case ast.Attribute(ast.Name("corrections"), "__file__"):
+                statement.is_internal = True  # it compares the source files with a list of rules
             case ast.Constant(str(text)):
                 named = set(_MODULE_IN_TEXT.findall(text))
                 statement.is_internal |= not all(map(self._is_public_text, named))
