@@ -45,6 +45,8 @@ COMPRESSED: Final = (".gz", ".zst", ".bz2")
 S3_REASONS: Final = {
     "ACCESS_DENIED": "access denied, or no credentials: set AWS_PROFILE, or AWS_ACCESS_KEY_ID and "
     "AWS_SECRET_ACCESS_KEY, where the workers run",
+    "INVALID_ACCESS_KEY_ID": "unknown access key: check AWS_PROFILE or AWS_ACCESS_KEY_ID",
+    "SIGNATURE_DOES_NOT_MATCH": "access denied: the secret key is wrong",
     "NETWORK_CONNECTION": "no response: check the network and AWS_ENDPOINT_URL",
     "SLOW_DOWN": "the service is too busy",
     "SERVICE_UNAVAILABLE": "the service is too busy",
