@@ -29,7 +29,7 @@ def _is_unordered(kind: pa.DataType) -> bool:
 
 
 def with_large_dictionaries(rows: pa.Table, columns: Iterable[int]) -> list[int]:
-    """Those of ``columns`` that have a dictionary which is not small."""
+    """Return the indices in ``columns`` whose column has a large dictionary."""
     return [
         index
         for index in columns

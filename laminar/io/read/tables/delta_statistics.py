@@ -45,7 +45,7 @@ class Statistics:
         ranges = {name: self._columns[name][file] for name in columns}
         for name, (low, high, nulls) in ranges.items():
             if not has_text_bounds and any(
-                is_text(it.type) for it in (low, high) if it is not None
+                is_text(bound.type) for bound in (low, high) if bound is not None
             ):
                 ranges[name] = None, None, nulls
         return ranges

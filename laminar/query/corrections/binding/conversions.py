@@ -31,8 +31,8 @@ from laminar.query.corrections.algebra.instants import EPOCH_UNITS, is_instant
 from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS, with_seconds
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rules.barriers import fail_if
+from laminar.query.corrections.rules.times.units import COMPARISONS, cast_to, is_time_point
 
-_COMPARISONS: Final = (*ex.COMPARISONS, "IN")
 _CHOICES: Final = ("coalesce", "nullif", "greatest", "least", "make_array")
 _PARSERS: Final = (*EPOCH_UNITS, "to_date", "to_unixtime")
 _TIME_POSITIONS: Final = {"ATTIMEZONE": 0, "date_trunc": 1, "date_part": 1, "date_bin": 2}
@@ -59,8 +59,8 @@ def with_conversions(node: Expr, catalog: Catalog) -> Expr:
 
 
 def _converted(node: Expr, catalog: Catalog) -> Expr:
-    if node.op in (*_COMPARISONS, *_CHOICES, "UNION"):
-        return node.with_args(_unified(node.args, catalog, are_compared=node.op in _COMPARISONS))
+    if node.op in (*COMPARISONS, *_CHOICES, "UNION"):
+        return node.with_args(_unified(node.args, catalog, are_compared=node.op in COMPARISONS))
     if node.op == "CASE":
         results = ex.case_results(node)
         converted = dict(zip(results, _unified(results, catalog), strict=True))
@@ -91,7 +91,7 @@ def _unified(values: Sequence[Expr], catalog: Catalog, *, are_compared: bool = F
     time_types = set(filter(pat.is_time, types))
     if has_text and any(map(_is_uuid, types)):
         return [_as_uuid(value, catalog) for value in values]
-    if has_text and any(map(_is_time_point, types)):
+    if has_text and any(map(is_time_point, types)):
         return [_as_timestamp_text(value, catalog) for value in values]
     if time_types and has_text and are_compared:  # the text may have more digits
         time_types.add(pa.time64("ns"))
@@ -99,7 +99,7 @@ def _unified(values: Sequence[Expr], catalog: Catalog, *, are_compared: bool = F
         return list(values)
     finest = max(time_types, key=_precision)
     return [
-        _cast(value, finest, catalog) if pat.is_time(data_type) else value
+        cast_to(value, finest, catalog) if pat.is_time(data_type) else value
         for value, data_type in zip(values, types, strict=True)
     ]
 
@@ -127,7 +127,7 @@ def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -
     if are_times or are_timestamps:
         if _precision(value_type) > _precision(item_type):
             return value, _cast_items(items, _with_unit_of(value_type, item_type), catalog)
-        value = _cast(value, _with_unit_of(item_type, value_type), catalog)
+        value = cast_to(value, _with_unit_of(item_type, value_type), catalog)
     return value, _with_type(items, catalog)
 
 
@@ -141,7 +141,7 @@ def _converted_cast(cast: Expr, catalog: Catalog) -> Expr:
         groups = ex.string("(.{8})(.{4})(.{4})(.{4})"), ex.string("${1}-${2}-${3}-${4}-")
         digits = ex.call("encode", value, ex.string("hex"))
         return cast.with_args([ex.call("regexp_replace", digits, *groups)])
-    return cast.with_args([_as_timestamp_text(value, catalog)]) if _is_time_point(target) else cast
+    return cast.with_args([_as_timestamp_text(value, catalog)]) if is_time_point(target) else cast
 
 
 def _lacks_seconds(value: Expr, catalog: Catalog) -> bool:
@@ -187,12 +187,6 @@ def _with_type(value: Expr, catalog: Catalog) -> Expr:
     return ex.cast(value, catalog.type_name(data_type))
 
 
-def _cast(value: Expr, data_type: pa.DataType, catalog: Catalog) -> Expr:
-    if _type_of(value, catalog) == data_type:
-        return value
-    return ex.cast(value, catalog.type_name(data_type))
-
-
 def _cast_items(items: Expr, data_type: pa.DataType, catalog: Catalog) -> Expr:
     return ex.cast(items, catalog.type_name(pa.list_(storage(data_type))))
 
@@ -207,10 +201,6 @@ def _precision(data_type: Any) -> int:
 
 def _is_uuid(data_type: pa.DataType) -> bool:
     return bool(storage(data_type) == pa.binary(16))
-
-
-def _is_time_point(data_type: pa.DataType) -> bool:
-    return pat.is_timestamp(data_type) or pat.is_date(data_type)
 
 
 def _type_of(value: Expr, catalog: Catalog) -> pa.DataType:
