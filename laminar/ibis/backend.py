@@ -29,7 +29,7 @@ from laminar.ibis.compiler import Compiler
 from laminar.ibis.databases import CATALOG, DEFAULT_DATABASE, Databases
 from laminar.ibis.functions import functions_of
 from laminar.ibis.operations.intervals import is_day_count_column
-from laminar.io.nested import leaves, map_fields, storage
+from laminar.io.nested import is_uuid, leaves, map_fields
 from laminar.query.corrections.algebra.expressions import quoted
 
 
@@ -305,7 +305,7 @@ def _ibis_type(field: pa.Field[Any]) -> Any:
     """Ibis does not know Arrow's type for UUIDs. Within lists and structs, they become bytes."""
 
     def as_bytes(_: object, part: pa.Field[Any]) -> pa.Field[Any]:
-        return part.with_type(pa.binary()) if _is_uuid(part.type) else part
+        return part.with_type(pa.binary()) if is_uuid(part.type) else part
 
     if field.type == pa.uuid():
         return ibis.dtype("uuid", nullable=field.nullable)
@@ -324,7 +324,7 @@ def _with_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 
 def _cast(values: Any, kind: pa.DataType) -> Any:
     """Ibis's type decides the digits of a fraction, but a value that is too large is an error."""
-    if any(_is_uuid(leaf.type) for leaf in leaves([pa.field("", values.type)])):
+    if any(is_uuid(leaf.type) for leaf in leaves([pa.field("", values.type)])):
         return pa.array([_with_uuid_texts(value, kind) for value in values.to_pylist()], kind)
     if pa.types.is_decimal(kind) and pa.types.is_decimal(values.type):
         values = pc.round(values, kind.scale, round_mode="half_towards_infinity")
@@ -352,10 +352,6 @@ def _as_durations(intervals: Any, kind: pa.DataType) -> Any:
         )
     total = pc.add_checked(pc.multiply_checked(days, pa.scalar(86_400 * 10**9)), nanoseconds)
     return _cast(total.cast(pa.duration("ns")), kind)
-
-
-def _is_uuid(kind: pa.DataType) -> bool:
-    return bool(storage(kind) == pa.binary(16))
 
 
 def _with_uuid_texts(value: Any, kind: Any) -> Any:

@@ -29,6 +29,11 @@ def is_bytes(kind: Any) -> bool:
     return kind in (pa.binary(), pa.large_binary(), pa.binary_view())
 
 
+def is_uuid(kind: Any) -> bool:
+    """Whether ``kind`` is stored as a UUID is: in exactly 16 bytes."""
+    return bool(storage(kind) == pa.binary(16))
+
+
 def storage(kind: Any) -> Any:
     """The type of the values of an extension or dictionary type; any other type itself."""
     if isinstance(kind, pa.BaseExtensionType):

@@ -23,7 +23,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import QueryError
-from laminar.io.nested import is_list, is_text, storage
+from laminar.io.nested import is_list, is_text, is_uuid, storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -71,7 +71,7 @@ def _converted(node: Expr, catalog: Catalog) -> Expr:
         if any(pat.is_temporal(_type_of(operand, catalog)) for operand in node.args):
             return node.with_args(_with_type(operand, catalog) for operand in node.args)
         return node
-    if node.op == "ALLOP" and "<>" in node.template and _is_uuid(_type_of(node.args[0], catalog)):
+    if node.op == "ALLOP" and "<>" in node.template and is_uuid(_type_of(node.args[0], catalog)):
         return ex.negated(_converted(Expr("ANYOP", "({0} = ANY({1}))", node.args), catalog))
     if (operands := ex.value_and_list(node)) is not None:
         converted = dict(zip(operands, _unified_with_list(node, *operands, catalog), strict=True))
@@ -89,7 +89,7 @@ def _unified(values: Sequence[Expr], catalog: Catalog, *, are_compared: bool = F
     types = [_type_of(value, catalog) for value in values]
     has_text = any(map(is_text, types))
     time_types = set(filter(pat.is_time, types))
-    if has_text and any(map(_is_uuid, types)):
+    if has_text and any(map(is_uuid, types)):
         return [_as_uuid(value, catalog) for value in values]
     if has_text and any(map(is_time_point, types)):
         return [_as_timestamp_text(value, catalog) for value in values]
@@ -111,7 +111,7 @@ def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -
     if not is_list(list_type):
         return value, items
     item_type = list_type.value_type
-    if _is_uuid(value_type) and items.op == "PARAMETER":
+    if is_uuid(value_type) and items.op == "PARAMETER":
         if is_text(item_type):
             literals = ", ".join(_uuid_literal(text).key for text in catalog.value_of(items) or ())
             items = ex.leaf("VALUE", f"make_array({literals})")  # no rule needs to visit them
@@ -133,11 +133,11 @@ def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -
 
 def _converted_cast(cast: Expr, catalog: Catalog) -> Expr:
     [value] = cast.args
-    is_uuid = _is_uuid(_type_of(value, catalog))
-    if not is_uuid and not _lacks_seconds(value, catalog):
+    casts_uuid = is_uuid(_type_of(value, catalog))
+    if not casts_uuid and not _lacks_seconds(value, catalog):
         return cast  # the rule ``parse_without_seconds`` treats text that is no literal
     target = _type_of(cast.with_args([ex.NULL]), catalog)
-    if is_uuid and is_text(target):
+    if casts_uuid and is_text(target):
         groups = ex.string("(.{8})(.{4})(.{4})(.{4})"), ex.string("${1}-${2}-${3}-${4}-")
         digits = ex.call("encode", value, ex.string("hex"))
         return cast.with_args([ex.call("regexp_replace", digits, *groups)])
@@ -197,10 +197,6 @@ def _with_unit_of(model: Any, data_type: Any) -> Any:
 
 def _precision(data_type: Any) -> int:
     return _UNITS.index(data_type.unit)
-
-
-def _is_uuid(data_type: pa.DataType) -> bool:
-    return bool(storage(data_type) == pa.binary(16))
 
 
 def _type_of(value: Expr, catalog: Catalog) -> pa.DataType:
