@@ -107,7 +107,9 @@ def test_a_hot_key_is_named(context, skewed, report, kind):
         query = "select lookup(lag(v) over (partition by k order by v)) from t"
         context.sql(query, skewed, udfs=slow_udf(1 / 50_000), **options)
     else:
-        laminar.run_shuffle(skewed["t"], by="k", out=report.parent / "out", workers=1, **options)
+        # The sampled rows depend on the order in which the row groups are read.
+        one_reader = {"workers": 1, "threads": 1}
+        laminar.run_shuffle(skewed["t"], by="k", out=report.parent / "out", **one_reader, **options)
     overview = overview_in(report)
     text = overview["limit"]
     if kind == "shuffle":
