@@ -17,7 +17,7 @@ from laminar.io.dialects.metadata import NAN_COUNTS
 from laminar.io.location import below
 from laminar.io.nested import Field, FieldPath, is_text, storage, walk
 from laminar.io.read.parquet.footer import groups_of, read_metadata
-from laminar.io.read.where.bounds import decoded_decimal
+from laminar.io.read.where.bounds import after_prefix, decoded_decimal
 from laminar.io.target import File
 
 FOOTER_THREADS: Final = 16
@@ -40,17 +40,8 @@ class Column:
         """A lower and an upper bound, with strings and bytes truncated to ``length``."""
         if length is None or not isinstance(self.most, str | bytes):
             return self.least, self.most
-        most = self.most if len(self.most) <= length else _successor(self.most[:length])
-        return self.least[:length], most
-
-
-def _successor(prefix: str | bytes) -> str | bytes | None:
-    """A value that is greater than all values with this prefix."""
-    if isinstance(prefix, bytes):
-        stem = prefix.rstrip(b"\xff")
-        return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
-    text = prefix.rstrip("\ud7ff\U0010ffff")  # no valid character follows these
-    return text[:-1] + chr(ord(text[-1]) + 1) if text else None
+        prefix: Any = self.most[:length]
+        return self.least[:length], prefix if prefix == self.most else after_prefix(prefix)
 
 
 def read_statistics(folder: str, files: Sequence[File]) -> list[dict[FieldPath, Column]]:

@@ -22,6 +22,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.io.conversion.exact import is_number
+from laminar.io.read.where.bounds import after_prefix
 from laminar.query.plan import expressions
 from laminar.query.plan.expressions import UNKNOWN, UTC_NAMES, Column, Parsed, binary, boolean
 from laminar.query.plan.fields import LikeExpr, Node
@@ -36,8 +37,8 @@ STATISTICS: Final = ("low", "high", "nulls", "values")
 """The columns that the table of statistics has for each column of the input, in order. The last
 two say whether a part may have nulls, and whether it may have other values."""
 
-_END_OF_PREFIX: Final = re.compile(r"[%_\\\ud7ff\U0010ffff]")
-"""A wildcard, an escape, or a character that no valid character follows."""
+_END_OF_PREFIX: Final = re.compile(r"[%_\\]")
+"""A wildcard or an escape."""
 
 _NEGATED: Final = {
     "Eq": "NotEq",
@@ -135,9 +136,8 @@ class PredicateBuilder:
             return UNKNOWN
         text, text_type = found
         prefix = _END_OF_PREFIX.split(text, maxsplit=1)[0]
-        if not prefix:
+        if (successor := after_prefix(prefix)) is None:
             return UNKNOWN
-        successor = prefix[:-1] + chr(ord(prefix[-1]) + 1)
         return _all_of(
             [
                 self._compare_bounds(value, "GtEq", literal(prefix, text_type)),

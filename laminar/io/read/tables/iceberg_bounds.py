@@ -12,8 +12,9 @@ from pyiceberg.conversions import from_bytes
 from pyiceberg.transforms import IdentityTransform, TruncateTransform
 from pyiceberg.types import IntegerType
 
+from laminar.io.read.where.bounds import after_prefix
+
 _PERIODS: Final[dict[str, Any]] = {"year": "Y", "month": "M", "day": "D", "hour": "h"}
-_LAST_CHARACTER: Final = "\U0010ffff"
 
 
 def decoded_bound(raw: bytes | None, iceberg_type: Any, kind: pa.DataType) -> Any:
@@ -79,15 +80,9 @@ def _source_bounds(transform: Any, summary: Any, iceberg_type: Any, kind: Any) -
             return None, None
         return low, pa.scalar(greatest, kind)
     if high is not None and kind == pa.string():
-        return low, _after_prefix(high.as_py())
+        after = after_prefix(high.as_py())
+        return low, None if after is None else pa.scalar(after)
     return None, None
-
-
-def _after_prefix(prefix: str) -> Any:
-    """A text that is greater than all that start with ``prefix``, if there is a simple one."""
-    if not prefix or prefix[-1] in ("\ud7ff", _LAST_CHARACTER):
-        return None
-    return pa.scalar(prefix[:-1] + chr(ord(prefix[-1]) + 1))
 
 
 def _period_bounds(period: Any, first: Any, last: Any, kind: Any) -> tuple[Any, Any]:

@@ -6,7 +6,7 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, AnyStr, Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -70,6 +70,15 @@ def is_ordered(kind: pa.DataType) -> bool:
     types = pa.types
     simple = is_text(kind) or kind in (pa.date32(), pa.bool_())
     return simple or types.is_integer(kind) or types.is_timestamp(kind) or types.is_decimal128(kind)
+
+
+def after_prefix(prefix: AnyStr) -> AnyStr | None:
+    """A value that is greater than all that start with ``prefix``; None if there is none."""
+    if isinstance(prefix, bytes):
+        stem = prefix.rstrip(b"\xff")
+        return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+    text = prefix.rstrip("\ud7ff\U0010ffff")  # no valid character follows these
+    return text[:-1] + chr(ord(text[-1]) + 1) if text else None
 
 
 def ranges_of(group: Any, columns: Collection[str]) -> Ranges:
