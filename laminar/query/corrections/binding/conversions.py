@@ -45,6 +45,15 @@ _UUID_PUNCTUATION: Final = "[-{}]"
 _NO_UUID: Final = "is compared with a UUID, but is none: cast the UUID to varchar"
 
 
+def comparable_rows(
+    left: Sequence[Expr], right: Sequence[Expr], catalog: Catalog
+) -> tuple[tuple[Expr, ...], tuple[Expr, ...]]:
+    """Convert the values of two rows for a comparison by position."""
+    pairs = zip(left, right, strict=True)
+    converted = [with_conversions(ex.infix("=", *pair), catalog).args for pair in pairs]
+    return tuple(pair[0] for pair in converted), tuple(pair[1] for pair in converted)
+
+
 def with_conversions(node: Expr, catalog: Catalog) -> Expr:
     """Convert the direct operands of ``node`` where DataFusion would refuse or misread them."""
     if not node.args or node.op in catalog.user_functions:

@@ -20,7 +20,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
 from laminar.query.corrections.algebra.instants import declare_like
 from laminar.query.corrections.algebra.relations import Relation, Sort, Source
 from laminar.query.corrections.binding import macros
-from laminar.query.corrections.binding.conversions import with_conversions
+from laminar.query.corrections.binding.conversions import comparable_rows, with_conversions
 from laminar.query.corrections.binding.orders import inherit_inner_orders
 from laminar.query.corrections.binding.scalars import bind, bind_all
 from laminar.query.corrections.binding.scopes import BoundRelation, Scope
@@ -308,9 +308,7 @@ def _intersect_or_except(
     if not is_all:
         left = rel.distinct(left)
     # The result keeps its values, but duplicates are counted as they are compared.
-    equalities = ex.conjuncts(ex.null_safe_equal(left.columns, right.columns))
-    converted = [with_conversions(test, scope.catalog).args for test in equalities]
-    left_keys, right_keys = (list(keys) for keys in zip(*converted, strict=True))
+    left_keys, right_keys = map(list, comparable_rows(left.columns, right.columns, scope.catalog))
     if is_all:
         scope.catalog.faults.add(Fault.SET_DUPLICATES)
         left, left_number = rel.append_row_number(left, left_keys)

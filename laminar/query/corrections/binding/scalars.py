@@ -20,7 +20,7 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
 from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS
 from laminar.query.corrections.binding import syntax
-from laminar.query.corrections.binding.conversions import with_conversions
+from laminar.query.corrections.binding.conversions import comparable_rows, with_conversions
 from laminar.query.corrections.binding.functions import bind_function
 from laminar.query.corrections.binding.scopes import Scope
 from laminar.query.corrections.binding.syntax import Node, name_of, refuse, variant
@@ -265,9 +265,7 @@ def _apply_operator(op: str, left: Expr, right: Expr, scope: Scope) -> Expr:
     if len(left.args) != len(right.args):
         raise UncheckedError("a comparison of rows of different lengths")
     scope.catalog.faults.add(Fault.SYNTAX)
-    pairs = zip(left.args, right.args, strict=True)
-    converted = [with_conversions(ex.infix(op, *pair), scope.catalog).args for pair in pairs]
-    return ex.compared_rows(op, *zip(*converted, strict=True))
+    return ex.compared_rows(op, *comparable_rows(left.args, right.args, scope.catalog))
 
 
 def _bind_unary_operator(body: Node, scope: Scope) -> Expr | None:
@@ -426,9 +424,7 @@ def _bind_any_subquery(operand: Node, comparison: str, query: Node, scope: Scope
     args = value.args if compares_rows else (value,)
     if len(args) != len(relation.columns):
         raise UncheckedError("a subquery with the wrong number of columns")
-    pairs = zip(args, relation.columns, strict=True)
-    converted = [with_conversions(ex.infix("=", *pair), scope.catalog).args for pair in pairs]
-    args, columns = zip(*converted, strict=True)
+    args, columns = comparable_rows(args, relation.columns, scope.catalog)
     if columns != relation.columns:
         relation = rel.renamed(relation, columns)
     return Subquery("any", relation, args, comparison)
