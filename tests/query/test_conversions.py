@@ -3,6 +3,7 @@
 from datetime import date, datetime, time, timedelta
 from uuid import UUID
 
+import datafusion
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -69,6 +70,8 @@ EXPRESSIONS = {
         "try_cast(text as date)",
         "try_cast(odd as timestamptz) = timestamptz '2026-03-05 10:30+00:00'",
         "timestamp '2026-03-05 11:30'",
+        "('2026-03-05' || ' 11:30')::timestamp",
+        "(select min(text) from t)::timestamp",
         "try_cast('2026-03-05T11:30' as timestamp)",
         "ts > '2026-03-05 11:30'",
         "ts between '2026-03-05 11:30' and '2026-03-05 11:31'",
@@ -169,3 +172,35 @@ def test_errors_name_the_mistake(text, message, inputs):
 )
 def test_a_text_that_stays_text_gets_no_seconds(text, inputs):
     assert run(text, inputs, workers=1).table[0].to_pylist() == ["2026-03-05 11:30"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("volatility", ["immutable", "volatile"])
+@pytest.mark.parametrize("parsed", ["f(text)::timestamp", "to_timestamp(f(text))"])
+def test_a_function_whose_text_is_parsed_gets_each_guarded_row_once(
+    parsed, volatility, inputs, tmp_path
+):
+    def logged(texts):
+        with (tmp_path / "calls").open("a") as log:
+            log.writelines(f"{text}\n" for text in texts.to_pylist())
+        return texts
+
+    udfs = [datafusion.udf(logged, [pa.string()], pa.string(), volatility, "f")]
+    text = f"select case when n = 1 then {parsed} end from t order by n"
+    assert run(text, inputs, workers=1, udfs=udfs).table[0].to_pylist() == [MOMENT, None, None]
+    assert (tmp_path / "calls").read_text() == "2026-03-05 11:30\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cast", ["", "::timestamp"])
+def test_a_subquery_of_text_skips_row_groups(cast, tmp_path):
+    tables = {
+        "t": pa.table({"ts": [MOMENT + timedelta(hours=hours) for hours in range(-8, 2)]}),
+        "mark": pa.table({"text": ["2026-03-05 11:30"]}),
+    }
+    for name, rows in tables.items():
+        pq.write_table(rows, tmp_path / f"{name}.parquet", row_group_size=2)
+    text = f"select ts from t where ts > (select max(text) from mark){cast}"
+    outcome = run(text, {name: tmp_path / f"{name}.parquet" for name in tables}, workers=1)
+    assert outcome.table[0].to_pylist() == [MOMENT + timedelta(hours=1)]
+    assert "pruning" in outcome.mechanisms

@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from laminar.query.corrections.algebra import expressions as ex
+from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 
 WITHOUT_SECONDS: Final = re.compile(r"^([0-9-]{10}[Tt ][0-9]{2}:[0-9]{2})($|[^:.0-9])")
@@ -14,17 +15,30 @@ WITHOUT_SECONDS: Final = re.compile(r"^([0-9-]{10}[Tt ][0-9]{2}:[0-9]{2})($|[^:.
 _MINUTES_END: Final = len("2026-03-05 11:30")
 
 
-def with_seconds(text: Expr, otherwise: Expr | None = None) -> Expr:
-    """Return ``text`` with ``:00`` after its minutes, if it is a timestamp without seconds.
-
-    ``otherwise`` may replace a text that is not a literal, and clearly no such timestamp.
-    """
+def with_seconds(text: Expr, catalog: Catalog) -> Expr:
+    """Return ``text`` with ``:00`` after its minutes, if it is a timestamp without seconds."""
     if (literal := ex.string_of(text)) is not None:
         return ex.string(WITHOUT_SECONDS.sub(r"\1:00\2", literal))
+    if not can_repeat(text, catalog):
+        return _completed(text)
     # This test is several times faster than the pattern.
     has_minutes = ex.infix(">=", ex.call("octet_length", text), ex.number(_MINUTES_END))
     after_minutes = ex.call("substr", text, ex.number(_MINUTES_END + 1), ex.number(1))
     may_lack_seconds = ex.all_of([has_minutes, ex.infix("<>", after_minutes, ex.string(":"))])
+    return ex.case(may_lack_seconds, _completed(text), text)
+
+
+def with_seconds_or_null(text: Expr) -> Expr:
+    """Like :func:`with_seconds`, but null for any other text, which is faster if that is long."""
+    lacks_seconds = ex.call("regexp_like", text, ex.string(WITHOUT_SECONDS.pattern))
+    return ex.case(lacks_seconds, _completed(text))
+
+
+def can_repeat(text: Expr, catalog: Catalog) -> bool:
+    """False if copies of ``text`` would cost calls, leave their ``CASE``, or prevent pruning."""
+    return not text.has("RANDOM", "SUBQUERY", *catalog.user_functions)
+
+
+def _completed(text: Expr) -> Expr:
     pattern, replacement = ex.string(WITHOUT_SECONDS.pattern), ex.string("${1}:00${2}")
-    completed = ex.call("regexp_replace", text, pattern, replacement)
-    return ex.case(may_lack_seconds, completed, otherwise or text)
+    return ex.call("regexp_replace", text, pattern, replacement)

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import pyarrow as pa
@@ -28,7 +29,7 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.instants import EPOCH_UNITS, is_instant
-from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS, with_seconds
+from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS, can_repeat, with_seconds
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rules.barriers import fail_if
 from laminar.query.corrections.rules.times.units import COMPARISONS, cast_to, is_time_point
@@ -144,7 +145,7 @@ def _converted_cast(cast: Expr, catalog: Catalog) -> Expr:
     [value] = cast.args
     casts_uuid = is_uuid(_type_of(value, catalog))
     if not casts_uuid and not _lacks_seconds(value, catalog):
-        return cast  # the rule ``parse_without_seconds`` treats text that is no literal
+        return cast  # the rule ``parse_without_seconds`` treats text that is no constant
     target = _type_of(cast.with_args([ex.NULL]), catalog)
     if casts_uuid and is_text(target):
         groups = ex.string("(.{8})(.{4})(.{4})(.{4})"), ex.string("${1}-${2}-${3}-${4}-")
@@ -154,8 +155,12 @@ def _converted_cast(cast: Expr, catalog: Catalog) -> Expr:
 
 
 def _lacks_seconds(value: Expr, catalog: Catalog) -> bool:
-    """Whether ``value`` is a literal or a parameter, with a timestamp's text but no seconds."""
-    text = catalog.constant_text(value) if value.op == "PARAMETER" else ex.string_of(value)
+    """Whether ``value`` is a constant, with a timestamp's text but no seconds."""
+    text = ex.string_of(value)
+    is_known = value.is_constant and can_repeat(value, catalog)
+    if text is None and is_known and is_text(_type_of(value, catalog)):
+        with suppress(UncheckedError):  # an error may stand in a branch that no row takes
+            text = catalog.constant_text(value)
     return WITHOUT_SECONDS.match(text or "") is not None
 
 
@@ -164,7 +169,7 @@ def _as_timestamp_text(value: Expr, catalog: Catalog) -> Expr:
         return value
     if not is_text(_type_of(value, catalog)) or is_instant(value, catalog):  # as from nvl
         return value
-    return with_seconds(_with_type(value, catalog))
+    return with_seconds(_with_type(value, catalog), catalog)
 
 
 def _as_uuid(value: Expr, catalog: Catalog) -> Expr:

@@ -226,9 +226,8 @@ def _bind_literal(body: Node, scope: Scope) -> Expr | None:
 def _bind_typed_string(body: Node, scope: Scope) -> Expr:
     text = bind({"Value": body["value"]}, scope)
     is_wide = scope.catalog.has_wide_times and variant(body["data_type"])[0] == "Timestamp"
-    if is_wide or WITHOUT_SECONDS.match(
-        ex.string_of(text) or ""
-    ):  # a cast can be changed, but a leaf cannot
+    lacks_seconds = WITHOUT_SECONDS.match(ex.string_of(text) or "")
+    if is_wide or lacks_seconds:  # a cast can be changed, but a leaf cannot
         return cast_to(text, body["data_type"], scope)
     return ex.leaf("TYPEDSTRING", f"({syntax.text_of({'TypedString': body})})")
 

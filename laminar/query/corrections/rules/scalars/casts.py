@@ -12,7 +12,11 @@ from laminar.io.nested import is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.time_texts import with_seconds
+from laminar.query.corrections.algebra.time_texts import (
+    can_repeat,
+    with_seconds,
+    with_seconds_or_null,
+)
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.times.units import is_time_point
@@ -72,9 +76,11 @@ def parse_without_seconds(node: Expr, catalog: Catalog) -> Expr:
     if not is_time_point(target):
         return node
     catalog.faults.add(Fault.CONVERSION)
+    if not can_repeat(text, catalog):
+        return node.with_args([with_seconds(text, catalog), *others])
     first_attempt = ex.call("arrow_try_cast", text, ex.string(catalog.type_name(target)))
     # Only a cast that raises an error needs the other texts once more.
-    completed = with_seconds(text, otherwise=ex.NULL if is_try_cast(node) else text)
+    completed = with_seconds_or_null(text) if is_try_cast(node) else with_seconds(text, catalog)
     return ex.call("coalesce", first_attempt, node.with_args([completed, *others]))
 
 
