@@ -15,6 +15,7 @@ from tests.query.workers import run
 
 ZONE = "Asia/Tokyo"
 START = datetime.fromisoformat("2026-03-05T00:00")
+OPEN_END = datetime.fromisoformat("9999-12-31")
 OFFSET = timedelta(hours=9)
 WALL_TIMES = [START - OFFSET, START, START + OFFSET, START + timedelta(microseconds=5), None]
 ROWS = 40
@@ -67,11 +68,8 @@ def expected(sign, quantifier, value, items, zone):
     def instant(moment):
         return moment if moment.tzinfo else moment.replace(tzinfo=zone)
 
-    outcomes = {
-        OPERATORS[sign](instant(value), instant(item)) if value and item else None for item in items
-    }
-    decisive = quantifier == "any"
-    return decisive if decisive in outcomes else None if None in outcomes else not decisive
+    instants = [item and instant(item) for item in items]
+    return in_three_values(sign, quantifier, value and instant(value), instants)
 
 
 def wrong_results(value_kind, item_kind, time_zone, rng, folder):
@@ -151,6 +149,9 @@ ITEMS = [
     pa.array([b"a", b"b", None], pa.binary(1)),
     pa.array(["a", "b", None], pa.large_string()),
     pa.array([True, False, None]),
+    pa.array([1, 2, None]).cast(pa.decimal128(30, 2)),
+    pa.array([1, 2, None], pa.uint64()),
+    pa.array([1, 2, None], pa.float32()),
 ]
 
 
@@ -165,3 +166,53 @@ def test_nulls_in_lists_of_any_type(items, tmp_path):
     text = "select x = any(a), x = any(b), x = any(c) from t order by id"
     for column in run(text, {"t": tmp_path}, workers=1).table.columns:
         assert column.to_pylist() == [True, None, False]
+
+
+def in_three_values(sign, quantifier, value, items):
+    outcomes = {None if None in (value, item) else OPERATORS[sign](value, item) for item in items}
+    decisive = quantifier == "any"
+    return decisive if decisive in outcomes else None if None in outcomes else not decisive
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("items", [[], [None], [-0.0], [0.0, None], [-0.0, 1.0, 3.0, 4.0]], ids=str)
+def test_zeros_and_empty_lists_in_values_and_in_conditions(items, tmp_path):
+    values, stored = [0.0, -0.0, 1.0, 2.0, None], pa.array([items] * 5, pa.list_(pa.float64()))
+    rows = pa.table({"id": range(5), "x": values, "items": stored})
+    pq.write_table(rows, tmp_path / "0.parquet")
+    literal = f"{items}::double[]".replace("None", "null")
+    forms = ["items", "$1", literal, *[str(items).replace("None", "null")] * bool(items)]
+    tests = {}
+    for form, sign, quantifier in product(forms, OPERATORS, ["any", "all"]):
+        results = [in_three_values(sign, quantifier, value, items) for value in values]
+        tests[test := f"x {sign} {quantifier}({form})"] = results
+        if sign == "=":
+            tests[f"case when not {test} then 1 else 0 end"] = [int(it is False) for it in results]
+            tests[f"case when {test} then 1 else 0 end"] = [int(it is True) for it in results]
+    selected = ", ".join(f"{text} as c{number}" for number, text in enumerate(tests))
+    options = {"workers": 1, "params": [stored[0]]}
+    table = run(f"select {selected} from t order by id", {"t": tmp_path}, **options).table
+    assert dict(zip(tests, (it.to_pylist() for it in table.columns), strict=True)) == tests
+
+
+@pytest.mark.slow
+def test_the_literals_of_a_list_are_those_of_in(tmp_path):
+    pq.write_table(pa.table({"x": pa.array([0.1], pa.float32()), "n": [0]}), tmp_path / "0.parquet")
+    text = "select x in (0.1, 7.0), x = any([0.1, 7.0]), n = any([-0.0, 7.0]) from t"
+    table = run(text, {"t": tmp_path}, workers=1).table
+    assert [column[0].as_py() for column in table.columns] == [True] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("unit", ["ms", "us", "ns"])
+@pytest.mark.parametrize(("zone", "time_zone"), [(ZONE, None), ("UTC", ZONE)])
+@pytest.mark.parametrize("items", [f"[timestamp '{OPEN_END}', timestamp '{START}']", "$1"])
+def test_a_list_with_an_open_end_meets_a_zone(items, unit, zone, time_zone, tmp_path):
+    values = [(START + hours * OFFSET).replace(tzinfo=ZoneInfo(ZONE)) for hours in (-1, 0, 1)]
+    rows = pa.table({"x": pa.array(values, pa.timestamp(unit, zone))})
+    pq.write_table(rows, tmp_path / "0.parquet")
+    text = f"select x < all({items}), x = any({items}), array_has({items}, x) from t order by x"
+    options = {"workers": 1, "time_zone": time_zone, "params": [[OPEN_END, START]]}
+    table = run(text, {"t": tmp_path}, **options).table
+    found = [column.to_pylist() for column in table.columns]
+    assert found == [[True, False, False], [False, True, False], [False, True, False]]

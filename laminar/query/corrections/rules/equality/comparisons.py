@@ -45,11 +45,7 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
         after:  canonical(INTERVAL '1 day') = canonical(INTERVAL '24 hours')
     """
     if (operands := ex.value_and_list(node)) and node.op not in catalog.user_functions:
-        value, items = operands  # DataFusion searches a constant list by the bits of a float
-        if items.is_constant and pat.is_floating(catalog.type_of(value)):
-            return node.with_args(
-                canonical(arg, catalog) if arg is value else arg for arg in node.args
-            )
+        return _correct_search(node, *operands, catalog)
     is_choice = node.op in _CHOICES and len(node.args) > 1
     is_comparison = node.op in (*ex.COMPARISONS, "IN")
     if not (is_choice or is_comparison) or node.op in catalog.user_functions:
@@ -76,6 +72,18 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
     if is_choice and catalog.type_of(corrected) != catalog.type_of(node):
         return ex.cast(corrected, catalog.type_name(catalog.type_of(node)))
     return corrected
+
+
+def _correct_search(node: Expr, value: Expr, items: Expr, catalog: Catalog) -> Expr:
+    """DataFusion searches a list by the bits of a float."""
+    if not (pat.is_floating(catalog.type_of(value)) or has_nested_floats(catalog.type_of(items))):
+        return node
+    if items.op == "make_array":  # its literals mean what they do in IN
+        new_value, *elements = _comparable_floats([value, *items.args], catalog)
+        new_items = items.with_args(elements)
+    else:
+        new_value, new_items = canonical(value, catalog), canonical(items, catalog)
+    return node.with_args(new_value if arg is value else new_items for arg in node.args)
 
 
 def _needs_canonical_form(data_type: pa.DataType) -> bool:

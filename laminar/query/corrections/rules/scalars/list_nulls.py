@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
+from typing import Any
 
-from laminar.io.nested import is_list
+import pyarrow as pa
+
+from laminar.io.conversion.exact import is_number
+from laminar.io.nested import is_list, is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -16,7 +19,14 @@ def correct_failed_searches(rows: Relation, catalog: Catalog) -> Relation:
     """Correct the searches of an operator. A condition treats null as false, so it needs less."""
 
     def in_value(value: Expr) -> Expr:
-        return value.mapped(partial(_correct_search, catalog=catalog))
+        if not value.has("ANYOP", *ex.MEMBERSHIP_FUNCTIONS):
+            return value
+        conditions = range(0, len(value.args) - 1, 2) if value.op == "CASE" else ()
+        operands = (
+            in_condition(operand) if position in conditions else in_value(operand)
+            for position, operand in enumerate(value.args)
+        )
+        return _correct_search(value.with_args(operands), catalog)
 
     def in_condition(condition: Expr) -> Expr:
         if condition.op in ("AND", "OR"):
@@ -38,7 +48,8 @@ def _correct_search(node: Expr, catalog: Catalog) -> Expr:
     ::
 
         before: x <= ANY(items)
-        after:  x <= ANY(items) OR (<items has a null> AND NULL)
+        after:  (x <= ANY(items) OR (<items has a null> AND NULL))
+                AND (x IS NOT NULL OR <items is not empty>)
 
         before: array_has([1, NULL], x)
         after:  coalesce(array_has([1, NULL], x), CASE WHEN x IS NOT NULL THEN FALSE END)
@@ -47,13 +58,23 @@ def _correct_search(node: Expr, catalog: Catalog) -> Expr:
     if operands is None or node.op in ("ALLOP", *catalog.user_functions):
         return node
     value, items = operands
-    if not is_list(catalog.type_of(items)) or not (node.op == "ANYOP" or items.is_constant):
+    list_type: Any = catalog.type_of(items)
+    if not is_list(list_type) or not (node.op == "ANYOP" or items.is_constant):
         return node
-    lengths = (ex.call("array_length", rows) for rows in (ex.call("array_compact", items), items))
-    has_null = ex.infix("<", *lengths)
-    if items.is_constant and not catalog.value_of(has_null):
+    has_null = _has_null(items, list_type.value_type)
+    has_value = ex.postfix("IS NOT NULL", value)
+    has_items = ex.negated(ex.call("array_empty", items))
+    if items.is_constant and catalog.value_of(ex.infix("AND", has_items, ex.negated(has_null))):
         return node
     catalog.faults.add(Fault.LIST_NULLS)
-    if node.op == "ANYOP":
-        return ex.infix("OR", node, ex.infix("AND", has_null, ex.NULL))
-    return ex.call("coalesce", node, ex.case(ex.postfix("IS NOT NULL", value), ex.FALSE))
+    if node.op != "ANYOP":
+        return ex.call("coalesce", node, ex.case(has_value, ex.FALSE))
+    is_found = ex.infix("OR", node, ex.infix("AND", has_null, ex.NULL))
+    return ex.infix("AND", is_found, ex.infix("OR", has_value, has_items))
+
+
+def _has_null(items: Expr, item_type: pa.DataType) -> Expr:
+    if is_number(item_type) or is_text(item_type):  # faster, but wrong for some other types
+        return ex.postfix("IS NOT NULL", ex.call("array_position", items, ex.NULL))
+    lengths = (ex.call("array_length", rows) for rows in (ex.call("array_compact", items), items))
+    return ex.infix("<", *lengths)

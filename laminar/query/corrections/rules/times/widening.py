@@ -136,7 +136,11 @@ def _widen_cast(node: Expr, catalog: Catalog) -> Expr:
     """Widen a cast to a timestamp whose precision the user has not stated."""
     value = node.args[0]
     source, target = catalog.type_of(value), catalog.type_of(node)
-    if not pat.is_timestamp(target) or re.search(r"TIMESTAMP(TZ)?\(", node.template):
+    if re.search(r"TIMESTAMP(TZ)?\(", node.template):
+        return node
+    if is_list(source) and is_list(target):
+        return _widen_list_cast(node, source, target, catalog)
+    if not pat.is_timestamp(target):
         return node
     if pat.is_integer(source) and node.op == "CAST" and not is_try_cast(node):
         return widened(ex.cast(ticks(value), "Timestamp(s)"), catalog, target.tz)
@@ -147,6 +151,15 @@ def _widen_cast(node: Expr, catalog: Catalog) -> Expr:
     wide_type = ex.string(catalog.type_name(pa.timestamp("us", target.tz)))
     function = "arrow_try_cast" if is_try_cast(node) else "arrow_cast"
     return checked(ex.call(function, value, wide_type), value, catalog)
+
+
+def _widen_list_cast(node: Expr, source: Any, target: Any, catalog: Catalog) -> Expr:
+    given, wanted = source.value_type, target.value_type
+    if not (is_time_point(given) and pat.is_timestamp(wanted)) or is_try_cast(node):
+        return node
+    if unit_of(given) == "ns" or wanted.unit != "ns":
+        return node
+    return cast_to(node.args[0], pa.list_(pa.timestamp("us", wanted.tz)), catalog)
 
 
 def _widen_elements(node: Expr, catalog: Catalog) -> Expr:

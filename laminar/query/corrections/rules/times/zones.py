@@ -171,7 +171,9 @@ def _unify_with_list(node: Expr, catalog: Catalog) -> Expr:
             zones.insert(0, None if declared_type(operand, catalog) is None else "UTC")
         are_many = is_list(catalog.type_of(operand))
         for step in (pa.timestamp(unit, name) for name in zones):
-            operand = cast_to(operand, pa.list_(step) if are_many else step, catalog)
+            target = pa.list_(step) if are_many else step
+            if catalog.type_of(operand) != target:  # a far year must be able to change the unit
+                operand = ex.implicit_cast(operand, catalog.type_name(target))
         return operand if are_many or zone_of(data_type) else unsimplified(operand)
 
     return node.with_args(map(convert, node.args, types))
