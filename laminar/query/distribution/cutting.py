@@ -60,9 +60,6 @@ SWAPPED_BYTES_MIN: Final = 1 << 20
 SWAPPED_BYTES_MAX: Final = 8 << 20
 """If the probe side of such a join could exceed this size, its greatest plausible size counts."""
 
-GUESS_ERROR_MAX: Final = 10_000
-"""A filter may keep this many times the estimated rows, as if three guesses were wrong."""
-
 
 class _Needs(NamedTuple):
     """The properties of a plan's output that the operators above it rely on."""
@@ -344,9 +341,9 @@ class _Cutter:
 
     def _is_much_larger(self, first: Plan, second: Plan) -> bool:
         estimate = self.estimate(second)
-        # The effect of a filter is a guess, and a wrong guess would broadcast a large table.
-        unfiltered_rows = max(estimate.rows, estimate.table_rows)
-        bytes_max = min(unfiltered_rows, GUESS_ERROR_MAX * estimate.rows) * estimate.row_bytes
+        # A filter without known bounds is a guess, and a wrong guess would broadcast a large table.
+        rows_max = max(estimate.rows, estimate.table_rows * estimate.known_share)
+        bytes_max = rows_max * estimate.row_bytes
         second_bytes = estimate.size_bytes if bytes_max <= SWAPPED_BYTES_MAX else bytes_max
         return self.estimate(first).size_bytes > max(SWAPPED_BYTES_MIN, 4 * second_bytes)
 

@@ -18,6 +18,7 @@ from deltalake import (
 )
 from pyiceberg.catalog.sql import SqlCatalog
 
+import laminar
 from laminar.errors import QueryError
 from tests.query.filters.incomplete_statistics import (
     GROUP_ROWS,
@@ -189,12 +190,38 @@ def test_wrong_bounds_in_the_log_of_a_table_lose_no_row(kind, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_join_without_keys_broadcasts_the_few_filtered_rows_of_a_large_table(tmp_path):
+def test_a_wrong_null_count_in_a_converted_table_loses_no_row(tmp_path):
+    """Spark omits the count of a row group with a long text, which the conversion takes for 0."""
+    pq.write_table(pa.table({"id": [1, 2], "s": ["A", None]}), tmp_path / "part-0.parquet")
+    os.utime(tmp_path / "part-0.parquet", (1, 1))
+    convert_to_deltalake(tmp_path)
+    [log] = tmp_path.glob("_delta_log/*.json")
+    assert r"\"s\":1" in log.read_text()
+    log.write_text(log.read_text().replace(r"\"s\":1", r"\"s\":0"))
+    outcome = run("select id from t where s is null", {"t": tmp_path}, workers=1)
+    assert rows_of(outcome.table) == [(2,)]
+
+
+@pytest.mark.slow
+def test_the_log_of_a_table_that_a_job_has_created_skips_files_by_text(tmp_path):
+    rows = pa.table({"s": list("abcdefgh")})
+    laminar.run_shuffle(rows, by="s", partitions=64, table=f"delta:{tmp_path}/t", workers=1)
+    for path in tmp_path.glob("t/*/*.parquet"):
+        if not {"a"} & set(pq.read_table(path)["s"].to_pylist()):
+            path.write_bytes(bytes(path.stat().st_size))  # so that its footer cannot be read
+    outcome = run("select s from t where s = 'a'", {"t": tmp_path / "t"}, workers=1)
+    assert rows_of(outcome.table) == [("a",)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ids", [range(77, 78), range(200)], ids=str)
+def test_a_join_without_keys_broadcasts_the_few_filtered_rows_of_a_large_table(ids, tmp_path):
     pq.write_table(pa.table({"id": np.arange(1_500_000)}), tmp_path / "0.parquet")
-    text = "select count(*) from t a join t b on a.id < b.id where b.id = 77"
+    condition = f"= {ids[0]}" if len(ids) == 1 else f"< {ids.stop}"
+    text = f"select count(*) from t a join t b on a.id < b.id where b.id {condition}"
     outcome = run(text, {"t": tmp_path}, workers=1)
-    assert rows_of(outcome.table) == [(77,)]
-    assert max(stage.rows for stage in outcome.sizes) < 100
+    assert rows_of(outcome.table) == [(sum(ids),)]
+    assert max(stage.rows for stage in outcome.sizes) <= 200
 
 
 @pytest.mark.slow
@@ -207,6 +234,7 @@ def test_a_join_without_keys_broadcasts_no_larger_table_on_a_guess(tmp_path):
             pa.table({"id": ids, "state": states, "gone": pa.nulls(count, pa.int8())}), inputs[name]
         )
     conditions = "a.state not like 'o%' and b.gone is null and b.state like '%d'"
+    conditions += " and b.state like 'ol%' and b.state like '%l%' and upper(b.state) = 'OLD'"
     outcome = run(f"select count(*) from a join b on a.id + 2 > b.id where {conditions}", inputs)
     assert rows_of(outcome.table) == [(1,)]
     assert max(stage.rows for stage in outcome.sizes) < 100

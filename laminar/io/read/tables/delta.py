@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from laminar.errors import InputError
 from laminar.io.dialects.delta import arrow_schema
 from laminar.io.location import below, is_uri
+from laminar.io.nested import is_bytes, is_text
 from laminar.io.read.sources import (
     FieldIdentity,
     SourceFile,
@@ -23,7 +24,7 @@ from laminar.io.read.sources import (
     plain_name,
     with_access_of,
 )
-from laminar.io.read.tables.delta_statistics import Statistics, has_right_text_bounds
+from laminar.io.read.tables.delta_statistics import Statistics, has_right_text_statistics
 from laminar.io.read.tables.scan import pack_deleted
 from laminar.io.schema_union import wider
 from laminar.storage.cloud.clients import delta_options
@@ -76,6 +77,7 @@ class DeltaVersion:
         if not actions.num_rows:
             return
         statistics = Statistics(actions, {field.name: field.stored_names[0] for field in fields})
+        strings = {field.name for field in schema if is_text(field.type) or is_bytes(field.type)}
         vectors, partitions = _deletion_vectors(opened), metadata.partition_columns
         struct: Any = actions["partition"].combine_chunks() if partitions else None
         texts = [
@@ -90,8 +92,8 @@ class DeltaVersion:
             deleted = vectors.pop(file_name(root, path, is_plain=True), b"") if vectors else b""
             if names is None or name in names:
                 keys = tuple(zip(keys_now, values, strict=True))
-                has_text_bounds = has_right_text_bounds(path, written, metadata.created_time)
-                known = partial(statistics.of, row, has_text_bounds)
+                is_trusted = has_right_text_statistics(path, written, metadata.created_time)
+                known = partial(statistics.of, row, () if is_trusted else strings)
                 file = SourceFile(
                     name, "parquet", size, keys, schema, fields, deleted, statistics=known
                 )

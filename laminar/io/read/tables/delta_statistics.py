@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Mapping
 from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.io.naming import is_table_folder
 from laminar.io.nested import is_text, tag
 from laminar.io.read.sources import Ranges
 
@@ -20,12 +21,14 @@ _YEAR_1900_DAYS: Final = -25_567
 """Before 1900, calendars and the offsets of time zones differ between writers."""
 
 
-def has_right_text_bounds(path: str, modified_ms: int, table_created_ms: int | None) -> bool:
+def has_right_text_statistics(path: str, modified_ms: int, table_created_ms: int | None) -> bool:
     """Whether a file was written for this table, and not by an early release of ``deltalake``.
 
-    pyarrow and Spark omit a row group's bound if that text is long. ``convert_to_deltalake``, and
-    those releases, then record the bounds of the other row groups as those of the file.
+    pyarrow omits a row group's bound if that text is long, and Spark omits its null count too.
+    ``convert_to_deltalake``, and those releases, then record what the other row groups state.
     """
+    if is_table_folder(path.partition("/")[0]):  # a job writes files before it creates the table
+        return True
     is_newer_than_table = table_created_ms is not None and modified_ms > table_created_ms
     return is_newer_than_table and path.rpartition("/")[2].startswith("part-")
 
@@ -37,18 +40,15 @@ class Statistics:
         self._actions, self._names = actions, names
         self._columns: dict[str, list[tuple[Any, Any, bool]]] = {}
 
-    def of(self, file: int, has_text_bounds: bool, columns: Collection[str]) -> Ranges:
-        """The value ranges of ``columns`` for the file in row ``file`` of the actions."""
+    def of(self, file: int, unknown: Container[str], columns: Collection[str]) -> Ranges:
+        """The value ranges of ``columns`` for the file in row ``file`` of the actions.
+
+        What the log states of the columns in ``unknown`` is ignored.
+        """
         for name in columns:
             if name not in self._columns:
                 self._columns[name] = self._ranges(name)
-        ranges = {name: self._columns[name][file] for name in columns}
-        for name, (low, high, nulls) in ranges.items():
-            if not has_text_bounds and any(
-                is_text(bound.type) for bound in (low, high) if bound is not None
-            ):
-                ranges[name] = None, None, nulls
-        return ranges
+        return {name: self._columns[name][file] for name in columns if name not in unknown}
 
     def _ranges(self, name: str) -> list[tuple[Any, Any, bool]]:
         low, high, nulls = (self._values(part, name) for part in ("min", "max", "null_count"))

@@ -202,9 +202,9 @@ class IcebergVersion:
                 for bounds in (file.lower_bounds, file.upper_bounds)
             )
             # pyarrow omits a row group's bound if that text is long, and PyIceberg then records
-            # the bounds of the other row groups as those of the file.
+            # the statistics of the other row groups as those of the file.
             if is_text(kind) and len(file.split_offsets or ()) > 1:
-                low = high = None
+                continue
             found[name] = low, high, (file.null_value_counts or {}).get(field.field_id) != 0
         return found
 

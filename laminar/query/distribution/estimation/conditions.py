@@ -42,19 +42,23 @@ def estimate_value(value: Expression, rows: Estimate) -> ColumnEstimate:
 
 def estimate_filter(rows: Estimate, conditions: Iterable[Expression]) -> Estimate:
     """Estimate the rows that meet all ``conditions``."""
-    share = 1.0
+    share, known_share = 1.0, rows.known_share
     for condition in conditions:
         bound = _as_bound(condition, rows)
         if bound is None:
-            share *= _selectivity(condition, rows)
+            own_share = _selectivity(condition, rows)
+            share *= own_share
+            known_share *= own_share if _selects_within_bounds(condition, rows) else 1.0
             continue
         # The next bound on this column applies to the range that this one has left.
         position, low, high = bound
         columns = list(rows.columns)
-        share *= columns[position].share_within(low, high)
+        own_share = columns[position].share_within(low, high)
+        share *= own_share
+        known_share *= own_share
         columns[position] = columns[position].within(low, high)
         rows = replace(rows, columns=columns)
-    return rows.filtered(share)
+    return replace(rows.filtered(share), known_share=known_share)
 
 
 def selectivity(rows: Estimate, conditions: Iterable[Expression]) -> float:
@@ -79,6 +83,13 @@ def _selectivity(condition: Expression, rows: Estimate) -> float:
     if parsed.node in keeps_most or parsed.operator in ("NotEq", "IsDistinctFrom"):
         return 1.0
     return DEFAULT_SELECTIVITY
+
+
+def _selects_within_bounds(condition: Expression, rows: Estimate) -> bool:
+    """Whether ``condition`` is an equality or a list, for a column whose bounds are known."""
+    parsed = Parsed.of(condition)
+    is_choice = parsed.operator == "Eq" or parsed.node is Node.IN_LIST
+    return is_choice and estimate_value(parsed.operands[0], rows).bounds is not None
 
 
 def _share_of_one_value(value: Expression, rows: Estimate) -> float:

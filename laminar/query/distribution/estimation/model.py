@@ -53,6 +53,8 @@ class Estimate:
     """The row count of the largest table that the rows come from."""
     pruned_share: float = 1.0
     """The share of the rows that pruning has left. The filter behind it must not count again."""
+    known_share: float = 1.0
+    """The share of ``table_rows`` that would remain if only filters with known bounds counted."""
 
     @property
     def row_bytes(self) -> float:
@@ -137,4 +139,4 @@ def joined(first: Estimate, second: Estimate, keys: KeyPairs) -> Estimate:
         first, second, keys = second, first, [(right, left) for left, right in keys]
     per_row = matches(first, second, keys).per_row
     result = first.filtered(per_row) if per_row < 1 else replace(first, rows=first.rows * per_row)
-    return replace(result, table_rows=max(first.table_rows, second.table_rows))
+    return replace(result, table_rows=max(first.table_rows, second.table_rows), known_share=1.0)
