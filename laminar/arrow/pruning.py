@@ -121,11 +121,15 @@ def _with_used_values(array: Any) -> Any:
     dtype = np.dtype(str(indices.type))
     codes = np.frombuffer(indices.buffers()[1], dtype, rows, indices.offset * dtype.itemsize)
     valid = valid_rows(indices)
-    used, positions = np.unique(codes[valid], return_inverse=True)
-    if len(used) and not 0 <= used[0] <= used[-1] < len(array.dictionary):
+    present, size = codes[valid] if indices.null_count else codes, len(array.dictionary)
+    if len(present) and not 0 <= present.min() <= present.max() < size:
         return array  # invalid indices, which the reader's validation reports
+    is_used = np.zeros(size, np.bool_)  # np.unique would sort the codes
+    is_used[present] = True
+    used, positions = np.flatnonzero(is_used), np.empty(size, dtype)
+    positions[used] = np.arange(len(used))
     new_codes = np.zeros(rows, dtype)
-    new_codes[valid] = positions
+    new_codes[valid] = positions[present]
     validity = bitmap_of(valid) if indices.null_count else None
     new_indices: Any = pa.Array.from_buffers(indices.type, rows, [validity, buffer_of(new_codes)])
     values = gather(array.dictionary, used.astype(np.int64))
