@@ -34,6 +34,9 @@ def converted(result):
         (CUBE[0, :0], pa.list_(pa.float32(), 2)),
         (CUBE, pa.list_(pa.list_(pa.float32(), 2), 3)),
         (np.ma.masked_equal(CUBE[0], 1), pa.list_(pa.float32(), 2)),
+        (np.array([b"a\0b", b"\0c"]), pa.binary()),
+        (np.array([["a\0b"], ["c"]]), pa.list_(pa.string(), 1)),
+        (np.ma.masked_equal(np.array(["a", "b"], object), "a"), pa.string()),
         (pd.Series([1, 2], index=[5, 3]), pa.int64()),
     ],
 )
@@ -49,6 +52,27 @@ def test_a_list_of_matrices_is_a_column_of_nested_lists(container):
     column = converted({"boxes": container(matrices)})["boxes"]
     assert column.type == pa.list_(pa.list_(pa.float32()))
     assert column.to_pylist() == [None if it is None else it.tolist() for it in matrices]
+
+
+@pytest.mark.parametrize("matrix", [np.ma.masked_equal(CUBE[0], 1), np.array([[b"a\0b"], [b"c"]])])
+def test_a_list_of_a_matrix_has_its_values(matrix):
+    assert converted({"rows": list(matrix)})["rows"].to_pylist() == matrix.tolist()
+
+
+@pytest.mark.parametrize("unit", ["us", "ns"])
+def test_times_survive_a_dict_of_python_values(unit):
+    columns = {}
+    for kind in pa.timestamp(unit), pa.timestamp(unit, "Asia/Tokyo"), pa.duration(unit):
+        columns[f"{kind}"] = pa.array([None, 1001], kind)
+        columns[f"list of {kind}"] = pa.array([None, [None, 1001]], pa.list_(kind))
+        nested = pa.struct({"n": pa.int64(), "times": pa.list_(kind)})
+        columns[f"struct of {kind}"] = pa.array([None, {"n": 1, "times": [1001]}], nested)
+    assert converted(pa.table(columns).to_pydict()) == pa.table(columns)
+
+
+def test_the_missing_values_of_a_pandas_column_are_nulls():
+    column = converted({"text": pd.Series(["a", np.nan], dtype=object)})["text"]
+    assert column.to_pylist() == ["a", None]
 
 
 @pytest.mark.slow

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterable, Mapping, Set
+from itertools import chain
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
+
+from laminar.arrow.nested_types import any_type
+from laminar.io.nested import Field, map_children
 
 
 def is_dict(data: object) -> bool:
@@ -42,29 +46,67 @@ def _column_of(values: Any) -> Any:
         raise TypeError(f"it is a single {type(values).__name__}")
     if dimensions > 1:
         return _vectors(values if np.ma.isMaskedArray(values) else np.asarray(values))
-    values = list(values) if isinstance(values, Iterator) else values
-    try:
-        return pa.array(values)
-    except pa.ArrowException:
-        if not any(getattr(value, "ndim", 0) > 1 for value in values):
-            raise
-    return pa.array([_nested_lists(value) for value in values])
+    dtype = getattr(values, "dtype", None)
+    if dtype is not None and str(dtype) != "object":
+        return _typed_array(values)
+    is_pandas = type(values).__module__.startswith("pandas")  # its NaN is a null
+    values = values.tolist() if np.ma.isMaskedArray(values) else list(values)
+    if any(hasattr(kind, "ndim") for kind in set(map(type, values))):
+        values = list(map(_nested_lists, values))
+    array = pa.array(values, from_pandas=is_pandas)
+    exact_type = _with_nanoseconds(array.type, values)
+    if exact_type == array.type:
+        return array
+    return pa.array(values, exact_type, from_pandas=is_pandas)
+
+
+def _typed_array(values: Any) -> Any:
+    """Pyarrow would end each of NumPy's strings at its first NUL."""
+    if _has_strings(values):
+        return pa.array(values.tolist(), pa.binary() if values.dtype.kind == "S" else pa.string())
+    return pa.array(values)
+
+
+def _has_strings(values: Any) -> bool:
+    return isinstance(values, np.ndarray) and values.dtype.kind in "SU"
 
 
 def _nested_lists(value: Any) -> Any:
-    """Pyarrow converts only arrays of one dimension within a list."""
+    """Within a list, pyarrow converts only arrays of one dimension, and ignores their masks."""
+    if np.ma.isMaskedArray(value) or _has_strings(value):
+        return value.tolist()
     if getattr(value, "ndim", 0) <= 1:
         return value
-    if np.ma.isMaskedArray(value):
-        return value.tolist()
     return [_nested_lists(row) for row in np.asarray(value)]
+
+
+def _with_nanoseconds(kind: Any, values: Iterable[Any]) -> Any:
+    """Correct an inferred type. pyarrow takes the times of pandas for microseconds."""
+    if not any_type(kind, _has_microseconds):
+        return kind
+    if _has_microseconds(kind):
+        if not any(getattr(value, "unit", None) == "ns" for value in values):
+            return kind
+        return pa.timestamp("ns", kind.tz) if pa.types.is_timestamp(kind) else pa.duration("ns")
+    present: list[Any] = [value for value in values if isinstance(value, Iterable)]
+
+    def correct(name: str, child: Field) -> Field:
+        is_struct = pa.types.is_struct(kind)
+        items = (row.get(name) for row in present) if is_struct else chain.from_iterable(present)
+        return child.with_type(_with_nanoseconds(child.type, items))
+
+    return map_children(kind, correct)
+
+
+def _has_microseconds(kind: Any) -> bool:
+    return (pa.types.is_timestamp(kind) or pa.types.is_duration(kind)) and kind.unit == "us"
 
 
 def _vectors(matrix: Any) -> Any:
     """One fixed-size list for each row, nested for each further dimension."""
     if 0 in matrix.shape[1:]:
         raise ValueError(f"an array of shape {matrix.shape} has empty vectors")
-    array = pa.array(matrix.reshape(-1))
+    array = _typed_array(matrix.reshape(-1))
     for size in reversed(matrix.shape[1:]):
         array = pa.FixedSizeListArray.from_arrays(array, size)
     return array
