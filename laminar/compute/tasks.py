@@ -26,6 +26,7 @@ from laminar.compute.function import PackedFunction, Query
 from laminar.compute.function_input import Argument, FunctionInput, Share
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
 from laminar.compute.results.detaching import Detacher
+from laminar.compute.results.result_type import with_given_indices
 from laminar.compute.results.returned import call_function, has_parts, result_batches
 from laminar.compute.results.writing import ResultSink
 from laminar.errors import SpillError
@@ -189,7 +190,10 @@ class CallWork:
             if isinstance(result, Iterator) and not isinstance(result, RepeatableReader):
                 detached = Detacher().detached
                 batches = chain.from_iterable(detached(part, text.last_batch) for part in batches)
-            metadata = self.sink.metadata(attempt, (argument.schema for argument in opened))
+            schemas = [argument.schema for argument in opened]
+            existing = partial(self.sink.existing_schema, attempt)
+            batches = (with_given_indices(batch, schemas, existing) for batch in batches)
+            metadata = self.sink.metadata(attempt, schemas)
             batches = chain.from_iterable(map(metadata.applied, batches))
             return self.sink.write(
                 attempt, partition, batches, may_differ=has_parts(result), text=text

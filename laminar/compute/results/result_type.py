@@ -3,12 +3,13 @@
 Libraries guess the type of a column that has only nulls or empty lists: Arrow's null type, a float
 in pandas, an integer in DuckDB. Such a guess gives way to the type of a result that has values.
 
-Invariant: only nulls change their type. Two different types that both have values are a conflict.
+Invariant: only nulls change their type, and categoricals the width of their indices. Any other two
+types that both have values are a conflict.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Set
+from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Any
@@ -108,6 +109,41 @@ def with_wide_indices(result: pa.RecordBatch, given: pa.Schema) -> pa.RecordBatc
     return conform(result, map_fields(result.schema, widen))
 
 
+def with_given_indices(
+    result: pa.RecordBatch, inputs: Sequence[pa.Schema], existing: Callable[[], pa.Schema | None]
+) -> pa.RecordBatch:
+    """Give categoricals the indices of the ``existing`` files, or else of the ``inputs``.
+
+    pandas sizes the indices for the categories that it gets, and a file may have only a few.
+    """
+    if not has_dictionaries(result.schema):
+        return result
+    stored = existing()
+    models = [dict(walk(schema)) for schema in (inputs if stored is None else [stored])]
+
+    def widen(path: FieldPath, field: Field) -> Field:
+        for fields in models:
+            if path in fields and _has_wider_indices(fields[path].type, field.type):
+                kind: Any = field.type
+                index_type = fields[path].type.index_type
+                field = field.with_type(pa.dictionary(index_type, kind.value_type, kind.ordered))
+        return field
+
+    return conform(result, map_fields(result.schema, widen))
+
+
+def _has_wider_indices(kind: Any, other: Any) -> bool:
+    are_dictionaries = pa.types.is_dictionary(kind) and pa.types.is_dictionary(other)
+    return are_dictionaries and kind.index_type.bit_width > other.index_type.bit_width
+
+
+def _differ_only_in_indices(kind: Any, other: Any) -> bool:
+    if not (pa.types.is_dictionary(kind) and pa.types.is_dictionary(other)):
+        return False
+    has_other_width = kind.index_type.bit_width != other.index_type.bit_width
+    return has_other_width and (kind.value_type, kind.ordered) == (other.value_type, other.ordered)
+
+
 def has_null_type(fields: pa.Schema | list[Field]) -> bool:
     """Whether any of the fields, at any depth, has Arrow's null type."""
     return any(pa.types.is_null(leaf.type) for leaf in leaves(fields))
@@ -131,6 +167,8 @@ class _Merger:
                     return None
                 merged[name] = common
             field = ours.with_type(map_children(ours.type, lambda name, _: merged[name]))
+        elif _differ_only_in_indices(ours.type, theirs.type):
+            field = theirs if _has_wider_indices(theirs.type, ours.type) else ours
         elif path in self.their_valueless:
             field = theirs if pa.types.is_null(ours.type) else ours
         elif path in self.our_valueless:

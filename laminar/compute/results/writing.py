@@ -33,17 +33,17 @@ class ResultSink:
 
     def metadata(self, attempt: Attempt, inputs: Iterable[pa.Schema]) -> ResultMetadata:
         """What describes the results of a function that has these ``inputs``."""
+        return ResultMetadata(inputs, attempt.warn, partial(self.existing_schema, attempt))
 
-        def existing() -> pa.Schema | None:
-            from laminar.batch.planner.output.appending import existing_schema  # loads the writers
+    def existing_schema(self, attempt: Attempt) -> pa.Schema | None:
+        """The schema of the files that the job appends to, if there are any."""
+        from laminar.batch.planner.output.appending import existing_schema  # loads the writers
 
-            spec, shared = self.destination.spec, attempt.job.shared
-            if existing_schema not in shared:  # a table converts the results to its own types
-                shared[existing_schema] = None if spec.writing.table else existing_schema(spec)
-            schema: pa.Schema | None = shared[existing_schema]
-            return schema
-
-        return ResultMetadata(inputs, attempt.warn, existing)
+        spec, shared = self.destination.spec, attempt.job.shared
+        if existing_schema not in shared:  # a table converts the results to its own types
+            shared[existing_schema] = None if spec.writing.table else existing_schema(spec)
+        schema: pa.Schema | None = shared[existing_schema]
+        return schema
 
     def write(
         self,

@@ -1,6 +1,7 @@
 """Invariant: a file has the same values, and of a large unordered dictionary only those it uses."""
 
 import numpy as np
+import pandas as pd
 import polars as pl
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -103,3 +104,44 @@ def test_the_files_of_a_stream_do_not_repeat_a_large_dictionary(checkpoints, tmp
         rows, used = pq.ParquetFile(path).read(), NAMES[day : 2 * checkpoints : 2]
         assert rows["user"].to_pylist() == rows["rank"].to_pylist() == used
         assert (categories(rows["user"]), categories(rows["rank"])) == (used, NAMES)
+
+
+def with_pandas(t):
+    return t.read_pandas()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("counts", [(3, 300), (300, 3)], ids=str)
+def test_pandas_can_append_days_with_any_number_of_categories(counts, tmp_path):
+    for day, count in enumerate(counts):
+        rows, options = pa.table({"user": categorical(range(count))}), {"by": "user", "workers": 1}
+        laminar.run_shuffle(rows, out=tmp_path / str(day), partitions=1, **options)
+        inputs = {"t": tmp_path / str(day)}
+        laminar.map_partitions(with_pandas, inputs, out=tmp_path / "out", append=True, **options)
+    users = pq.read_table(tmp_path / "out")["user"].to_pylist()
+    assert sorted(users) == sorted(NAMES[:3] + NAMES[:300])
+
+
+@pytest.mark.slow
+def test_an_append_keeps_the_narrow_indices_of_the_existing_files(tmp_path):
+    """Release 0.6 wrote the indices that pandas had chosen."""
+    options = {"by": "user", "partitions": 1, "workers": 1, "out": tmp_path / "out"}
+    for index_type in pa.int8(), pa.int32():
+        users = pa.DictionaryArray.from_arrays(pa.array([0], index_type), ["a"])
+        inputs = {"t": pa.table({"user": users})}
+        laminar.map_partitions(with_pandas, inputs, append=True, **options)
+    assert pq.read_table(tmp_path / "out")["user"].to_pylist() == ["a", "a"]
+
+
+@pytest.mark.slow
+def test_results_whose_indices_differ_get_the_widest(tmp_path):
+    def categories_of(t):
+        counts = t.read_all()["count"].to_pylist()
+        return pd.DataFrame({"user": pd.Categorical([it for n in counts for it in NAMES[:n]])})
+
+    inputs = {"t": pa.table({"count": [3, 300]})}
+    options = {"by": "count", "partitions": 8, "workers": 1}
+    laminar.map_partitions(categories_of, inputs, out=tmp_path / "out", **options)
+    files = [rows for path in tmp_path.glob("out/*.parquet") if len(rows := pq.read_table(path))]
+    assert [rows.field(0).type.index_type for rows in files] == [pa.int16()] * 2
+    assert sorted(pa.concat_tables(files)[0].to_pylist()) == sorted(NAMES[:3] + NAMES[:300])
