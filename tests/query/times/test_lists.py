@@ -196,6 +196,18 @@ def test_zeros_and_empty_lists_in_values_and_in_conditions(items, tmp_path):
 
 
 @pytest.mark.slow
+def test_a_search_in_a_null_list_is_null(tmp_path):
+    rows = pa.table({"x": [1, None], "items": pa.nulls(2, pa.list_(pa.int64()))})
+    pq.write_table(rows, tmp_path / "0.parquet")
+    searches = ["array_has({}, x)", "x = any({})", "x < any({})", "x <> all({})"]
+    forms = ["items", "null::bigint[]", "$1::bigint[]"]
+    tests = [search.format(form) for search, form in product(searches, forms)]
+    selected = ", ".join(f"{text} as c{number}" for number, text in enumerate(tests))
+    table = run(f"select {selected} from t", {"t": tmp_path}, workers=1, params=[None]).table
+    assert [column.null_count for column in table.columns] == [2] * len(tests)
+
+
+@pytest.mark.slow
 def test_the_literals_of_a_list_are_those_of_in(tmp_path):
     pq.write_table(pa.table({"x": pa.array([0.1], pa.float32()), "n": [0]}), tmp_path / "0.parquet")
     text = "select x in (0.1, 7.0), x = any([0.1, 7.0]), n = any([-0.0, 7.0]) from t"

@@ -36,7 +36,9 @@ def with_seconds_or_null(text: Expr) -> Expr:
 
 def can_repeat(text: Expr, catalog: Catalog) -> bool:
     """False if copies of ``text`` would cost calls, leave their ``CASE``, or prevent pruning."""
-    return not text.has("RANDOM", "SUBQUERY", *catalog.user_functions)
+    if text.has("SUBQUERY") and not text.columns:
+        return False
+    return not text.has("RANDOM", *catalog.user_functions)
 
 
 def _completed(text: Expr) -> Expr:

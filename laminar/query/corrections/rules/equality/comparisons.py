@@ -78,12 +78,9 @@ def _correct_search(node: Expr, value: Expr, items: Expr, catalog: Catalog) -> E
     """DataFusion searches a list by the bits of a float."""
     if not (pat.is_floating(catalog.type_of(value)) or has_nested_floats(catalog.type_of(items))):
         return node
-    if items.op == "make_array":  # its literals mean what they do in IN
-        new_value, *elements = _comparable_floats([value, *items.args], catalog)
-        new_items = items.with_args(elements)
-    else:
-        new_value, new_items = canonical(value, catalog), canonical(items, catalog)
-    return node.with_args(new_value if arg is value else new_items for arg in node.args)
+    if items.op == "make_array" and _compares_in_single_precision([value, *items.args], catalog):
+        items = ex.cast(items, "List(Float32)")  # its literals mean what they do in IN
+    return node.with_args(canonical(arg if arg is value else items, catalog) for arg in node.args)
 
 
 def _needs_canonical_form(data_type: pa.DataType) -> bool:

@@ -64,7 +64,8 @@ def _correct_search(node: Expr, catalog: Catalog) -> Expr:
     has_null = _has_null(items, list_type.value_type)
     has_value = ex.postfix("IS NOT NULL", value)
     has_items = ex.negated(ex.call("array_empty", items))
-    if items.is_constant and catalog.value_of(ex.infix("AND", has_items, ex.negated(has_null))):
+    may_be_wrong = ex.infix("OR", has_null, ex.negated(has_items))  # null if the list is null
+    if items.is_constant and not catalog.value_of(may_be_wrong):
         return node
     catalog.faults.add(Fault.LIST_NULLS)
     if node.op != "ANYOP":
