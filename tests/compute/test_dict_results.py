@@ -70,9 +70,25 @@ def test_times_survive_a_dict_of_python_values(unit):
     assert converted(pa.table(columns).to_pydict()) == pa.table(columns)
 
 
-def test_the_missing_values_of_a_pandas_column_are_nulls():
-    column = converted({"text": pd.Series(["a", np.nan], dtype=object)})["text"]
-    assert column.to_pylist() == ["a", None]
+MOMENT = pd.Timestamp(1001, unit="ns")
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        (pd.Series(["a", np.nan], dtype=object), pa.array(["a", None])),
+        ([MOMENT, pd.NaT], pa.array([1001, None], pa.timestamp("ns"))),
+        (pl.Series([1001], dtype=pl.Datetime("ns")), pa.array([1001], pa.timestamp("ns"))),
+        (pl.Series([0.5], dtype=pl.Float32), pa.array([0.5], pa.float32())),
+        (np.array([[MOMENT]], object), pa.array([[1001]], pa.list_(pa.timestamp("ns"), 1))),
+        (
+            [np.ma.array([1001, 0], "datetime64[ns]", mask=[False, True])],
+            pa.array([[1001, None]], pa.list_(pa.timestamp("ns"))),
+        ),
+    ],
+)
+def test_the_values_of_other_libraries_keep_their_types_and_nulls(values, expected):
+    assert converted({"value": values})["value"].chunk(0) == expected
 
 
 @pytest.mark.slow

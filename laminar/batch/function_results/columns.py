@@ -46,13 +46,21 @@ def _column_of(values: Any) -> Any:
         raise TypeError(f"it is a single {type(values).__name__}")
     if dimensions > 1:
         return _vectors(values if np.ma.isMaskedArray(values) else np.asarray(values))
-    dtype = getattr(values, "dtype", None)
-    if dtype is not None and str(dtype) != "object":
-        return _typed_array(values)
-    is_pandas = type(values).__module__.startswith("pandas")  # its NaN is a null
-    values = values.tolist() if np.ma.isMaskedArray(values) else list(values)
-    if any(hasattr(kind, "ndim") for kind in set(map(type, values))):
+    if hasattr(values, "__arrow_c_stream__") and not _is_from_pandas(type(values)):
+        return pa.chunked_array(values)
+    if _has_strings(values):  # pyarrow would end each at its first NUL
+        return pa.array(values.tolist(), pa.binary() if values.dtype.kind == "S" else pa.string())
+    if str(getattr(values, "dtype", "object")) != "object":
+        return pa.array(values)
+    return _inferred(values)
+
+
+def _inferred(objects: Iterable[Any]) -> Any:
+    values = objects.tolist() if isinstance(objects, np.ma.MaskedArray) else list(objects)
+    kinds = set(map(type, values))
+    if any(hasattr(kind, "ndim") for kind in kinds):
         values = list(map(_nested_lists, values))
+    is_pandas = any(map(_is_from_pandas, {type(objects), *kinds}))  # its NaN and NaT are nulls
     array = pa.array(values, from_pandas=is_pandas)
     exact_type = _with_nanoseconds(array.type, values)
     if exact_type == array.type:
@@ -60,11 +68,8 @@ def _column_of(values: Any) -> Any:
     return pa.array(values, exact_type, from_pandas=is_pandas)
 
 
-def _typed_array(values: Any) -> Any:
-    """Pyarrow would end each of NumPy's strings at its first NUL."""
-    if _has_strings(values):
-        return pa.array(values.tolist(), pa.binary() if values.dtype.kind == "S" else pa.string())
-    return pa.array(values)
+def _is_from_pandas(kind: type) -> bool:
+    return kind.__module__.partition(".")[0] == "pandas"
 
 
 def _has_strings(values: Any) -> bool:
@@ -73,11 +78,13 @@ def _has_strings(values: Any) -> bool:
 
 def _nested_lists(value: Any) -> Any:
     """Within a list, pyarrow converts only arrays of one dimension, and ignores their masks."""
-    if np.ma.isMaskedArray(value) or _has_strings(value):
+    is_masked, dimensions = np.ma.isMaskedArray(value), getattr(value, "ndim", 0)
+    if dimensions > 1:
+        return [_nested_lists(row) for row in (value if is_masked else np.asarray(value))]
+    if _has_strings(value) or (is_masked and dimensions == 0):
         return value.tolist()
-    if getattr(value, "ndim", 0) <= 1:
-        return value
-    return [_nested_lists(row) for row in np.asarray(value)]
+    # Items keep their type, which tolist() would not.
+    return [None if item is np.ma.masked else item for item in value] if is_masked else value
 
 
 def _with_nanoseconds(kind: Any, values: Iterable[Any]) -> Any:
@@ -106,7 +113,7 @@ def _vectors(matrix: Any) -> Any:
     """One fixed-size list for each row, nested for each further dimension."""
     if 0 in matrix.shape[1:]:
         raise ValueError(f"an array of shape {matrix.shape} has empty vectors")
-    array = _typed_array(matrix.reshape(-1))
+    array = _column_of(matrix.reshape(-1))
     for size in reversed(matrix.shape[1:]):
         array = pa.FixedSizeListArray.from_arrays(array, size)
     return array
