@@ -27,6 +27,9 @@ from laminar.partition.gather import bitmap_of, buffer_of, gather, valid_rows
 WHOLE_BYTES: Final = 4 << 10
 """A dictionary up to this size always stays whole."""
 
+USED_SHARE_MAX: Final = 1 / 2
+"""A dictionary stays whole if more of it is used, since equal dictionaries are cheaper to read."""
+
 DISTINCT_BYTES_MAX: Final = 16 << 20
 DISTINCT_COUNT_MAX: Final = 16
 """The different dictionaries of an output that stay whole. A reader can cache all of them."""
@@ -127,6 +130,8 @@ def _with_used_values(array: Any) -> Any:
     is_used = np.zeros(size, np.bool_)  # np.unique would sort the codes
     is_used[present] = True
     used, positions = np.flatnonzero(is_used), np.empty(size, dtype)
+    if len(used) > USED_SHARE_MAX * size:
+        return array
     positions[used] = np.arange(len(used))
     new_codes = np.zeros(rows, dtype)
     new_codes[valid] = positions[present]

@@ -26,7 +26,7 @@ from laminar.compute.function import PackedFunction, Query
 from laminar.compute.function_input import Argument, FunctionInput, Share
 from laminar.compute.plan import ComputePlan, EarlierPlan, InputPlan
 from laminar.compute.results.detaching import Detacher
-from laminar.compute.results.result_type import with_given_indices
+from laminar.compute.results.result_type import with_stable_indices
 from laminar.compute.results.returned import call_function, has_parts, result_batches
 from laminar.compute.results.writing import ResultSink
 from laminar.errors import SpillError
@@ -191,8 +191,9 @@ class CallWork:
                 detached = Detacher().detached
                 batches = chain.from_iterable(detached(part, text.last_batch) for part in batches)
             schemas = [argument.schema for argument in opened]
-            existing = partial(self.sink.existing_schema, attempt)
-            batches = (with_given_indices(batch, schemas, existing) for batch in batches)
+            if has_parts(result) or self.spec.writing.append:  # later rows must fit the same type
+                existing = partial(self.sink.existing_schema, attempt)
+                batches = (with_stable_indices(batch, schemas, existing) for batch in batches)
             metadata = self.sink.metadata(attempt, schemas)
             batches = chain.from_iterable(map(metadata.applied, batches))
             return self.sink.write(

@@ -28,7 +28,7 @@ from laminar.compute.function import BatchFunction, PackedFunction
 from laminar.compute.function_input import FunctionInput
 from laminar.compute.plan import InputPlan, describe_files
 from laminar.compute.results.detaching import Detacher
-from laminar.compute.results.result_type import with_wide_indices
+from laminar.compute.results.result_type import with_stable_indices
 from laminar.compute.results.returned import Subject, call_function, result_batches
 from laminar.compute.results.writing import ResultSink
 from laminar.errors import FunctionError, JobError, LaminarError
@@ -103,12 +103,14 @@ class BatchWork:
             concatenator = Concatenator(loaded.source.schema)
             batches = with_batch_rows(batches, concatenator, loaded.batch_rows, bytes_max)
         detacher, metadata = Detacher(), self.sink.metadata(attempt, [loaded.source.schema])
+        existing = partial(self.sink.existing_schema, attempt)
         rows = range(task.part.skipped_rows)
         for batch in attempt.cancellable(batches):
             rows = range(rows.stop, rows.stop + batch.num_rows)
             subject = partial(self._describe_batch, task, rows)
             for result in self._call(attempt, partial(loaded.call, batch), task.partition, subject):
-                for part in detacher.detached(with_wide_indices(result, batch.schema), batch):
+                stable = with_stable_indices(result, [batch.schema], existing)
+                for part in detacher.detached(stable, batch):
                     yield from metadata.applied(part)
             attempt.count(rows_read=batch.num_rows)
 

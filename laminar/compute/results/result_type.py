@@ -97,37 +97,28 @@ def with_common_metadata(schema: pa.Schema, own: pa.Schema, other: pa.Schema) ->
     return with_features(schema, features_of(other) | features_of(own))
 
 
-def with_wide_indices(result: pa.RecordBatch, given: pa.Schema) -> pa.RecordBatch:
-    """Widen the indices of new categoricals: pandas sizes them for the values of one batch."""
-    if not has_dictionaries(result.schema):
-        return result
-    given_types = {path: field.type for path, field in walk(given)}
-
-    def widen(path: FieldPath, field: Field) -> Field:
-        return field if given_types.get(path) == field.type else widened(field)
-
-    return conform(result, map_fields(result.schema, widen))
-
-
-def with_given_indices(
+def with_stable_indices(
     result: pa.RecordBatch, inputs: Sequence[pa.Schema], existing: Callable[[], pa.Schema | None]
 ) -> pa.RecordBatch:
-    """Give categoricals the indices of the ``existing`` files, or else of the ``inputs``.
+    """Give categoricals the indices of the ``existing`` files, of the ``inputs``, or of 32 bits.
 
-    pandas sizes the indices for the categories that it gets, and a file may have only a few.
+    pandas sizes the indices for the categories of one frame, so later frames may need wider ones.
     """
     if not has_dictionaries(result.schema):
         return result
-    stored = existing()
-    models = [dict(walk(schema)) for schema in (inputs if stored is None else [stored])]
+    models = [dict(walk(schema)) for schema in (existing() or (), *inputs)]
 
     def widen(path: FieldPath, field: Field) -> Field:
-        for fields in models:
-            if path in fields and _has_wider_indices(fields[path].type, field.type):
-                kind: Any = field.type
-                index_type = fields[path].type.index_type
-                field = field.with_type(pa.dictionary(index_type, kind.value_type, kind.ordered))
-        return field
+        kind: Any = field.type
+        if not pa.types.is_dictionary(kind):
+            return field
+        for model in (fields[path].type for fields in models if path in fields):
+            if _has_wider_indices(model, kind):
+                wide = pa.dictionary(model.index_type, kind.value_type, kind.ordered)
+                return field.with_type(wide)
+            if pa.types.is_dictionary(model) and not _has_wider_indices(kind, model):
+                return field
+        return widened(field)
 
     return conform(result, map_fields(result.schema, widen))
 

@@ -111,14 +111,18 @@ def with_pandas(t):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", ["user", "renamed"])
 @pytest.mark.parametrize("counts", [(3, 300), (300, 3)], ids=str)
-def test_pandas_can_append_days_with_any_number_of_categories(counts, tmp_path):
+def test_pandas_can_append_days_with_any_number_of_categories(counts, name, tmp_path):
+    def renamed(t):
+        return t.read_pandas().rename(columns={"user": name})
+
     for day, count in enumerate(counts):
         rows, options = pa.table({"user": categorical(range(count))}), {"by": "user", "workers": 1}
         laminar.run_shuffle(rows, out=tmp_path / str(day), partitions=1, **options)
         inputs = {"t": tmp_path / str(day)}
-        laminar.map_partitions(with_pandas, inputs, out=tmp_path / "out", append=True, **options)
-    users = pq.read_table(tmp_path / "out")["user"].to_pylist()
+        laminar.map_partitions(renamed, inputs, out=tmp_path / "out", append=True, **options)
+    users = pq.read_table(tmp_path / "out")[name].to_pylist()
     assert sorted(users) == sorted(NAMES[:3] + NAMES[:300])
 
 
@@ -145,3 +149,22 @@ def test_results_whose_indices_differ_get_the_widest(tmp_path):
     files = [rows for path in tmp_path.glob("out/*.parquet") if len(rows := pq.read_table(path))]
     assert [rows.field(0).type.index_type for rows in files] == [pa.int16()] * 2
     assert sorted(pa.concat_tables(files)[0].to_pylist()) == sorted(NAMES[:3] + NAMES[:300])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("counts", [(3, 300), (300, 3)], ids=str)
+@pytest.mark.parametrize("name", ["user", "renamed"])
+def test_a_generator_can_yield_any_number_of_categories(name, counts):
+    def frames(t):
+        return (pd.DataFrame({name: pd.Categorical(NAMES[:count])}) for count in counts)
+
+    inputs = {"t": pa.table({"user": categorical([0])})}
+    result = laminar.map_partitions(frames, inputs, by="user", partitions=1, workers=1)
+    assert result.read_all()[name].to_pylist() == NAMES[: counts[0]] + NAMES[: counts[1]]
+
+
+@FORMATS
+@pytest.mark.parametrize(("used", "kept"), [(2000, 2000), (2001, 4000)])
+def test_a_dictionary_stays_whole_if_most_of_it_is_used(used, kept, output_format, tmp_path):
+    path = write(tmp_path / f"part.{output_format}", pa.table({"user": categorical(range(used))}))
+    assert categories(read(path)["user"]) == NAMES[:kept]
