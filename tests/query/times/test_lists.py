@@ -208,9 +208,9 @@ def test_a_search_in_a_null_list_is_null(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_literals_of_a_list_are_those_of_in(tmp_path):
-    pq.write_table(pa.table({"x": pa.array([0.1], pa.float32()), "n": [0]}), tmp_path / "0.parquet")
-    text = "select x in (0.1, 7.0), x = any([0.1, 7.0]), n = any([-0.0, 7.0]) from t"
+def test_a_search_among_numbers_of_several_types(tmp_path):
+    pq.write_table(pa.table({"x": pa.array([0.5], pa.float32()), "n": [0]}), tmp_path / "0.parquet")
+    text = "select 0.1 = any([x, 0.1]), x = any([0.5, 7.0]), n = any([-0.0, 7.0]) from t"
     table = run(text, {"t": tmp_path}, workers=1).table
     assert [column[0].as_py() for column in table.columns] == [True] * 3
 

@@ -45,7 +45,9 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
         after:  canonical(INTERVAL '1 day') = canonical(INTERVAL '24 hours')
     """
     if (operands := ex.value_and_list(node)) and node.op not in catalog.user_functions:
-        return _correct_search(node, *operands, catalog)
+        value_type, list_type = map(catalog.type_of, operands)
+        if pat.is_floating(value_type) or has_nested_floats(list_type):  # searched by their bits
+            return node.with_args(canonical(operand, catalog) for operand in node.args)
     is_choice = node.op in _CHOICES and len(node.args) > 1
     is_comparison = node.op in (*ex.COMPARISONS, "IN")
     if not (is_choice or is_comparison) or node.op in catalog.user_functions:
@@ -72,15 +74,6 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
     if is_choice and catalog.type_of(corrected) != catalog.type_of(node):
         return ex.cast(corrected, catalog.type_name(catalog.type_of(node)))
     return corrected
-
-
-def _correct_search(node: Expr, value: Expr, items: Expr, catalog: Catalog) -> Expr:
-    """DataFusion searches a list by the bits of a float."""
-    if not (pat.is_floating(catalog.type_of(value)) or has_nested_floats(catalog.type_of(items))):
-        return node
-    if items.op == "make_array" and _compares_in_single_precision([value, *items.args], catalog):
-        items = ex.cast(items, "List(Float32)")  # its literals mean what they do in IN
-    return node.with_args(canonical(arg if arg is value else items, catalog) for arg in node.args)
 
 
 def _needs_canonical_form(data_type: pa.DataType) -> bool:
