@@ -80,6 +80,7 @@ MOMENT = pd.Timestamp(1001, unit="ns")
         ([MOMENT, pd.NaT], pa.array([1001, None], pa.timestamp("ns"))),
         (pl.Series([1001], dtype=pl.Datetime("ns")), pa.array([1001], pa.timestamp("ns"))),
         (pl.Series([0.5], dtype=pl.Float32), pa.array([0.5], pa.float32())),
+        (pl.Series([1, None], dtype=pl.Object), pa.array([1, None])),
         (np.array([[MOMENT]], object), pa.array([[1001]], pa.list_(pa.timestamp("ns"), 1))),
         (
             [np.ma.array([1001, 0], "datetime64[ns]", mask=[False, True])],
@@ -121,6 +122,11 @@ def test_dicts_that_disagree_get_a_remedy_that_works(result, remedy, corrected, 
     with pytest.raises(FunctionError, match=remedy):
         run(result)
     assert run(corrected).read_all().num_rows == 2
+
+
+def test_a_polars_enum_stays_one():
+    levels = pl.Series(["high", "low"], dtype=pl.Enum(["low", "high"]))
+    assert pl.DataFrame(converted({"level": levels}))["level"].dtype == levels.dtype
 
 
 def test_columns_may_be_arrow_data():

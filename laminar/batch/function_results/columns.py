@@ -20,21 +20,30 @@ def is_dict(data: object) -> bool:
 
 def table_of(columns: Mapping[Any, Any]) -> pa.Table:
     """Raises ``ValueError``, which names the column and the remedy."""
-    arrays = {}
+    tables = {}
     for name, values in columns.items():
         if not isinstance(name, str):
             raise ValueError(f"the key {name!r} is not a column name: use strings")
         try:
-            arrays[name] = _column_of(values)
+            tables[name] = _named_column(name, values)
         except (pa.ArrowException, TypeError, ValueError, OverflowError) as error:
             raise ValueError(
                 f"column {name!r} cannot be converted ({error}): give it a list or an array, with "
                 "one value of the same type for each row"
             ) from error
-    if len(set(map(len, arrays.values()))) > 1:
-        lengths = ", ".join(f"{name!r} has {len(array):,}" for name, array in arrays.items())
+    if len(set(map(len, tables.values()))) > 1:
+        lengths = ", ".join(f"{name!r} has {len(table):,}" for name, table in tables.items())
         raise ValueError(f"the columns differ in length ({lengths}): return one value for each row")
-    return pa.table(arrays)
+    schema = pa.schema(table.field(0) for table in tables.values())
+    return pa.table([table.column(0) for table in tables.values()], schema=schema)
+
+
+def _named_column(name: str, values: Any) -> pa.Table:
+    """A polars Series converts as in a frame, unless Arrow would get the addresses of objects."""
+    is_series = _library_of(type(values)) == "polars" and hasattr(values, "to_frame")
+    if is_series and str(values.dtype) != "Object":
+        return pa.table(values.to_frame(name))
+    return pa.table({name: _column_of(values)})
 
 
 def _column_of(values: Any) -> Any:
@@ -46,11 +55,9 @@ def _column_of(values: Any) -> Any:
         raise TypeError(f"it is a single {type(values).__name__}")
     if dimensions > 1:
         return _vectors(values if np.ma.isMaskedArray(values) else np.asarray(values))
-    if hasattr(values, "__arrow_c_stream__") and not _is_from_pandas(type(values)):
-        return pa.chunked_array(values)
     if _has_strings(values):  # pyarrow would end each at its first NUL
         return pa.array(values.tolist(), pa.binary() if values.dtype.kind == "S" else pa.string())
-    if str(getattr(values, "dtype", "object")) != "object":
+    if str(getattr(values, "dtype", "object")).lower() != "object":
         return pa.array(values)
     return _inferred(values)
 
@@ -60,7 +67,7 @@ def _inferred(objects: Iterable[Any]) -> Any:
     kinds = set(map(type, values))
     if any(hasattr(kind, "ndim") for kind in kinds):
         values = list(map(_nested_lists, values))
-    is_pandas = any(map(_is_from_pandas, {type(objects), *kinds}))  # its NaN and NaT are nulls
+    is_pandas = "pandas" in map(_library_of, {type(objects), *kinds})  # its NaN and NaT are nulls
     array = pa.array(values, from_pandas=is_pandas)
     exact_type = _with_nanoseconds(array.type, values)
     if exact_type == array.type:
@@ -68,8 +75,8 @@ def _inferred(objects: Iterable[Any]) -> Any:
     return pa.array(values, exact_type, from_pandas=is_pandas)
 
 
-def _is_from_pandas(kind: type) -> bool:
-    return kind.__module__.partition(".")[0] == "pandas"
+def _library_of(kind: type) -> str:
+    return kind.__module__.partition(".")[0]
 
 
 def _has_strings(values: Any) -> bool:
