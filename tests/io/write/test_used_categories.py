@@ -111,9 +111,10 @@ def with_pandas(t):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("append", [False, True])
 @pytest.mark.parametrize("name", ["user", "renamed"])
 @pytest.mark.parametrize("counts", [(3, 300), (300, 3)], ids=str)
-def test_pandas_can_append_days_with_any_number_of_categories(counts, name, tmp_path):
+def test_pandas_can_write_days_with_any_number_of_categories(counts, name, append, tmp_path):
     def renamed(t):
         return t.read_pandas().rename(columns={"user": name})
 
@@ -121,7 +122,8 @@ def test_pandas_can_append_days_with_any_number_of_categories(counts, name, tmp_
         rows, options = pa.table({"user": categorical(range(count))}), {"by": "user", "workers": 1}
         laminar.run_shuffle(rows, out=tmp_path / str(day), partitions=1, **options)
         inputs = {"t": tmp_path / str(day)}
-        laminar.map_partitions(renamed, inputs, out=tmp_path / "out", append=True, **options)
+        out = tmp_path / ("out" if append else f"out/day={day}")
+        laminar.map_partitions(renamed, inputs, out=out, append=append, **options)
     users = pq.read_table(tmp_path / "out")[name].to_pylist()
     assert sorted(users) == sorted(NAMES[:3] + NAMES[:300])
 
@@ -143,11 +145,12 @@ def test_results_whose_indices_differ_get_the_widest(tmp_path):
         counts = t.read_all()["count"].to_pylist()
         return pd.DataFrame({"user": pd.Categorical([it for n in counts for it in NAMES[:n]])})
 
-    inputs = {"t": pa.table({"count": [3, 300]})}
+    narrow = pa.DictionaryArray.from_arrays(pa.array([0, 0], pa.int8()), ["a"])
+    inputs = {"t": pa.table({"count": [3, 300], "user": narrow})}
     options = {"by": "count", "partitions": 8, "workers": 1}
     laminar.map_partitions(categories_of, inputs, out=tmp_path / "out", **options)
     files = [rows for path in tmp_path.glob("out/*.parquet") if len(rows := pq.read_table(path))]
-    assert [rows.field(0).type.index_type for rows in files] == [pa.int16()] * 2
+    assert [rows.field(0).type.index_type for rows in files] == [pa.int32()] * 2
     assert sorted(pa.concat_tables(files)[0].to_pylist()) == sorted(NAMES[:3] + NAMES[:300])
 
 
