@@ -40,7 +40,7 @@ def table_of(columns: Mapping[Any, Any]) -> pa.Table:
 
 def _named_column(name: str, values: Any) -> pa.Table:
     """A polars Series converts as in a frame, unless Arrow would get the addresses of objects."""
-    is_series = _library_of(type(values)) == "polars" and hasattr(values, "to_frame")
+    is_series = hasattr(values, "to_frame") and "polars" in map(_library_of, type(values).mro())
     if is_series and str(values.dtype) != "Object":
         return pa.table(values.to_frame(name))
     return pa.table({name: _column_of(values)})
