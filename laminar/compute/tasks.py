@@ -191,8 +191,9 @@ class CallWork:
                 detached = Detacher().detached
                 batches = chain.from_iterable(detached(part, text.last_batch) for part in batches)
             schemas = [argument.schema for argument in opened]
-            existing = partial(self.sink.existing_schema, attempt)
-            batches = (with_stable_indices(batch, schemas, existing) for batch in batches)
+            if has_parts(result) or self.spec.writing.append:  # later rows must fit the same type
+                existing = partial(self.sink.existing_schema, attempt)
+                batches = (with_stable_indices(batch, schemas, existing) for batch in batches)
             metadata = self.sink.metadata(attempt, schemas)
             batches = chain.from_iterable(map(metadata.applied, batches))
             return self.sink.write(

@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from laminar.arrow.codec import has_dictionaries
 from laminar.io.conversion.cast import cast
-from laminar.io.dialects.categories import widened
+from laminar.io.dialects.categories import is_open, widened
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.nested import (
     Field,
@@ -110,7 +110,7 @@ def with_stable_indices(
 
     def widen(path: FieldPath, field: Field) -> Field:
         kind: Any = field.type
-        if not pa.types.is_dictionary(kind):
+        if not is_open(field):
             return field
         for model in (fields[path].type for fields in models if path in fields):
             if _has_wider_indices(model, kind):

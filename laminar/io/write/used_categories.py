@@ -18,6 +18,9 @@ from laminar.arrow.unifying import combine_chunks
 
 SMALL_DICTIONARY_BYTES: Final = 64 << 10
 
+KEPT_CATEGORIES: Final = 128
+"""For fewer, pandas would choose 8-bit codes, which the categories of other files do not fit."""
+
 
 def categorical_columns(logical: pa.Schema) -> list[int]:
     """The positions of the columns with unordered categories at any depth."""
@@ -46,6 +49,8 @@ def with_used_categories(rows: pa.Table, columns: Iterable[int]) -> pa.Table:
     for index in with_large_dictionaries(rows, columns):
         field = rows.field(index)
         chunks = combine_chunks(rows.select([index])).column(0).chunks
-        used = [pruned_array(chunk, field, SMALL_DICTIONARY_BYTES) for chunk in chunks]
+        used = [
+            pruned_array(part, field, SMALL_DICTIONARY_BYTES, KEPT_CATEGORIES) for part in chunks
+        ]
         rows = rows.set_column(index, field, pa.chunked_array(used))
     return rows

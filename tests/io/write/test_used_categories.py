@@ -40,6 +40,11 @@ def write(path, *row_groups):
     return staged.rename(path)
 
 
+def with_first(names):
+    """The dictionary for these values: the first 128 categories stay too."""
+    return sorted({*names, *NAMES[:128]}, reverse=True)
+
+
 def categories(column):
     (dictionary,) = dictionaries_in(column.chunk(0))
     return dictionary.to_pylist()
@@ -63,7 +68,7 @@ def test_only_large_unordered_dictionaries_lose_unused_values(output_format, see
     sliced = pa.Table.from_batches(rows[3:].to_batches(10))
     found = read(write(tmp_path / f"part.{output_format}", sliced))
     assert found.to_pylist() == sliced.to_pylist()
-    used = [NAMES[code] for code in sorted(set(codes[3:]) - {None})]
+    used = with_first(NAMES[code] for code in codes[3:] if code is not None)
     assert list(map(categories, found.columns)) == [used, used, NAMES, NAMES[:1000], NAMES]
 
 
@@ -87,7 +92,7 @@ def test_the_files_of_a_job_do_not_repeat_a_large_dictionary(job, output_format,
         laminar.run_shuffle(rows, out=out, sort_by=["user"] if "sorted" in job else (), **options)
     columns = [read(path)["user"] for path in out.glob("part-*")]
     assert sorted(name for column in columns for name in column.to_pylist()) == sorted(NAMES)
-    assert sum(len(categories(column)) for column in columns) == len(NAMES)
+    assert all(categories(column) == with_first(column.to_pylist()) for column in columns)
 
 
 @pytest.mark.parametrize("checkpoints", [1, 2], ids=["one segment", "merged segments"])
@@ -103,7 +108,7 @@ def test_the_files_of_a_stream_do_not_repeat_a_large_dictionary(checkpoints, tmp
         (path,) = tmp_path.glob(f"day={day}/*.parquet")
         rows, used = pq.ParquetFile(path).read(), NAMES[day : 2 * checkpoints : 2]
         assert rows["user"].to_pylist() == rows["rank"].to_pylist() == used
-        assert (categories(rows["user"]), categories(rows["rank"])) == (used, NAMES)
+        assert (categories(rows["user"]), categories(rows["rank"])) == (with_first(used), NAMES)
 
 
 def with_pandas(t):
@@ -145,12 +150,11 @@ def test_results_whose_indices_differ_get_the_widest(tmp_path):
         counts = t.read_all()["count"].to_pylist()
         return pd.DataFrame({"user": pd.Categorical([it for n in counts for it in NAMES[:n]])})
 
-    narrow = pa.DictionaryArray.from_arrays(pa.array([0, 0], pa.int8()), ["a"])
-    inputs = {"t": pa.table({"count": [3, 300], "user": narrow})}
+    inputs = {"t": pa.table({"count": [3, 300]})}
     options = {"by": "count", "partitions": 8, "workers": 1}
     laminar.map_partitions(categories_of, inputs, out=tmp_path / "out", **options)
     files = [rows for path in tmp_path.glob("out/*.parquet") if len(rows := pq.read_table(path))]
-    assert [rows.field(0).type.index_type for rows in files] == [pa.int32()] * 2
+    assert [rows.field(0).type.index_type for rows in files] == [pa.int16()] * 2
     assert sorted(pa.concat_tables(files)[0].to_pylist()) == sorted(NAMES[:3] + NAMES[:300])
 
 
@@ -171,3 +175,20 @@ def test_a_generator_can_yield_any_number_of_categories(name, counts):
 def test_a_dictionary_stays_whole_if_most_of_it_is_used(used, kept, output_format, tmp_path):
     path = write(tmp_path / f"part.{output_format}", pa.table({"user": categorical(range(used))}))
     assert categories(read(path)["user"]) == NAMES[:kept]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("function", "append", "index_type"),
+    [
+        (with_pandas, False, pa.int8()),
+        (lambda t: pl.DataFrame(t.read_all()).cast(pl.Enum(["a"])), True, pa.uint8()),
+    ],
+    ids=["pandas", "Enum"],
+)
+def test_small_categoricals_keep_their_indices(function, append, index_type, tmp_path):
+    """Laminar reads them as text together with earlier results that have other indices."""
+    inputs = {"t": pa.table({"user": pa.array(["a"]).dictionary_encode()})}
+    options = {"by": "user", "partitions": 1, "workers": 1, "append": append}
+    laminar.map_partitions(function, inputs, out=tmp_path / "out", **options)
+    assert pq.read_table(tmp_path / "out").field(0).type.index_type == index_type
