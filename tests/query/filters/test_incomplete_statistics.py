@@ -221,7 +221,7 @@ def test_a_join_without_keys_broadcasts_the_few_filtered_rows_of_a_large_table(i
     text = f"select count(*) from t a join t b on a.id < b.id where b.id {condition}"
     outcome = run(text, {"t": tmp_path}, workers=1)
     assert rows_of(outcome.table) == [(sum(ids),)]
-    assert max(stage.rows for stage in outcome.sizes) <= 200
+    assert max(stage.rows for stage in outcome.sizes) < max(100, len(ids) + 1)
 
 
 @pytest.mark.slow
