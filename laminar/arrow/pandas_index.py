@@ -7,18 +7,14 @@ for evenly spaced integers. The columns of a frame must not depend on its values
 from __future__ import annotations
 
 import logging
-import sys
 from functools import lru_cache
 from typing import Any
 
 import pyarrow as pa
 
+from laminar.support.libraries import is_instance
+
 _log = logging.getLogger(__name__)
-
-
-def _is_pandas(value: object, class_name: str) -> bool:
-    """Importing pandas is slow, and another thread may be in the middle of it."""
-    return isinstance(value, getattr(sys.modules.get("pandas"), class_name, ()))
 
 
 def with_named_index(data: Any) -> Any:
@@ -26,7 +22,8 @@ def with_named_index(data: Any) -> Any:
 
     Raises ``ArrowInvalid`` for a Series whose values are not structs, as its own export does.
     """
-    is_series, is_frame = _is_pandas(data, "Series"), _is_pandas(data, "DataFrame")
+    is_series = is_instance(data, "pandas", "Series")
+    is_frame = is_instance(data, "pandas", "DataFrame")
     if not (is_frame or is_series) or all(name is None for name in data.index.names):
         return data
     if is_frame:
@@ -45,8 +42,8 @@ def without_undeclared_index(data: Any, declared: pa.Schema | None) -> Any:
     That export, like ``Schema.from_pandas``, omits a ``RangeIndex`` and any index of a Series. A
     note says that the named index is dropped.
     """
-    is_frame = _is_pandas(data, "DataFrame")
-    if declared is None or not (is_frame or _is_pandas(data, "Series")):
+    is_frame = is_instance(data, "pandas", "DataFrame")
+    if declared is None or not (is_frame or is_instance(data, "pandas", "Series")):
         return data
     names = [name for name in data.index.names if name is not None]
     if not names or (is_frame and len(declared) >= len(data.columns) + data.index.nlevels):

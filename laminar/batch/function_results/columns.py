@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from laminar.arrow.nested_types import any_type
 from laminar.io.nested import Field, map_children
+from laminar.support.libraries import is_instance, library_of
 
 
 def is_dict(data: object) -> bool:
@@ -40,8 +41,7 @@ def table_of(columns: Mapping[Any, Any]) -> pa.Table:
 
 def _named_column(name: str, values: Any) -> pa.Table:
     """A polars Series converts as in a frame, unless Arrow would get the addresses of objects."""
-    is_series = hasattr(values, "to_frame") and "polars" in map(_library_of, type(values).mro())
-    if is_series and str(values.dtype) != "Object":
+    if is_instance(values, "polars", "Series") and str(values.dtype) != "Object":
         return pa.table(values.to_frame(name))
     return pa.table({name: _column_of(values)})
 
@@ -67,16 +67,12 @@ def _inferred(objects: Iterable[Any]) -> Any:
     kinds = set(map(type, values))
     if any(hasattr(kind, "ndim") for kind in kinds):
         values = list(map(_nested_lists, values))
-    is_pandas = "pandas" in map(_library_of, {type(objects), *kinds})  # its NaN and NaT are nulls
+    is_pandas = "pandas" in map(library_of, {type(objects), *kinds})  # its NaN and NaT are nulls
     array = pa.array(values, from_pandas=is_pandas)
     exact_type = _with_nanoseconds(array.type, values)
     if exact_type == array.type:
         return array
     return pa.array(values, exact_type, from_pandas=is_pandas)
-
-
-def _library_of(kind: type) -> str:
-    return kind.__module__.partition(".")[0]
 
 
 def _has_strings(values: Any) -> bool:

@@ -13,6 +13,7 @@ from laminar.arrow.readers import RepeatableReader
 from laminar.batch.function_results.columns import is_dict, table_of
 from laminar.compute.function import user_code
 from laminar.errors import FunctionError
+from laminar.support.libraries import library_of
 
 RESULT_BATCH_ROWS: Final = 16_384
 """DuckDB's default batches are so large that each is allocated from fresh pages."""
@@ -57,7 +58,7 @@ def result_batches(function: object, result: Any, subject: Subject) -> Iterator[
 def _as_reader(data: Any, subject: Subject) -> pa.RecordBatchReader:
     if isinstance(data, pa.RecordBatchReader) and not isinstance(data, RepeatableReader):
         return data
-    library = type(data).__module__.partition(".")[0]
+    library = library_of(type(data))
     if library == "duckdb" and hasattr(data, "to_arrow_reader"):
         return _as_reader(data.to_arrow_reader(RESULT_BATCH_ROWS), subject)
     if library == "polars" and hasattr(data, "collect"):
