@@ -39,9 +39,7 @@ def with_input_features(
 
 def _packed(schema: pa.Schema) -> str:
     """Without the entry of pandas, which differs with each number of rows."""
-    entries: Any = dict(schema.metadata or {})
-    entries.pop(pandas.KEY, None)
-    return pack_schema(schema.with_metadata(entries))
+    return pack_schema(_without_entry(schema, pandas.KEY))
 
 
 @lru_cache(maxsize=DESCRIPTIONS_MAX)
@@ -49,7 +47,8 @@ def _description(
     packed_input: str, packed_result: str, warn: Callable[[str], None]
 ) -> tuple[ResultMetadata, pa.Schema, Any]:
     """Parsing the features would cost more than most functions do."""
-    given, own = unpack_schema(packed_input), _without_types(unpack_schema(packed_result))
+    given = unpack_schema(packed_input)
+    own = _without_entry(unpack_schema(packed_result), TYPES_KEY)
     if packed_types := (given.metadata or {}).get(TYPES_KEY):
         given = unpack_schema(packed_types.decode())
     describer = ResultMetadata([given], warn, lambda: None)
@@ -66,13 +65,13 @@ def with_feature_types(schema: pa.Schema, existing: pa.Schema | None) -> pa.Sche
     packed = (schema.metadata or {}).get(TYPES_KEY)
     if packed is None:
         return schema
-    own, given = _without_types(schema), unpack_schema(packed.decode())
+    own, given = _without_entry(schema, TYPES_KEY), unpack_schema(packed.decode())
     described = ResultMetadata([given], lambda _: None, lambda: existing).described(own)
     entries: Any = own.metadata
     return with_features(pa.schema(described).with_metadata(entries), features_of(described))
 
 
-def _without_types(schema: pa.Schema) -> pa.Schema:
+def _without_entry(schema: pa.Schema, key: bytes) -> pa.Schema:
     entries: Any = dict(schema.metadata or {})
-    entries.pop(TYPES_KEY, None)
+    entries.pop(key, None)
     return schema.with_metadata(entries)

@@ -113,26 +113,26 @@ def with_stable_indices(
         if not is_open(field):
             return field
         for model in (fields[path].type for fields in models if path in fields):
-            if _has_wider_indices(model, kind):
+            if _index_bits(model) == _index_bits(kind):
+                return field
+            if _index_bits(model) > _index_bits(kind):
                 wide = pa.dictionary(model.index_type, kind.value_type, kind.ordered)
                 return field.with_type(wide)
-            if pa.types.is_dictionary(model) and not _has_wider_indices(kind, model):
-                return field
         return widened(field)
 
     return conform(result, map_fields(result.schema, widen))
 
 
-def _has_wider_indices(kind: Any, other: Any) -> bool:
-    are_dictionaries = pa.types.is_dictionary(kind) and pa.types.is_dictionary(other)
-    return are_dictionaries and kind.index_type.bit_width > other.index_type.bit_width
+def _index_bits(kind: Any) -> int:
+    """The width of a dictionary's indices; 0 for any other type."""
+    return int(kind.index_type.bit_width) if pa.types.is_dictionary(kind) else 0
 
 
 def _differ_only_in_indices(kind: Any, other: Any) -> bool:
-    if not (pa.types.is_dictionary(kind) and pa.types.is_dictionary(other)):
+    narrower, wider = sorted(map(_index_bits, (kind, other)))
+    if not 0 < narrower < wider:
         return False
-    has_other_width = kind.index_type.bit_width != other.index_type.bit_width
-    return has_other_width and (kind.value_type, kind.ordered) == (other.value_type, other.ordered)
+    return (kind.value_type, kind.ordered) == (other.value_type, other.ordered)
 
 
 def has_null_type(fields: pa.Schema | list[Field]) -> bool:
@@ -159,7 +159,7 @@ class _Merger:
                 merged[name] = common
             field = ours.with_type(map_children(ours.type, lambda name, _: merged[name]))
         elif _differ_only_in_indices(ours.type, theirs.type):
-            field = theirs if _has_wider_indices(theirs.type, ours.type) else ours
+            field = theirs if _index_bits(theirs.type) > _index_bits(ours.type) else ours
         elif path in self.their_valueless:
             field = theirs if pa.types.is_null(ours.type) else ours
         elif path in self.our_valueless:
