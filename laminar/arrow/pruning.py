@@ -129,13 +129,14 @@ def _with_used_values(array: Any, kept: int) -> Any:
         return array  # invalid indices, which the reader's validation reports
     is_used = np.zeros(size, np.bool_)  # np.unique would sort the codes
     is_used[present] = is_used[:kept] = True
-    used, positions = np.flatnonzero(is_used), np.empty(size, dtype)
+    used = np.flatnonzero(is_used)
     if len(used) > USED_SHARE_MAX * size:
         return array
+    positions = np.empty(size, dtype)
     positions[used] = np.arange(len(used))
     new_codes = np.zeros(rows, dtype)
     new_codes[valid] = positions[present]
     validity = bitmap_of(valid) if indices.null_count else None
     new_indices: Any = pa.Array.from_buffers(indices.type, rows, [validity, buffer_of(new_codes)])
-    values = gather(array.dictionary, used.astype(np.int64))
+    values = gather(array.dictionary, used.astype(np.int64, copy=False))
     return pa.DictionaryArray.from_arrays(new_indices, values, safe=False)

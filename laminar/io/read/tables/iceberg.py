@@ -197,14 +197,14 @@ class IcebergVersion:
                 value = pa.scalar(identities[name], kind)
                 found[name] = (value, value, False) if value.is_valid else ALL_NULL
                 continue
-            low, high = (
-                decoded_bound((bounds or {}).get(field.field_id), field.field_type, kind)
-                for bounds in (file.lower_bounds, file.upper_bounds)
-            )
             # pyarrow omits a row group's bound if that text is long, and PyIceberg then records
             # the statistics of the other row groups as those of the file.
             if is_text(kind) and len(file.split_offsets or ()) > 1:
                 continue
+            low, high = (
+                decoded_bound((bounds or {}).get(field.field_id), field.field_type, kind)
+                for bounds in (file.lower_bounds, file.upper_bounds)
+            )
             found[name] = low, high, (file.null_value_counts or {}).get(field.field_id) != 0
         return found
 

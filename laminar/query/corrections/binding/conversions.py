@@ -157,8 +157,8 @@ def _converted_cast(cast: Expr, catalog: Catalog) -> Expr:
 def _lacks_seconds(value: Expr, catalog: Catalog) -> bool:
     """Whether ``value`` is a constant, with a timestamp's text but no seconds."""
     text = ex.string_of(value)
-    is_known = value.is_constant and can_repeat(value, catalog)
-    if text is None and is_known and is_text(_type_of(value, catalog)):
+    is_computed = text is None and value.is_constant and can_repeat(value, catalog)
+    if is_computed and is_text(_type_of(value, catalog)):
         with suppress(UncheckedError):  # an error may stand in a branch that no row takes
             text = catalog.constant_text(value)
     return WITHOUT_SECONDS.match(text or "") is not None
