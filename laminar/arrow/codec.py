@@ -26,6 +26,7 @@ from laminar.config import Compression
 from laminar.errors import BatchTooLargeError, ProtocolError
 from laminar.partition.gather import gather_rows, no_rows
 from laminar.support.interrupts import raise_if_interrupt
+from laminar.support.schema_cache import once_per_schema
 
 SMALL_BUFFER_BYTES = 512
 """Buffers up to this mean size are joined: the copy is cheaper than a long vectored write."""
@@ -179,7 +180,7 @@ class BatchEncoder:
         """About how much smaller ``compression`` made the last body."""
         self._sink = _Sink()
         self._known = KnownSchema(pa.schema([]))
-        self._untrimmed: list[int] = []
+        self._untrimmed: tuple[int, ...] = ()
         self._copied_bytes_max = -1
         """The size up to which a batch is encoded without the stream's writer."""
         self._last_size = 0
@@ -399,7 +400,14 @@ def fixed_row_bits(schema: pa.Schema) -> int:
 
 def has_dictionaries(schema: pa.Schema) -> bool:
     """Whether any column, at any depth, is dictionary-encoded."""
-    return any(any_type(field.type, pa.types.is_dictionary) for field in schema)
+    return bool(encoded_columns(schema))
+
+
+@once_per_schema
+def encoded_columns(schema: pa.Schema) -> tuple[int, ...]:
+    """The positions of the columns that have a dictionary at any depth."""
+    kinds = enumerate(schema.types)
+    return tuple(position for position, kind in kinds if any_type(kind, pa.types.is_dictionary))
 
 
 class Piece(NamedTuple):

@@ -23,6 +23,7 @@ from laminar.partition.gather import (
     no_rows,
     used_items,
 )
+from laminar.support.schema_cache import once_per_schema
 
 SLACK_BYTES: Final = 4096
 """Bytes that a column may retain beyond a multiple of its own size before it is copied."""
@@ -110,9 +111,10 @@ def _copied(column: pa.Array[Any]) -> pa.Array[Any]:
     return gather(column, np.arange(len(column)))
 
 
-def columns_to_trim(schema: pa.Schema) -> list[int]:
+@once_per_schema
+def columns_to_trim(schema: pa.Schema) -> tuple[int, ...]:
     """The columns of ``schema`` that :func:`trim` must look at."""
-    return [index for index, field in enumerate(schema) if may_need_trimming(field.type)]
+    return tuple(index for index, kind in enumerate(schema.types) if may_need_trimming(kind))
 
 
 def may_need_trimming(kind: pa.DataType) -> bool:

@@ -9,10 +9,9 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.codec import copied, empty_batch, size_of
+from laminar.arrow.codec import copied, empty_batch, encoded_columns, size_of
 from laminar.arrow.compaction import columns_to_trim, trim
 from laminar.arrow.dictionaries import dictionaries_in, index_schema
-from laminar.arrow.nested_types import any_type
 from laminar.arrow.pruning import pruned
 from laminar.arrow.unifying import concat
 from laminar.arrow.views import with_views, without_views
@@ -34,9 +33,7 @@ class Concatenator:
         self.grain_bytes = 2048 + 8 * size_of(empty_batch(schema))
         """The size below which a batch costs more in metadata and calls than in its rows."""
         kinds = schema.types
-        self.encoded_columns = [
-            n for n, kind in enumerate(kinds) if any_type(kind, pat.is_dictionary)
-        ]
+        self.encoded_columns = encoded_columns(schema)
         self._untrimmed = [n for n in columns_to_trim(schema) if not is_view(kinds[n])]
         self._views = [n for n, kind in enumerate(kinds) if is_view(kind)]
         self._unifies = all(_may_be_unified(kinds[n]) for n in self.encoded_columns)

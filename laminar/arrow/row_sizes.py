@@ -17,6 +17,7 @@ import pyarrow.types as pat
 from laminar.arrow.nested_types import any_type
 from laminar.partition.gather import is_view
 from laminar.partition.hashing import null_mask, raw_values
+from laminar.support.schema_cache import once_per_schema
 
 Ints: TypeAlias = npt.NDArray[np.int64]
 
@@ -150,9 +151,12 @@ def total_bytes(batch: pa.RecordBatch, *, decoded: bool = False) -> int:
 
 def _buffers_fit(batch: pa.RecordBatch, bytes_max: int) -> bool:
     """A cheaper check than measuring rows. Views are excluded: many may share one value."""
-    if batch.get_total_buffer_size() > bytes_max:
-        return False
-    return not any(any_type(kind, _shares_values) for kind in batch.schema.types)
+    return batch.get_total_buffer_size() <= bytes_max and not _has_shared_values(batch.schema)
+
+
+@once_per_schema
+def _has_shared_values(schema: pa.Schema) -> bool:
+    return any(any_type(kind, _shares_values) for kind in schema.types)
 
 
 def _shares_values(kind: pa.DataType) -> bool:

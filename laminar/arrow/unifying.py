@@ -15,6 +15,7 @@ import pyarrow.types as pat
 
 from laminar.arrow.nested_types import any_type, child_arrays, replace_dictionaries
 from laminar.partition.gather import gather
+from laminar.support.schema_cache import once_per_schema
 
 _ARROW: Final[Any] = pa  # the stubs lack concat_batches
 
@@ -22,7 +23,7 @@ _ARROW: Final[Any] = pa  # the stubs lack concat_batches
 def concat(batches: list[pa.RecordBatch]) -> pa.RecordBatch:
     """Concatenate batches of the same schema."""
     schema = batches[0].schema
-    if not any(map(_has_half_floats, schema.types)):
+    if not _has_half_float_columns(schema):
         whole: pa.RecordBatch = _ARROW.concat_batches(batches)
         return whole
     columns = [_exactly(_concatenated, column) for column in pa.Table.from_batches(batches).columns]
@@ -60,6 +61,11 @@ def _exactly(operation: Callable[[Any], Any], column: Any) -> Any:
         return operation(column)
     bits = _viewed(column, replace_dictionaries(column.type, _bit_dictionary))
     return _viewed(operation(bits), column.type)
+
+
+@once_per_schema
+def _has_half_float_columns(schema: pa.Schema) -> bool:
+    return any(map(_has_half_floats, schema.types))
 
 
 def _has_half_floats(kind: pa.DataType) -> bool:

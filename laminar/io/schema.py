@@ -22,12 +22,14 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.arrow.known_schema import KnownSchema
 from laminar.arrow.row_sizes import bounded_slices, row_sizes
 from laminar.errors import InputError
 from laminar.io.conversion.cast import cast
 from laminar.io.dialects.categories import wide_index
 from laminar.io.dialects.logical_types import name_of
 from laminar.io.nested import leaves, map_children
+from laminar.support.schema_cache import once_per_schema
 
 STORED_SCHEMA_KEY: Final = b"ARROW:schema"
 
@@ -40,6 +42,7 @@ def physical_schema(
     ``dictionary_columns`` are text columns to be held as dictionary indices, and
     ``decimal_columns`` are decimals to be held in 64 bits.
     """
+    dictionary_columns, decimal_columns = set(dictionary_columns), set(decimal_columns)
     fields = []
     for field in logical:
         held = physical_type(field.type)
@@ -76,6 +79,7 @@ def stored_metadata(logical: pa.Schema) -> dict[bytes, bytes]:
 
 def without(schema: pa.Schema, names: Collection[str]) -> pa.Schema:
     """``schema`` without the columns ``names``."""
+    names = set(names)
     kept = pa.schema([field for field in schema if field.name not in names])
     return kept.with_metadata(schema.metadata)
 
@@ -86,6 +90,8 @@ def conform(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     Raises ``pyarrow.ArrowInvalid`` when a value does not fit, or when a column that may not
     hold nulls does.
     """
+    if _is_simple(schema) and batch.schema.equals(schema, check_metadata=True):
+        return batch
     columns = []
     for column, field in zip(batch.columns, schema, strict=True):
         if not field.nullable and column.null_count:
@@ -98,6 +104,12 @@ def conform(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
                 why = f"an integer does not fit {field.type}, the common type of the files: "
             raise pa.ArrowInvalid(f"column {field.name!r}: {why}{error}") from error
     return pa.RecordBatch.from_arrays(columns, schema=schema)
+
+
+@once_per_schema
+def _is_simple(schema: pa.Schema) -> bool:
+    """Whether all batches with an equal schema are valid, and have exactly these types."""
+    return all(field.nullable for field in schema) and not KnownSchema(schema).subtle
 
 
 def conform_in_slices(
@@ -122,10 +134,11 @@ def arranged(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     names = batch.schema.names
     if names == schema.names:
         return batch
+    first_positions = {name: position for position, name in reversed(list(enumerate(names)))}
     columns = []
     for field in schema:
-        if field.name in names:
-            columns.append(batch.column(names.index(field.name)))
+        if field.name in first_positions:
+            columns.append(batch.column(first_positions[field.name]))
         else:
             columns.append(pa.nulls(batch.num_rows, field.type))
     return pa.RecordBatch.from_arrays(columns, names=schema.names)

@@ -91,11 +91,11 @@ def differences(schemas: Sequence[Named], common: pa.Schema) -> tuple[str, ...]:
 
 def _notes(schemas: Sequence[Named], distinct: Sequence[Named], common: pa.Schema) -> Iterator[str]:
     for field in common:
-        having = [schema for _, schema in distinct if field.name in schema.names]
+        having = [schema for _, schema in distinct if schema.get_all_field_indices(field.name)]
         kinds = [schema.field(field.name).type for schema in having]
         others = {str(kind) for kind in kinds if not (kind == field.type or pa.types.is_null(kind))}
         if len(kinds) < len(distinct):
-            lacking = sum(field.name not in schema.names for _, schema in schemas)
+            lacking = sum(not schema.get_all_field_indices(field.name) for _, schema in schemas)
             yield f"column {field.name!r} is null for {lacking:,} of {len(schemas):,} files"
         if others:
             had = ", ".join(sorted(others))

@@ -15,7 +15,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from laminar.errors import ConfigError
-from laminar.partition.gather import Positions, gather_parts, gather_rows, is_plain
+from laminar.partition.gather import Positions, gather_parts, gather_rows, has_plain_columns
 from laminar.partition.partitioner import Parts
 from laminar.partition.row_numbers import stable_order
 
@@ -67,7 +67,7 @@ def _parts(
     if in_order and _may_be_shared(batch):
         return _slices(batch, cuts)
     order = stable_order(ranks) if rows is None else np.concatenate(rows)
-    if batch.num_columns == 0 or all(is_plain(field.type) for field in batch.schema):
+    if has_plain_columns(batch.schema):
         return _slices(gather_rows(batch, order) if batch.num_columns else batch, cuts)
     columns = [gather_parts(column, order, cuts) for column in batch.columns]
     return [
@@ -84,6 +84,6 @@ def _slices(batch: pa.RecordBatch, cuts: Sequence[int]) -> list[pa.RecordBatch]:
 
 def _may_be_shared(batch: pa.RecordBatch) -> bool:
     """Whether ``batch`` can be sliced without a copy: it is not a small view of a large parent."""
-    if not all(is_plain(field.type) for field in batch.schema):
+    if not has_plain_columns(batch.schema):
         return False
     return batch.get_total_buffer_size() <= 2 * batch.nbytes + _SLACK_BYTES

@@ -23,6 +23,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
+from laminar.support.schema_cache import once_per_schema
+
 Positions: TypeAlias = npt.NDArray[np.int64]
 
 _VIEW_BYTES: Final = 16
@@ -53,17 +55,17 @@ def gather(array: pa.Array[Any], positions: Positions) -> pa.Array[Any]:
 
 def gather_rows(batch: pa.RecordBatch, positions: Positions) -> pa.RecordBatch:
     """The rows of ``batch`` at ``positions``; see :func:`gather`."""
-    return row_gatherer(batch.schema)(batch, positions)
-
-
-def row_gatherer(schema: pa.Schema) -> Callable[[pa.RecordBatch, Positions], pa.RecordBatch]:
-    """:func:`gather_rows` for batches of ``schema``, which is then inspected only once."""
-    return _take if len(schema) and all(map(is_plain, schema.types)) else _gather_columns
-
-
-def _gather_columns(batch: pa.RecordBatch, positions: Positions) -> pa.RecordBatch:
+    if batch.num_columns and has_plain_columns(batch.schema):
+        taken: pa.RecordBatch = _take(batch, positions)
+        return taken
     columns = [gather(column, positions) for column in batch.columns]
     return pa.RecordBatch.from_arrays(columns, schema=batch.schema)
+
+
+@once_per_schema
+def has_plain_columns(schema: pa.Schema) -> bool:
+    """Whether the type of every column :func:`is_plain`."""
+    return all(map(is_plain, schema.types))
 
 
 def gather_parts(

@@ -113,7 +113,7 @@ def test_only_types_that_may_need_trimming_are_inspected():
         pa.binary_view(),
     ]
     schema = pa.schema([("a", pa.string()), ("b", pa.string_view()), ("c", pa.list_(pa.int8()))])
-    assert columns_to_trim(schema) == [1, 2]
+    assert columns_to_trim(schema) == (1, 2)
 
 
 @given(TYPES | st.sampled_from(EXTENSIONS) | st.sampled_from(FLAT))

@@ -17,6 +17,7 @@ import pyarrow as pa
 from laminar.arrow.codec import size_of
 from laminar.arrow.unifying import concat
 from laminar.partition.gather import is_view
+from laminar.support.schema_cache import once_per_schema
 
 COLUMN_OVERHEAD_BYTES: Final = 512
 """Arrow's memory overhead per column of a batch."""
@@ -110,6 +111,7 @@ def merged(runs: list[Run]) -> list[pa.RecordBatch]:
     return [_copied(piece) for piece in pieces(runs, MERGED_BYTES_MAX)]
 
 
+@once_per_schema
 def is_flat(schema: pa.Schema) -> bool:
     """Whether all columns can be sliced and concatenated cheaply, and without side effects."""
     return all(

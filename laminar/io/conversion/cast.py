@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -14,11 +14,19 @@ from laminar.io.dialects.variant import unshred
 from laminar.io.nested import Field, child_arrays, children, is_list, map_child_arrays
 from laminar.partition.gather import bitmap_of, valid_rows
 
+# Queries convert every text column, and a wide table's are so short that the overhead counts.
+_CAST: Final[Any] = pc.get_function("cast")
+_TEXT_CASTS: Final = {
+    kind.id: pc.CastOptions(kind) for kind in (pa.string(), pa.large_string(), pa.string_view())
+}
+
 
 def cast(array: Any, kind: Any) -> Any:
     """``array`` as ``kind``. Raises ``pyarrow.ArrowInvalid`` for a value that does not fit."""
     if array.type == kind:
         return array
+    if kind.id in _TEXT_CASTS and array.type.id in _TEXT_CASTS:
+        return _CAST.call([array], _TEXT_CASTS[kind.id])
     if _is_widening(array, kind):
         return _widened(array, kind)
     _check_required(array, kind)

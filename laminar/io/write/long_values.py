@@ -14,7 +14,8 @@ import pyarrow as pa
 
 from laminar.arrow.row_sizes import bounded_slices, byte_offsets, row_sizes
 from laminar.io.memory_budget import PAGE_BYTES, WRITE_BATCH_ROWS
-from laminar.io.nested import storage
+from laminar.io.nested import leaf_arrays, storage
+from laminar.support.schema_cache import once_per_schema
 
 ENCODING_COPIES: Final = 6
 RETAINED_COPIES: Final = 7
@@ -52,12 +53,19 @@ def exceeds(rows: pa.Table, memory_bytes: int) -> bool:
 
 
 def _large_columns(rows: pa.Table, size_bytes: int) -> Iterator[int]:
-    for index, kind in enumerate(map(storage, rows.schema.types)):
-        may_be_long = (
-            kind.num_fields or kind.id in _BINARY_IDS or pa.types.is_fixed_size_binary(kind)
-        )
-        if may_be_long and rows.column(index).get_total_buffer_size() > size_bytes:
-            yield index
+    if rows.get_total_buffer_size() > size_bytes:
+        for index in _columns_that_may_be_long(rows.schema):
+            if rows.column(index).get_total_buffer_size() > size_bytes:
+                yield index
+
+
+@once_per_schema
+def _columns_that_may_be_long(schema: pa.Schema) -> tuple[int, ...]:
+    return tuple(
+        index
+        for index, kind in enumerate(map(storage, schema.types))
+        if kind.num_fields or kind.id in _BINARY_IDS or pa.types.is_fixed_size_binary(kind)
+    )
 
 
 def _pages(chunk: Any) -> list[Any]:
@@ -76,8 +84,16 @@ def _longest_above(column: Any, size_bytes: int) -> int:
 
 
 def _is_narrow(chunk: Any, size_bytes: int) -> bool:
-    """Whether none of the writer's batches of ``chunk`` exceeds ``size_bytes``."""
-    if not len(chunk) or chunk.nbytes <= size_bytes:
+    """Whether none of the writer's batches of ``chunk`` exceeds ``size_bytes`` in one leaf.
+
+    Each leaf has pages of its own, so an object with thousands of small fields is narrow.
+    """
+    if not len(chunk) or chunk.get_total_buffer_size() <= size_bytes or chunk.nbytes <= size_bytes:
+        return True
+    if pa.types.is_struct(chunk.type):
+        fields = map(chunk.field, range(chunk.type.num_fields))
+        return all(_is_narrow(field, size_bytes) for field in fields)
+    if chunk.type.num_fields and all(leaf.nbytes <= size_bytes for leaf in leaf_arrays([chunk])):
         return True
     edges = np.append(np.arange(0, len(chunk), WRITE_BATCH_ROWS), len(chunk))
     return bool(np.diff(byte_offsets([chunk], edges)).max() <= size_bytes)

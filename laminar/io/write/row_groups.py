@@ -8,14 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.row_buffer import Run, is_flat, merged
+from laminar.arrow.codec import encoded_columns
 from laminar.arrow.unifying import concat
-from laminar.partition.gather import ranges, row_gatherer
+from laminar.partition.gather import gather_rows, ranges
 
 Bundle: TypeAlias = dict[int, list[Run]]
 """Partitions that are assembled together, with their runs."""
@@ -88,11 +89,11 @@ def _gathered(bundle: Bundle) -> Iterator[tuple[int, pa.Table]]:
         span.shift = position - span.start
         position += span.stop - span.start
     rows = concat([span.batch.slice(span.start, span.stop - span.start) for span in spans])
-    remaining, gather = iter(of_run), row_gatherer(rows.schema)
+    remaining = iter(of_run)
     for partition, runs in bundle.items():
         starts = np.array([run.start + next(remaining).shift for run in runs])
         lengths = np.array([run.stop - run.start for run in runs])
-        yield partition, pa.Table.from_batches([gather(rows, ranges(starts, lengths))])
+        yield partition, pa.Table.from_batches([gather_rows(rows, ranges(starts, lengths))])
 
 
 def _rows(runs: list[Run]) -> int:
@@ -101,8 +102,8 @@ def _rows(runs: list[Run]) -> int:
 
 def _is_simple(batch: pa.RecordBatch) -> bool:
     """Both shortcuts unify dictionaries more often, which hashes their values and rejects nulls."""
-    return is_flat(batch.schema) and all(
-        len(column.dictionary) < LONG_RUN_ROWS and not column.dictionary.null_count
-        for column in batch.columns
-        if isinstance(column, pa.DictionaryArray)
-    )
+    if not is_flat(batch.schema):
+        return False
+    columns: Iterator[Any] = map(batch.column, encoded_columns(batch.schema))
+    dictionaries = (column.dictionary for column in columns)
+    return all(len(values) < LONG_RUN_ROWS and not values.null_count for values in dictionaries)

@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from laminar.arrow.buffer.table_spill import TableSpill
-from laminar.arrow.codec import empty_batch, size_of
+from laminar.arrow.codec import empty_batch, encoded_columns, size_of
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.arrow.unifying import combine_chunks, unify_dictionaries
 from laminar.errors import OutputError
@@ -45,6 +45,11 @@ INT64_DIGITS: Final = 18
 
 FOOTER_BYTES_PER_COLUMN: Final = 1024
 """The metadata that a writer keeps per column chunk until its file is closed."""
+
+BUFFER_BYTES_PER_COLUMN: Final = 64
+BUFFER_BYTES_MAX: Final = 64 << 10
+"""Arrow writes each page and each header by itself, and those of a wide table are small. A worker
+may have thousands of open files, so a buffer is a fraction of the file's metadata."""
 
 COLUMN_CHUNK_BYTES_MIN: Final = 32 << 10
 """With smaller column chunks, a row group's overhead in time and space exceeds its data."""
@@ -173,6 +178,7 @@ class ParquetFile:
         self._file = file
         self._scratch = scratch
         self._sink: Any = None
+        self._buffered: Any = None
         self._encoding = encoding
         self._budget = budget
         self._writer: ParquetWriter | None = None
@@ -210,6 +216,7 @@ class ParquetFile:
                 release_freed_memory()
         else:
             self._writer.write(unified(rows))
+        self._buffered.flush()
         self._file.appended(self._sink)
 
     def _append_spilled(self, spill: TableSpill) -> None:
@@ -240,12 +247,14 @@ class ParquetFile:
                 self._writer = self._open()
             self._writer.close()
             self._writer = None  # frees its row group metadata
-            self._sink.close()
+            self._buffered.close()
             return self._file.finish()
 
     def _open(self) -> ParquetWriter:
         self._sink = self._file.open()
-        return ParquetWriter(self._sink, self._encoding.parquet_setup)
+        buffer_bytes = min(BUFFER_BYTES_MAX, BUFFER_BYTES_PER_COLUMN * self._encoding.column_chunks)
+        self._buffered = pa.BufferedOutputStream(self._sink, max(1, buffer_bytes))
+        return ParquetWriter(self._buffered, self._encoding.parquet_setup)
 
 
 def _parquet_setup(encoding: Encoding) -> WriterSetup:
@@ -288,10 +297,11 @@ def _with_differences(encoding: Encoding) -> list[str]:
     ``BYTE_STREAM_SPLIT`` is faster to encode, but makes integers up to three times as large.
     """
     times = Counter(encoding.physical.names)
+    dictionaries = set(encoding.dictionaries or ())
     return [
         field.name
         for field in encoding.physical
-        if field.name not in (encoding.dictionaries or ())
+        if field.name not in dictionaries
         and times[field.name] == 1
         and "." not in field.name
         and (is_whole(field.type) or _is_short(field.type))
@@ -417,11 +427,9 @@ def arrow_writer(sink: Any, schema: pa.Schema, codec: str) -> pa.RecordBatchFile
 
 def unified(rows: pa.Table) -> pa.Table:
     """One dictionary per dictionary column, so that a row group has one."""
-    if all(column.num_chunks == 1 for column in rows.columns):
+    if all(rows.column(index).num_chunks == 1 for index in encoded_columns(rows.schema)):
         return rows
-    if any(pa.types.is_dictionary(field.type) for field in leaves(rows.schema)):
-        return unify_dictionaries(rows)
-    return rows
+    return unify_dictionaries(rows)
 
 
 def check_writable(

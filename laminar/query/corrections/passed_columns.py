@@ -61,7 +61,7 @@ def with_meanings(schema: pa.Schema, passed: dict[int, PassedColumn]) -> pa.Sche
             continue  # a set operation has converted the values
         if _is_extension(stored):  # a correction's CASE leaves only the storage type
             fields[position] = stored.with_name(field.name)
-        if feature is not None and schema.names.count(field.name) == 1:
+        if feature is not None and len(schema.get_all_field_indices(field.name)) == 1:
             features[field.name] = feature
     return with_features(pa.schema(fields), features)
 

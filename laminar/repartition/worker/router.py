@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.row_buffer import is_flat
 from laminar.arrow.unifying import concat
-from laminar.partition.gather import Positions, gather_rows, ranges, row_gatherer
+from laminar.partition.gather import Positions, gather_rows, ranges
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import VNodes
 from laminar.partition.row_numbers import stable_order
@@ -131,15 +131,14 @@ class Router:
 
 def _copies(batch: pa.RecordBatch, parts: Sequence[Positions]) -> Iterator[pa.RecordBatch]:
     """The rows at each list of positions, copied into separate buffers."""
-    gather = row_gatherer(batch.schema)
     together = GATHER_ROWS * len(parts) // max(1, sum(map(len, parts)))
     if min(together, len(parts)) < GATHER_PARTS_MIN or not is_flat(batch.schema):
-        yield from (gather(batch, positions) for positions in parts)
+        yield from (gather_rows(batch, positions) for positions in parts)
         return
     together = min(together, len(parts) // 4)  # bounds the temporary copy
     for first in range(0, len(parts), together):
         group = parts[first : first + together]
-        rows = gather(batch, np.concatenate(group))
+        rows = gather_rows(batch, np.concatenate(group))
         yield from (concat([part]) for part in _slices(rows, map(len, group)))
 
 

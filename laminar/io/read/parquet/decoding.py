@@ -20,6 +20,10 @@ SORTED_VALUES_MAX: Final = 256
 
 _INT64_DIGITS: Final = range(10, 19)
 
+# For a short column, pyarrow's wrappers take longer than the functions.
+_SORT: Final[Any] = pc.get_function("array_sort_indices")
+_TAKE: Final[Any] = pc.get_function("array_take")
+
 
 def is_short_decimal(kind: Any) -> bool:
     """Whether ``kind`` is a ``decimal128`` that Parquet stores in 64 bits."""
@@ -31,7 +35,7 @@ def short_decimals(schema: pa.Schema, metadata: Any) -> frozenset[str]:
     names = {
         field.name
         for field in schema
-        if is_short_decimal(field.type) and schema.names.count(field.name) == 1
+        if is_short_decimal(field.type) and len(schema.get_all_field_indices(field.name)) == 1
     }
     if not names:
         return frozenset()
@@ -46,6 +50,7 @@ def _fits_64_bits(column: Any) -> bool:
 
 def direct_schema(stored: pa.Schema, decimal_columns: Collection[str]) -> pa.Schema:
     """``stored`` with the physical type for top-level views and for ``decimal_columns``."""
+    decimal_columns = set(decimal_columns)
     fields = []
     for field, held in zip(stored, physical_schema(stored, (), decimal_columns), strict=True):
         is_decoded_directly = is_view(field.type) or field.name in decimal_columns
@@ -68,14 +73,22 @@ def with_sorted_dictionaries(batch: pa.RecordBatch, names: Collection[str]) -> p
     Each row group lists the same few values in another order. Equal dictionaries are sent only
     once per connection, and their batches are concatenated without unification.
     """
-    for position, name in enumerate(batch.schema.names if names else ()):
-        column: Any = batch.column(position) if name in names else None
-        if column is not None and 1 < len(column.dictionary) <= SORTED_VALUES_MAX:
-            order = pc.array_sort_indices(column.dictionary)
-            ranks = np.argsort(raw_values(order, np.uint64)).astype(np.int32)
-            if (ranks[1:] < ranks[:-1]).any():
-                indices = array_of(ranks).take(column.indices)
-                values = column.dictionary.take(order)
-                column = pa.DictionaryArray.from_arrays(indices, values, safe=False)
-                batch = batch.set_column(position, batch.schema.field(position), column)
-    return batch
+    if not names:
+        return batch
+    names, columns = set(names), batch.columns
+    for position, name in enumerate(batch.schema.names):
+        if name in names:
+            columns[position] = _with_sorted_dictionary(columns[position])
+    return pa.RecordBatch.from_arrays(columns, schema=batch.schema)
+
+
+def _with_sorted_dictionary(column: Any) -> Any:
+    values = column.dictionary
+    if not 1 < len(values) <= SORTED_VALUES_MAX:
+        return column
+    order = _SORT.call([values])
+    ranks = raw_values(order, np.uint64).argsort().astype(np.int32)
+    if not (ranks[1:] < ranks[:-1]).any():
+        return column
+    indices = _TAKE.call([array_of(ranks), column.indices])
+    return pa.DictionaryArray.from_arrays(indices, _TAKE.call([values, order]), safe=False)

@@ -181,7 +181,7 @@ def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:
         field.name
         for field in schema
         if pa.types.is_string(field.type) or pa.types.is_string_view(field.type)
-        if schema.names.count(field.name) == 1
+        if len(schema.get_all_field_indices(field.name)) == 1
     }
     if not groups:
         return frozenset()

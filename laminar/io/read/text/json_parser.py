@@ -11,6 +11,7 @@ import math
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache, partial
 from itertools import accumulate
 from typing import Any, Final, Literal, TypeAlias
 
@@ -22,6 +23,9 @@ from laminar.io.read.text.json_blocks import syntax_fault
 
 Unexpected: TypeAlias = Literal["error", "ignore", "infer"]
 """How to treat a field that the schema lacks."""
+
+SPARSE_FIELDS_MIN: Final = 256
+"""Text counts as sparse if it has this many fields, and less than a byte per row and field."""
 
 
 class Number(str):
@@ -37,6 +41,7 @@ def _finite(text: str) -> Number:
 
 
 _TOKEN: Final = re.compile(r"[^ \t\r\n\ufeff]")
+_KEY: Final = re.compile(rb'"([^"]*)"\s*:')
 _PLAIN: Final = json.JSONDecoder()
 VERBATIM: Final = json.JSONDecoder(parse_float=Number, parse_int=Number, parse_constant=Number)
 """Decodes every number as a :class:`Number`."""
@@ -61,6 +66,28 @@ def parse(text: bytes, schema: pa.Schema | None, unexpected: Unexpected) -> pa.T
         if "Column(" in str(error):  # a conflict of types, which Python would only confirm
             raise
     return parse_with_python(text, schema, unexpected)
+
+
+def parse_sparse(text: bytes, schema: pa.Schema) -> pa.Table:
+    """Like :func:`parse` with ``"error"``, but fast if ``text`` lacks most of many fields.
+
+    Arrow appends a null for each row to each missing field, so it is given only the others.
+    """
+    if len(schema) < SPARSE_FIELDS_MIN or len(text) > len(schema) * text.count(b"\n"):
+        return parse(text, schema, "error")
+    # Without any field, Arrow would not count the rows.
+    keys = {*_KEY.findall(text), schema.field(0).name.encode()}
+    present = pa.schema(
+        field for field in schema if field.name.encode() in keys or not field.nullable
+    )
+    try:
+        table = parse_with_arrow(text, present, "error")
+    except pa.ArrowInvalid:  # the text has a fault, or spells a key with escapes
+        return parse(text, schema, "error")
+    parsed = dict(zip(present.names, table.columns, strict=True))
+    nulls_of = cache(partial(pa.nulls, len(table)))
+    columns = [parsed.get(field.name) or nulls_of(field.type) for field in schema]
+    return pa.Table.from_arrays(columns, schema=schema)
 
 
 def parse_with_python(text: bytes, schema: pa.Schema | None, unexpected: Unexpected) -> pa.Table:

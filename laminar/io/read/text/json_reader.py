@@ -232,7 +232,7 @@ class JsonReader:
         """The rows of ``text`` in ``schema``."""
         parts: Iterable[tuple[bytes, pa.Table]]
         if self._wanted is None and not self._ignored:
-            parts = [(text, json_parser.parse(text, schema, "error"))]
+            parts = [(text, json_parser.parse_sparse(text, schema))]
         elif self._wanted is not None and not any(map(pa.types.is_nested, schema.types)):
             parts = [(text, json_parser.parse(text, schema, "ignore"))]
         else:  # "ignore" would also drop new fields of wanted objects
