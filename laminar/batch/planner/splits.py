@@ -36,6 +36,9 @@ from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
 from laminar.support.redaction import without_secrets
 
+UNPROVEN_DICTIONARY_FILES_MAX: Final = 16
+"""A tiny file has a small dictionary even if no value repeats, but many of them add up."""
+
 SPLIT_BYTES_MAX: Final = 64 << 20
 SPLITS_TOGETHER: Final = 8
 """The number of splits in a scheduling unit of a large input. To keep the plan small, such splits
@@ -242,6 +245,8 @@ def _dictionary_columns(spec: JobSpec, files: Sequence[FileFacts]) -> tuple[str,
     for file in files[1:]:
         if file.pieces:
             low_cardinality &= file.low_cardinality
+    if len(files) > UNPROVEN_DICTIONARY_FILES_MAX:
+        low_cardinality &= frozenset().union(*(file.repeating for file in files))
     eligible = low_cardinality - {*spec.by, *spec.sort_columns}
     return tuple(name for name in files[0].schema.names if name in eligible)
 

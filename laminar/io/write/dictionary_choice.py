@@ -10,6 +10,8 @@ import pyarrow.compute as pc
 SAMPLE_ROWS: Final = 32_768
 """The maximum number of leading rows sampled to choose the dictionary-encoded columns."""
 
+EARLY_EXIT_ROWS_MIN: Final = 4096
+
 DISTINCT_SHARE_MAX: Final = 1 / 8
 """A column with more distinct values than this share of the sample is written plainly: its
 dictionary would overflow, which costs two to four times the time and saves nothing."""
@@ -35,7 +37,8 @@ def _repeats(sample: pa.ChunkedArray[Any]) -> bool:
         sample = pa.chunked_array([chunk.view(pa.binary(8)) for chunk in sample.chunks])
     most = int(len(sample) * DISTINCT_SHARE_MAX)
     try:
-        if len(sample[: 2 * most].unique()) > most:  # early exit for high-cardinality columns
+        # An early exit for high-cardinality columns, unless the call costs more than the rows.
+        if len(sample) >= EARLY_EXIT_ROWS_MIN and len(sample[: 2 * most].unique()) > most:
             return False
         distinct = sample.unique()
     except pa.ArrowNotImplementedError:  # a type Arrow cannot compare: extensions, small decimals

@@ -17,12 +17,16 @@ from laminar.io.memory_budget import MANY_PARTITIONS
 RUN_ROWS: Final = 1024
 """With this many rows per partition, the fixed cost no longer justifies a copy."""
 
+SHORT_RUN_ROWS: Final = 4
+"""The same with few partitions. Batches are shorter than this if their values may be very long."""
+
 
 class Collector:
     """Holds at most ``limit_bytes`` of batches of one schema, and keeps the order of rows."""
 
     def __init__(self, partitions: int, limit_bytes: int) -> None:
-        self._rows_wanted = partitions * RUN_ROWS if partitions >= MANY_PARTITIONS else 0
+        run_rows = RUN_ROWS if partitions >= MANY_PARTITIONS else SHORT_RUN_ROWS
+        self._rows_wanted = partitions * run_rows
         self._limit = limit_bytes
         self._held: list[pa.RecordBatch] = []
         self._rows = self._bytes = 0

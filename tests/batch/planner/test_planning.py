@@ -11,7 +11,13 @@ from hypothesis import strategies as st
 from laminar.batch.planner.input_schema import ExistingOutput, resolve_schema
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.planner.splits import SPLIT_BYTES_MAX, SPLITS_TOGETHER, build_plan, make_splits
+from laminar.batch.planner.splits import (
+    SPLIT_BYTES_MAX,
+    SPLITS_TOGETHER,
+    UNPROVEN_DICTIONARY_FILES_MAX,
+    build_plan,
+    make_splits,
+)
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyError
 from laminar.io.input_options import InputOptions
@@ -84,6 +90,15 @@ def test_only_non_key_columns_of_low_cardinality_in_all_files_are_dictionaries()
     assert divide(spec(), files).layout.dictionary_columns == ("text",)
     assert divide(spec(by=("text",)), files).layout.dictionary_columns == ()
     assert divide(spec(), [*files, facts([1], "c")]).layout.dictionary_columns == ()
+
+
+def test_unique_text_in_many_tiny_files_is_not_held_as_a_dictionary(tmp_path):
+    for number in range(UNPROVEN_DICTIONARY_FILES_MAX + 1):
+        ids = range(100 * number, 100 * number + (100 if number else 1))
+        rows = {"id": ids, "unique": list(map(str, ids)), "status": ["open"] * len(ids)}
+        pq.write_table(pa.table(rows), tmp_path / f"{number}.parquet")
+    plan = make_plan(spec(str(tmp_path), out=tmp_path.parent / "out"))
+    assert plan.layout.dictionary_columns == ("status",)
 
 
 def test_invalid_keys_and_conflicting_schemas_are_refused():

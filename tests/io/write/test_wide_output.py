@@ -12,6 +12,7 @@ from laminar.io.read.parquet.page_scan import scan_pages
 from laminar.io.sort_key import SortKey
 from laminar.io.write import writers
 from laminar.io.write.external_sort import in_order, merged
+from laminar.io.write.long_values import in_pages
 from laminar.io.write.part_files import FolderFiles
 from laminar.io.write.partition_output import PartitionOutput
 from laminar.io.write.writers import Encoding, WriterBudget, open_partition
@@ -68,3 +69,12 @@ def test_repeated_text_is_decoded_in_small_batches_for_an_arrow_file(tmp_path, m
     found = pa.ipc.open_file(tmp_path / "out").read_all()
     assert found.equals(rows)
     assert max(batch.nbytes for batch in found.to_batches()) <= 100_000
+
+
+@pytest.mark.parametrize("is_in_list", [False, True])
+def test_an_object_with_many_small_fields_is_not_cut_into_pages(is_in_list):
+    fields = {f"f{number}": pa.array(range(1000)) for number in range(400)}
+    objects = pa.table(fields).to_struct_array().chunk(0)
+    column = pa.ListArray.from_arrays(list(range(1001)), objects) if is_in_list else objects
+    assert column.nbytes > 2 * PAGE_BYTES
+    assert in_pages(pa.table({"value": column}))["value"].num_chunks == 1

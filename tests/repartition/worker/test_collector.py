@@ -22,9 +22,14 @@ def test_rows_keep_their_order_within_the_limit(sizes):
 
 
 def test_batches_are_collected_only_for_many_partitions():
-    batches = [pa.record_batch({"n": [1, 2]})] * 3
-    assert list(map(len, collected(batches))) == [6]
-    assert list(map(len, collected(batches, partitions=2))) == [2, 2, 2]
+    batches = [pa.record_batch({"n": range(8)})] * 3
+    assert list(map(len, collected(batches))) == [24]
+    assert list(map(len, collected(batches, partitions=2))) == [8, 8, 8]
+
+
+def test_very_short_batches_are_also_collected_for_few_partitions():
+    batches = [pa.record_batch({"n": [1, 2]})] * 5
+    assert list(map(len, collected(batches, partitions=2))) == [8, 2]
 
 
 def test_dictionaries_with_nulls_are_kept():

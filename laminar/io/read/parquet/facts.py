@@ -77,13 +77,15 @@ def inspect_parquet(
             read = {stored[name] for name in stored if name.lower() in lower}
         logical = file.legacy_schema() if legacy else file.schema(read, sample=sample)
         read_schema = pa.schema([field for field in schema if field.name in read])
+        low_cardinality = _low_cardinality(schema, groups).difference(scan.renames if scan else ())
         return FileFacts(
             source,
             logical,
             pieces,
             _parquet_row_bytes(read_schema, groups) + _repeated_bytes(opened, groups, read),
-            _low_cardinality(schema, groups).difference(scan.renames if scan else ()),
+            low_cardinality,
             _largest_page(opened, metadata, read),
+            repeating=_repeating(groups[0], low_cardinality) if low_cardinality else frozenset(),
             categories={} if legacy else file.categories(read),
             as_folders=_as_folders(source, schema, metadata),
             sampled_units=frozenset(file.precise_columns if sample and not source.schema else ()),
@@ -192,6 +194,16 @@ def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:
                 text.discard(name)
     seen = {chunk.path_in_schema for chunk in chunks_of(groups[0])}
     return frozenset(text & seen)
+
+
+def _repeating(group: Any, columns: Collection[str]) -> frozenset[str]:
+    """See :attr:`FileFacts.repeating`. Distinct values take over two bytes each in a dictionary."""
+    return frozenset(
+        chunk.path_in_schema
+        for chunk in chunks_of(group)
+        if chunk.path_in_schema in columns
+        and chunk.data_page_offset - chunk.dictionary_page_offset <= 2 * chunk.num_values
+    )
 
 
 def _is_small_dictionary(chunk: Any) -> bool:

@@ -1,6 +1,7 @@
 """Values that only some versions of Arrow parse, checked against Python's ``json``."""
 
 import json
+import random
 from decimal import Decimal
 
 import pyarrow as pa
@@ -10,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from laminar.errors import InputError
-from laminar.io.read.text.json_parser import parse_with_python
+from laminar.io.read.text.json_parser import parse, parse_sparse, parse_with_python
 from laminar.io.read.text.json_reader import JsonReader
 from laminar.io.read.text.records import TextFile
 from tests.io.test_input_options import read
@@ -65,9 +66,9 @@ def test_values_are_unchanged_at_any_block_size(tmp_path_factory, rows, block_by
     ids=str,
 )
 def test_the_python_parser_agrees_with_arrow(kind, unexpected):
-    def outcome(parse, *arguments, **options):
+    def outcome(read, *arguments, **options):
         try:
-            return parse(*arguments, **options)
+            return read(*arguments, **options)
         except ValueError:
             return "refused"
 
@@ -100,3 +101,21 @@ def test_a_type_conflict_beside_nan_names_its_line(tmp_path):
     (tmp_path / "x.jsonl").write_text('{"a": NaN}\n{"a": "NaN"}\n')
     with pytest.raises(InputError, match=r"line 2\b"):
         read(tmp_path)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_sparse_rows_are_those_of_the_whole_schema(seed):
+    rng = random.Random(seed)
+    values = {pa.int64(): 1, pa.string(): '"k1": "', pa.struct({"k2": pa.bool_()}): {"k2": True}}
+    names = [*(f"k{number}" for number in range(300)), "é", 'a"b', ""]
+    schema = pa.schema((name, rng.choice(list(values))) for name in names)
+    usual_names = names if seed % 2 else names[:300] * (seed > 0)
+    rows = [
+        {name: values[schema.field(name).type] for name in rng.sample(usual_names, count)}
+        for count in rng.choices(range(min(3, len(usual_names) + 1)), k=200)
+    ]
+    text = "".join(json.dumps(row, ensure_ascii=seed % 4 == 1) + "\n" for row in rows).encode()
+    assert parse_sparse(text, schema).equals(parse(text, schema, "error"))
+    assert parse_sparse(text, schema).equals(pa.Table.from_pylist(rows, schema))
+    with pytest.raises(ValueError, match="unexpected field"):
+        parse_sparse(text + b'{"new": 1}\n', schema)
