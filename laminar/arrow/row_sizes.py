@@ -7,7 +7,7 @@ Sizes are taken from the offsets, so no value is read, and invalid offsets give 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -44,7 +44,53 @@ _VIEW_IDS: Final = _LIST_VIEW_IDS | {pa.string_view().id, pa.binary_view().id}
 
 def row_sizes(batch: pa.RecordBatch, *, decoded: bool = False) -> Ints:
     """The bytes of each row. A dictionary's values count only if it will be ``decoded``."""
-    return np.diff(byte_offsets(batch.columns, np.arange(len(batch) + 1), decoded=decoded))
+    if not len(batch):
+        return np.zeros(0, np.int64)
+    layout = _layout_of(batch.schema)
+    rows = np.arange(len(batch) + 1)
+    offsets = byte_offsets(map(batch.column, layout.others), rows, decoded=decoded)
+    for position in layout.texts:
+        offsets += _stored_offsets(batch.column(position))
+    return np.diff(offsets) + layout.least_bytes
+
+
+class _Layout(NamedTuple):
+    """The columns of a schema by how they are measured. Primitive ones need no look at all."""
+
+    least_bytes: int
+    """The :func:`least_bytes` of all columns but the ``others``."""
+    texts: tuple[int, ...]
+    others: tuple[int, ...]
+
+
+@once_per_schema
+def _layout_of(schema: pa.Schema) -> _Layout:
+    size_bytes, texts, others = 0, [], []
+    for position, kind in enumerate(schema.types):
+        if _is_flat_text(kind):
+            texts.append(position)
+        elif not pat.is_primitive(kind):
+            others.append(position)
+            continue
+        size_bytes += least_bytes(kind)
+    return _Layout(size_bytes, tuple(texts), tuple(others))
+
+
+def _is_flat_text(kind: pa.DataType) -> bool:
+    return kind.id in _OFFSET_BYTES and not kind.num_fields
+
+
+def longest_value(array: Any) -> int:
+    """The largest of the :func:`row_sizes` of one decoded column; 0 without rows."""
+    kind = array.type
+    if not len(array):
+        return 0
+    if pat.is_primitive(kind):
+        return least_bytes(kind)
+    if _is_flat_text(kind):
+        offsets = _stored_offsets(array)
+        return int(offsets.itemsize + (offsets[1:] - offsets[:-1]).max())
+    return int(np.diff(byte_offsets([array], np.arange(len(array) + 1), decoded=True)).max())
 
 
 def sizes_at(batch: pa.RecordBatch, rows: Ints) -> Ints:
@@ -66,11 +112,9 @@ def bytes_bound(batch: pa.RecordBatch, rows: Ints) -> int:
         if pat.is_primitive(kind) and not pat.is_null(kind):
             longest += (kind.bit_width + 7) // 8
             continue
-        is_flat = kind.id in _OFFSET_BYTES and not kind.num_fields
-        if not (is_flat and 0 < len(batch) <= _SCANNED_PER_ROW_MAX * len(rows)):
+        if not (_is_flat_text(kind) and 0 < len(batch) <= _SCANNED_PER_ROW_MAX * len(rows)):
             return int(sizes_at(batch, rows).sum())
-        offsets = _stored_offsets(batch.column(index))
-        longest += offsets.itemsize + int((offsets[1:] - offsets[:-1]).max())
+        longest += longest_value(batch.column(index))
     return longest * len(rows)
 
 

@@ -103,9 +103,10 @@ def compile_query(
     original_names: list[str] = []
     original_error = None
     try:
-        original_names = _bind_script(engine, original).schema().names
+        frame = _bind_script(engine, original)
+        original_names = frame.schema().names
         if not faults:
-            compiled = _compile_original(engine, original, rewrite_error)
+            compiled = _compile_original(engine, original, frame, rewrite_error)
             return _with_findings(compiled, rewritten) if rewritten else compiled
     except _PlanningError as error:
         original_error = error
@@ -158,13 +159,17 @@ def _bind_script(engine: Engine, script: Script) -> Any:
         raise _PlanningError(statement, error.__cause__ or error) from error
 
 
-def _compile_script(engine: Engine, script: Script) -> Compiled:
-    """Plan each query of a script whose views already exist."""
+def _compile_script(engine: Engine, script: Script, bound: Any = None) -> Compiled:
+    """Plan each query of a script whose views already exist.
+
+    ``bound`` is the data frame of its only query, if there is one: binding thousands of columns
+    again would take DataFusion quadratic time.
+    """
     frames, plans, schemas = [], [], []
     for number, text in enumerate(script.queries):
         try:
             with engine_errors(""):
-                frame = engine.query(text)
+                frame = engine.query(text) if bound is None else bound
                 frames.append(frame)
                 plans.append(frame.execution_plan())
                 schemas.append(engine.result_schema(frame))
@@ -176,9 +181,9 @@ def _compile_script(engine: Engine, script: Script) -> Compiled:
     return Compiled(script, frames, plans, schemas)
 
 
-def _compile_original(engine: Engine, script: Script, rewrite_error: str) -> Compiled:
+def _compile_original(engine: Engine, script: Script, frame: Any, rewrite_error: str) -> Compiled:
     """Plan the user's text, with a note if the corrections could not check it."""
-    compiled = _compile_script(engine, script)
+    compiled = _compile_script(engine, script, frame)
     if len(compiled.schemas[-1]) == 0:  # DataFusion accepts `FROM t` without SELECT
         raise QueryError("invalid query: it selects no column; start it with SELECT *")
     if not rewrite_error:

@@ -117,8 +117,8 @@ class QueryPlan:
     script: Script
     """The SQL that the single task plans and runs if ``root`` is None."""
     session: Session
-    shared: tuple[Exchange, ...] = ()
-    """The plans of the script's shared queries."""
+    shared: Mapping[int, Exchange] = field(default_factory=dict)
+    """The plans of the script's shared queries by their numbers, apart from inlined ones."""
     logical: tuple[bytes, ...] = ()
     """The logical plans of the script's queries, if they must carry UDFs to a single task."""
     faults: frozenset[Fault] | None = None
@@ -136,12 +136,14 @@ class QueryPlan:
 
     def part_for(self, stage: Stage) -> QueryPlan:
         """The plan that the only task of a stage without operators runs."""
-        return self if stage.output is None else self.single_parts[len(stage.shared)]
+        if stage.output is None:
+            return self
+        return self.single_parts[min(self.single_parts.keys() - stage.shared.keys())]
 
     def shared_reads(self, stage: Stage) -> dict[int, Read]:
         """The results of shared queries that a stage without operators reads, by their numbers."""
         script = self.part_for(stage).script
-        reads = enumerate(stage.shared)
+        reads = stage.shared.items()
         return {number: read for number, read in reads if script.reads(shared_name(number))}
 
     def inputs_of(self, stage: Stage) -> set[int]:

@@ -11,7 +11,6 @@ stages: see ``program``.
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -26,7 +25,6 @@ from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.output.result_layout import result_layout
-from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, QueryError
 from laminar.io.read.dirty_columns import nearest_valid
 from laminar.io.schema import physical_schema
@@ -39,6 +37,7 @@ from laminar.query.corrections.text_uses import InputColumn, UsedAsTextError
 from laminar.query.distribution.cutting import cut, spread
 from laminar.query.distribution.demands import Demand, map_scans
 from laminar.query.distribution.estimation.plans import Estimator
+from laminar.query.distribution.inlining import inline_shared
 from laminar.query.distribution.stages import StagePlanner
 from laminar.query.distribution.windows import keep_top_rows, rank_in_ranges
 from laminar.query.engine import SPARK_FUNCTIONS, Engine
@@ -59,6 +58,7 @@ from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.operators import NotDistributableError, Operator, Plan
+from laminar.query.script import shared_name
 from laminar.query.single_parts import (
     count_full_sorts,
     single_exchange,
@@ -66,9 +66,7 @@ from laminar.query.single_parts import (
     with_room_for_sorts,
 )
 from laminar.query.stored_partitions import use_stored_partitions
-
-PARTITIONS_MIN: Final = 16
-"""Small partitions are merged, so spare ones cost little, and serve workers that come later."""
+from laminar.query.tasks.partition_count import partition_count
 
 _TABLE_SCAN: Final = re.compile(r"file_groups=\{\d+ groups?: \[\[tables/")
 """Matches the scan of an input in DataFusion's display of a physical plan."""
@@ -393,8 +391,9 @@ def _plan_with_tables(
         faults=compiled.faults,
         row_bytes=row_bytes + job.session.function_value_bytes,
     )
+    pruner = RowGroupPruner(lambda: engine, dict(plan.tables))
     try:
-        plan = _distribute(plan, engine, compiled, job.function_names)
+        plan = _distribute(plan, pruner, compiled, job.function_names)
         notes += chain.from_iterable(part.notes for part in plan.single_parts.values())
     except NotDistributableError as error:
         notes.append(f"the query runs in one task, because it has {error}")
@@ -407,7 +406,7 @@ def _plan_with_tables(
     if job.writes_files:
         # This raises if the result cannot be written with the job's output options.
         result_layout(job.spec, empty_batch(physical_schema(plan.schema, ())))
-    partitions = job.partitions or _partition_count(plan, engine.memory, job.spec.cores)
+    partitions = job.partitions or partition_count(plan, pruner, engine.memory, job.spec.cores)
     return replace(plan, partitions=partitions, notes=tuple(notes)), engine
 
 
@@ -427,12 +426,13 @@ def _serialize_logical_plans(engine: Engine, compiled: Compiled) -> tuple[bytes,
 
 
 def _distribute(
-    plan: QueryPlan, engine: Engine, compiled: Compiled, functions: Sequence[str]
+    plan: QueryPlan, pruner: RowGroupPruner, compiled: Compiled, functions: Sequence[str]
 ) -> QueryPlan:
     """Narrow the scans of the physical plans, and cut the plans at their exchanges.
 
     Raises :class:`NotDistributableError`.
     """
+    engine = pruner.engine
 
     def schema_of(stage: Plan) -> pa.Schema:
         try:
@@ -441,7 +441,6 @@ def _distribute(
         except QueryError as error:
             raise NotDistributableError(str(error)) from error
 
-    pruner = RowGroupPruner(lambda: engine, dict(plan.tables))
     estimate = Estimator(pruner.estimate)
     plan = replace(plan, tables=pruner.tables)
 
@@ -457,22 +456,26 @@ def _distribute(
         )
         return keep_top_rows(tree)
 
-    exchanges = []
+    exchanges = {}
     parts = {}
     for number, physical in enumerate(compiled.plans[:-1]):
         try:
             exchange = spread(cut_query(physical), compiled.schemas[number])
             if number in compiled.script.ranked:
-                exchange = rank_in_ranges(exchange, schema_of)
+                counts_rows = number in compiled.script.counted
+                exchange = rank_in_ranges(exchange, schema_of, counts_rows=counts_rows)
         except NotDistributableError as error:
             subtrees = list(_decode_subtrees(engine, physical))
             exchange = single_exchange(subtrees, compiled.schemas[number])
             parts[number] = single_part(plan, engine, compiled, number, functions, error, subtrees)
-        exchanges.append(exchange)
-        pruner.shared.append(estimate(exchange))
+        exchanges[number] = exchange
+        pruner.shared[number] = estimate(exchange)
     root = cut_query(compiled.plans[-1])
     schema = pa.schema(map(pa.Field.with_name, schema_of(root), plan.schema.names))
-    return replace(plan, root=root, schema=schema, shared=tuple(exchanges), single_parts=parts)
+    for number in compiled.script.counted:
+        if not any(part.script.reads(shared_name(number)) for part in parts.values()):
+            root, exchanges = inline_shared(number, root, exchanges, schema_of)
+    return replace(plan, root=root, schema=schema, shared=exchanges, single_parts=parts)
 
 
 def _decode_plan(engine: Engine, physical: Any) -> Operator:
@@ -489,11 +492,3 @@ def _decode_plan(engine: Engine, physical: Any) -> Operator:
             _decode_plan(engine, child)
         name = physical.display().partition(":")[0].strip()
         raise NotDistributableError(f"the operator {name}") from error
-
-
-def _partition_count(plan: QueryPlan, memory: Memory, cores: int) -> int:
-    """Choose enough partitions that each fits a task's memory, even if no filter removes a row."""
-    partition_bytes = memory.engine_bytes / 4 / memory.threads
-    needed = max(1, math.ceil(plan.scanned_bytes_max(plan.root) / partition_bytes))
-    per_core = math.ceil(needed / cores)
-    return min(PARTITIONS_MAX, max(PARTITIONS_MIN, cores * per_core))

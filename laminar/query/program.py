@@ -128,7 +128,7 @@ class QueryProgram:
     async def _has_guessed_wrong_types(self) -> bool:
         """Whether a join may have failed on rows of a scan whose later rows change their types."""
         plan = self.plan
-        roots = filter(None, (plan.root, *plan.shared))
+        roots = filter(None, (plan.root, *plan.shared.values()))
         if not any(ops.contains(root, *ops.JOINS) for root in roots):
             return False
         if not any(starmap(has_sampled_types, plan.table_scans(plan.root))):

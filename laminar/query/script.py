@@ -27,6 +27,8 @@ class Script:
     """Queries that run once, and that later ones read by :func:`shared_name`."""
     ranked: tuple[int, ...] = ()
     """The shared queries whose last window may rank each range of its key separately."""
+    counted: tuple[int, ...] = ()
+    """Those of ``ranked`` whose first column must then count the rows of the earlier ranges."""
 
     def reads(self, table: str) -> bool:
         """Whether the main query, as the corrections have written it, may read a table."""

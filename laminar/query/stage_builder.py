@@ -29,7 +29,7 @@ from laminar.query.plan import building
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan
 from laminar.query.single_parts import shared_fetches
-from laminar.query.tasks.batch_sizes import may_have_wide_rows
+from laminar.query.tasks.batch_sizes import long_batch_rows, may_have_wide_rows
 from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.emission import Emission
@@ -41,6 +41,12 @@ from laminar.shuffle.retained.options import WriteHints
 
 RANGES_PER_TASK: Final = 4
 """A sample divides rows unevenly, so ranges are small, and are merged by their measured sizes."""
+
+CACHED_STEP_BYTES: Final = 8 * MIB
+"""Rows that fit the CPU's cache are partitioned faster, by more than an extra copy costs."""
+
+COLUMN_SLICE_BYTES: Final = 8 << 10
+"""A shorter slice of a column costs more in calls than in copying."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,12 +68,18 @@ class StageBuilder:
         name = f"stage {stage.number} ({description})"
         functions = called_functions(self.query, stage.plan)
         calls_functions = bool(functions)
-        plans, tasks = self._divide_into_tasks(stage, round_plan, calls_functions)
+        batch_rows = self._batch_rows(stage, calls_functions)
+        task_plan = replace(round_plan, batch_rows=batch_rows)
+        plans, tasks = self._divide_into_tasks(stage, task_plan, calls_functions)
 
         emission = self._emission(stage)
         partitions, readers = _partitions_and_readers(emission)
         # A user's function may return the same array again, with other values.
-        hints = WriteHints(are_immutable=not calls_functions, neighbours=partitions // readers)
+        hints = WriteHints(
+            are_immutable=not calls_functions,
+            neighbours=partitions // readers,
+            block_bytes=_collected_bytes(partitions, len(emission.schema)),
+        )
         emission = replace(
             emission,
             sample_rows=sample_rows(len(tasks)),
@@ -79,7 +91,7 @@ class StageBuilder:
             name,
             emission,
             self.query.memory,
-            self.plan.batch_rows,
+            batch_rows,
             self.plan.session.time_zone,
             whole=_plan_for_worker(self.plan.part_for(stage)) if stage.plan is None else None,
             calls_functions=calls_functions,
@@ -116,6 +128,12 @@ class StageBuilder:
             skipped=round_plan.describe_skipped(stage),
         )
 
+    def _batch_rows(self, stage: Stage, calls_functions: bool) -> int:
+        if stage.plan is None or calls_functions:
+            return self.plan.batch_rows
+        inputs = [self.outputs[read.stage] for read in ops.reads(stage.plan)]
+        return long_batch_rows(self.plan, stage.plan, inputs, self.query.memory)
+
     def _row_bytes(self, stage: Stage, calls_functions: bool) -> float:
         plan = self.plan
         if plan.row_bytes < WIDE_ROW_BYTES or stage.plan is None or calls_functions:
@@ -138,6 +156,7 @@ class StageBuilder:
             self.query.memory,
             self.cores,
             task_bytes_min,
+            stage.output is None and self.query.writes_files,
             partial(self._count_columns, stage.plan),
             self.round_numbers,
         )
@@ -229,6 +248,12 @@ def _plan_starts(tasks: Sequence[Task]) -> list[int]:
         if tasks[index].plan != tasks[index - 1].plan:
             starts.append(index)
     return starts if len(starts) > 1 else []
+
+
+def _collected_bytes(partitions: int, columns: int) -> int:
+    """How much a task collects for each partition before it sorts the rows by partition."""
+    wanted_bytes = max(CACHED_STEP_BYTES // partitions, COLUMN_SLICE_BYTES * columns)
+    return min(WriteHints().block_bytes, wanted_bytes)
 
 
 def _partitions_and_readers(emission: Emission) -> tuple[int, int]:

@@ -92,7 +92,7 @@ def test_a_task_gets_only_the_sizes_of_its_partitions(inputs, monkeypatch):
     for task, command in tasks.items():
         if task.stage == 2:
             for share in command.shares.values():
-                tiles += share
+                tiles += share.tiles
     assert sum(tile.rows.size for tile in tiles) == 30 * 2
     dropped = [command.output for command in commands if isinstance(command, protocol.DropOutput)]
     assert len(dropped) >= sum(task.stage == -1 for task in tasks) >= 12

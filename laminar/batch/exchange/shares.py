@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import groupby
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import numpy as np
 
@@ -53,8 +53,12 @@ def _unpickled_tile(*pickled_arrays: tuple[tuple[int, ...], str, bytes]) -> Tile
     return Tile(*arrays)
 
 
-Share: TypeAlias = list[Tile]
-"""The sizes of one portion."""
+class Share(NamedTuple):
+    """The sizes of one portion."""
+
+    tiles: list[Tile]
+    rows_before: int
+    """The rows of the input in all partitions before those of the portion."""
 
 
 class SizeTable:
@@ -71,10 +75,12 @@ class SizeTable:
         self._tiles: list[tuple[range, Tile]] = []
         for partitions, positions in groupby(range(len(handles)), partitions_at):
             self._tiles.append((partitions, _build_tile(handles, list(positions), partitions)))
+        rows, _ = partition_totals(handles, handles[0].partitions if handles else 0)
+        self._row_ends = np.append(0, np.cumsum(rows))
 
     def share(self, wanted: range) -> Share:
         """The sizes of the ``wanted`` partitions, without empty partitions and outputs."""
-        share = []
+        tiles = []
         for partitions, tile in self._tiles:
             start = max(wanted.start, partitions.start)
             stop = min(wanted.stop, partitions.stop)
@@ -85,8 +91,8 @@ class SizeTable:
             part = Tile(tile.partitions[overlap], tile.outputs, rows, tile.row_bytes[overlap])
             if not rows.all():
                 part = _without_empty(part)
-            share.append(part)
-        return share
+            tiles.append(part)
+        return Share(tiles, rows_before=int(self._row_ends.take(wanted.start, mode="clip")))
 
 
 def _build_tile(handles: Sequence[ShuffleOutput], positions: list[int], partitions: range) -> Tile:
@@ -126,7 +132,7 @@ def _partition_range(handle: ShuffleOutput) -> range:
 def handles_of(share: Share, bare: Sequence[ShuffleOutput]) -> list[ShuffleOutput]:
     """Build the handles that describe ``share`` from the ``bare`` handles of its input."""
     handles = []
-    for tile in share:
+    for tile in share.tiles:
         positions = tile.outputs.tolist()
         rows_by_output = tile.rows.T
         sizes_by_output = np.ceil(rows_by_output * tile.row_bytes).astype(np.int64)

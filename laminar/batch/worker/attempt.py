@@ -189,6 +189,11 @@ class Attempt:
             return handles
         return handles_of(share, handles)
 
+    def rows_before(self, portion: Portion) -> int:
+        """The rows in all partitions before ``portion``, in the outputs that this attempt reads."""
+        share = self._shares[portion]
+        return 0 if share is None else share.rows_before
+
     def read(
         self,
         outputs: Sequence[ShuffleOutput],

@@ -12,7 +12,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError
 from laminar.net.address import format_addr, parse_ports
 
-WORKER_PROTOCOL: Final = 6
+WORKER_PROTOCOL: Final = 7
 """Version of the messages between a job, its agents and its workers. Release 0.1.0 is version 1."""
 
 KEY_BYTES: Final = 32

@@ -262,8 +262,12 @@ def rewrite(
         reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)
         raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error
     names = [entry.name for entry in entries]
-    ranked = ranks.ranked_positions(shared_relations)
-    script = Script(result_text, shared=tuple(shared_texts), ranked=ranked)
+    script = Script(
+        result_text,
+        shared=tuple(shared_texts),
+        ranked=ranks.positions_of(ranks.RankedRanges, shared_relations),
+        counted=ranks.positions_of(ranks.CountedRanges, shared_relations),
+    )
     declared_types = tuple(map(catalog.declared_types.get, root.columns))
     notes = tuple(dict.fromkeys(catalog.notes))
     return Rewritten(

@@ -21,7 +21,7 @@ class ScanPruner(Protocol):
     A method that prunes returns the same scan object if it excludes nothing.
     """
 
-    shared: list[Estimate]
+    shared: dict[int, Estimate]
     """The estimate of each shared query, which the planner adds."""
 
     @property

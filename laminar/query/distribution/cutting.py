@@ -120,7 +120,7 @@ class _Cutter:
     def cut(self, plan: Plan, needs: _Needs) -> Plan:
         """Cut ``plan``. If its top stage has become deep and its rows may move, end the stage."""
         rows = self._cut_operator(plan, needs)
-        if not _is_deep(rows):
+        if not is_deep(rows):
             return rows
         if _has_one_partition(rows):
             return self._exchange(rows, "gather")
@@ -441,7 +441,7 @@ def _may_be_sorted(plan: Plan) -> bool:
     return properties.declares_order(plan) or any(map(_may_be_sorted, plan.inputs))
 
 
-def _is_deep(plan: Plan) -> bool:
+def is_deep(plan: Plan) -> bool:
     """Whether a stage should end as soon as it can.
 
     The margin is for the operators up to the next exchange, and for those added at run time.

@@ -9,9 +9,9 @@ planned at once, and the inputs of an operator are interleaved, so independent s
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Final, TypeGuard
+from typing import Final
 
 import pyarrow as pa
 
@@ -35,11 +35,19 @@ from laminar.query.distribution.steps import (
     interleave,
 )
 from laminar.query.memory import Memory
-from laminar.query.plan import building, expressions, scans
+from laminar.query.plan import building, columns, expressions, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.literals import has_literals
-from laminar.query.plan.operators import Exchange, Expression, KeyFilter, Operator, Plan, Read
+from laminar.query.plan.operators import (
+    Exchange,
+    Expression,
+    KeyFilter,
+    Operator,
+    Plan,
+    Read,
+    TieBreaker,
+)
 
 TINY_BYTES: Final = 1 << 20
 """Up to this size, one task finishes all partitions of a hash exchange."""
@@ -61,14 +69,14 @@ class StagePlanner:
         self._costs = JoinCosts(query, workers, memory.broadcast_bytes)
         self._joins = JoinPlanner(query, self._costs, self)
         self._stages: list[Stage] = []
-        self._shared: tuple[Read, ...] = ()
+        self._shared: Mapping[int, Read] = {}
         self._result_scope = self._new_scope(())
         """The scope of the last stage, which owns the outputs that any stage may read."""
         self._bloom_stages: dict[int, int] = {}
         """The stage that builds the Bloom filter of a stage's keys, by the number of the latter."""
 
     def stages(
-        self, root: Plan | None, schema: pa.Schema, shared: Iterable[Exchange] = ()
+        self, root: Plan | None, schema: pa.Schema, shared: Mapping[int, Exchange]
     ) -> Steps[None]:
         """Yield the stages of the ``shared`` queries and of ``root``, whose result has ``schema``.
 
@@ -77,16 +85,16 @@ class StagePlanner:
         scope = self._result_scope
         if root is not None and not self._query.functions:
             self._query.outputs.enable_reuse(root)
-        for exchange in shared:
+        for number, exchange in shared.items():
             if exchange.is_single_task:
                 stage = Stage(_UNNUMBERED, None, exchange.schema, "spread")
                 read = yield from self._emit(stage, self._new_scope(()))
                 scope.owned.append(read.stage)
             else:
                 read = yield from self.run(exchange, scope, {})
-            self._shared += (read,)
+            self._shared = {**self._shared, number: read}
             yield from self.measure(read)
-            self._query.pruner.shared.append(self._query.estimate(read))
+            self._query.pruner.shared[number] = self._query.estimate(read)
         plan = None if root is None else (yield from self.resolve(root, scope, depth=0))
         yield from self._emit(Stage(_UNNUMBERED, plan, schema, output=None), scope)
 
@@ -148,7 +156,8 @@ class StagePlanner:
                 return building.with_leaf(exchange.input, replace(read, distribution="gather"))
             exchange = replace(exchange, input=building.with_leaf(exchange.input, read))
         if exchange.distribution == "range":
-            return (yield from self._run_range_exchange(exchange, scope))
+            read = yield from self._run_range_exchange(exchange, scope)
+            return replace(read, offset_column=exchange.offset_column)
         return (yield from self.run(exchange, scope, {}))
 
     def _run_unless_partitioned(
@@ -184,17 +193,19 @@ class StagePlanner:
 
         A Parquet table is scanned twice. Any other input is computed once, and kept unsorted.
         """
-        stage = Stage(_UNNUMBERED, exchange.input, exchange.schema, "range", order=exchange.order)
+        stage = Stage(_UNNUMBERED, exchange.input, exchange.schema, "range")
+        stage = replace(stage, order=exchange.order, step=exchange.step)
         inner = self._new_scope(scope.scalars)
         sample_stage = yield from self._sample_table(exchange, scope)
         if sample_stage is None:
-            unsorted = yield from self.run(replace(exchange, distribution="spread"), inner, {})
+            spread = replace(exchange, distribution="spread", offset_column=None)
+            unsorted = yield from self.run(spread, inner, {})
             measured = yield from self.measure(unsorted)
             size = None if measured is None else measured.size
             if size is not None and (size.size_bytes <= SINGLE_SORT_BYTES or size.rows == 0):
                 scope.owned += inner.owned
                 return replace(unsorted, distribution="gather")
-            stage = replace(stage, plan=unsorted)
+            stage = replace(stage, plan=unsorted, step=None)
             sample_stage = unsorted.stage
             inner.scalars = ()
         read = yield from self._emit(replace(stage, sample=sample_stage), inner)
@@ -206,16 +217,15 @@ class StagePlanner:
 
         Returns the number of the sampling stage; None for any other input, or without rows.
         """
-        scan = exchange.input
-        if self._query.functions or not _is_unlimited_parquet_scan(scan):
-            return None
-        if self._query.scanned_bytes(scan) <= SINGLE_SORT_BYTES:
-            return None
         positions = [key.position for key in exchange.order]
-        key_scan = scans.with_output_columns(scan, positions)
+        key_scan = None if self._query.functions else _scan_of_columns(exchange.input, positions)
+        if key_scan is None or self._query.scanned_bytes(exchange.input) <= SINGLE_SORT_BYTES:
+            return None
         key_schema = pa.schema(map(exchange.schema.field, positions))
+        # A tie breaker is the last key.
+        step = TieBreaker(len(positions) - 1) if isinstance(exchange.step, TieBreaker) else None
         order = tuple(key._replace(position=index) for index, key in enumerate(exchange.order))
-        stage = Stage(_UNNUMBERED, key_scan, key_schema, "sample", order=order)
+        stage = Stage(_UNNUMBERED, key_scan, key_schema, "sample", order=order, step=step)
         sample = yield from self._emit(stage, self._new_scope(scope.scalars))
         scope.owned.append(sample.stage)
         measured = yield from self.measure(sample)
@@ -320,7 +330,7 @@ class StagePlanner:
 def _stage_for(exchange: Exchange, plan: Plan, observed: TypedValues) -> Stage:
     """Build the stage that sends ``plan`` into ``exchange``. Computed keys become extra columns."""
     schema = exchange.schema
-    columns = expressions.identity_projection(schema.names)
+    sent = expressions.identity_projection(schema.names)
     positions: dict[Expression, int] = {}
     key_types = dict(zip(exchange.keys, exchange.key_types, strict=True))
     for key, key_type in {**key_types, **observed}.items():
@@ -328,11 +338,11 @@ def _stage_for(exchange: Exchange, plan: Plan, observed: TypedValues) -> Stage:
         if column is not None:
             positions[key] = column.position
         else:
-            positions[key] = len(columns)
-            columns.append(("computed key", key))
+            positions[key] = len(sent)
+            sent.append(("computed key", key))
             schema = schema.append(pa.field("computed key", key_type))
     if len(schema) > len(exchange.schema):
-        plan = building.project(plan, columns)
+        plan = building.project(plan, sent)
     return Stage(
         _UNNUMBERED,
         plan,
@@ -345,7 +355,23 @@ def _stage_for(exchange: Exchange, plan: Plan, observed: TypedValues) -> Stage:
     )
 
 
-def _is_unlimited_parquet_scan(plan: Plan) -> TypeGuard[Operator]:
-    if not isinstance(plan, Operator) or plan.kind is not Kind.PARQUET_SCAN:
-        return False
-    return scans.limit_of(plan) is None
+def _scan_of_columns(plan: Plan, positions: Sequence[int]) -> Operator | None:
+    """Build a scan of only some columns of ``plan``, if that projects a whole Parquet table."""
+    if not isinstance(plan, Operator):
+        return None
+    if plan.kind is Kind.PARQUET_SCAN and scans.limit_of(plan) is None:
+        return scans.with_output_columns(plan, positions)
+    if plan.kind is not Kind.PROJECTION:
+        return None
+    outputs = properties.named_outputs(plan)
+    values = [outputs[position][1] for position in positions]
+    node: Plan = plan.inputs[0]
+    while isinstance(node, Operator) and node.kind in (Kind.PROJECTION, Kind.PARQUET_SCAN):
+        values = columns.trace(node, 0, values)
+        if expressions.UNKNOWN in values:
+            break
+        if node.kind is Kind.PARQUET_SCAN:
+            names = (outputs[position][0] for position in positions)
+            return scans.with_projection(node, zip(names, values, strict=True))
+        [node] = node.inputs
+    return None

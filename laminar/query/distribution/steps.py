@@ -42,8 +42,8 @@ class Stage:
     """The positions of the columns that the output is hashed by."""
     releases: tuple[int, ...] = ()
     """The earlier stages whose output no later stage reads."""
-    shared: tuple[Read, ...] = ()
-    """The results of the shared queries that have run, which scans refer to by position."""
+    shared: Mapping[int, Read] = field(default_factory=dict)
+    """The results of the shared queries that have run, by the numbers that scans refer to."""
     order: tuple[SortKey, ...] = ()
     """The sort key by which this stage forms ranges, or which it samples for the next stage."""
     filters: tuple[BloomTest, ...] = ()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import pyarrow as pa
 
@@ -26,6 +26,7 @@ from laminar.query.plan.operators import (
     Plan,
     SortKey,
     TaskNumber,
+    TieBreaker,
     TopRows,
 )
 from laminar.query.plan.protobuf import Message
@@ -33,61 +34,96 @@ from laminar.query.worker.top_rows import can_rank
 
 SchemaOf: TypeAlias = Callable[[Plan], pa.Schema]
 
+_OFFSET: Final = "offset"
 
-def rank_in_ranges(shared: Exchange, schema_of: SchemaOf) -> Exchange:
-    """Let each task rank one range, and put its number in the first column of a shared query.
+
+def rank_in_ranges(shared: Exchange, schema_of: SchemaOf, *, counts_rows: bool) -> Exchange:
+    """Let each task rank one range, and put its offset in the first column of a shared query.
 
     See ``corrections.rules.windows.ranks``. A plan with unsuitable keys stays as it is::
 
         Window(rank by k)                Window(rank by k)
           SortPreservingMerge(k)    ->     Sort(k)
-            Exchange(merge)                  Exchange(range k)
+            Exchange(merge)                  Exchange(range k, with an offset column)
               Sort(k)                          input
                 input
+
+    Without keys, and unless it ``counts_rows``, each task numbers the rows that it has.
     """
     plan, scalars = building.without_subqueries(shared.input)
-    ranked = _rank_in_ranges(plan, lambda rows: schema_of(building.with_subqueries(rows, scalars)))
+    projections = []
+    window = plan
+    while isinstance(window, Operator) and window.kind is Kind.PROJECTION:
+        projections.append(window)
+        [window] = window.inputs
+    if not isinstance(window, Operator) or window.kind is not Kind.WINDOW:
+        return shared
+
+    _, keys = windows.keys_of(window)
+    if not keys and not _only_numbers(window):
+        return shared
+    if not keys and not counts_rows:
+        numbered: Plan = window.with_inputs(_ungathered(window.inputs[0]))
+        for projection in reversed(projections):
+            numbered = projection.with_inputs(numbered)
+        numbered = building.with_subqueries(numbered, scalars)
+        return replace(shared, input=numbered, step=TaskNumber(0))
+
+    rows = _unordered(window.inputs[0])
+    ranked = _rank_ranges(window, rows, schema_of(building.with_subqueries(rows, scalars)))
     if ranked is None:
         return shared
-    return replace(shared, input=building.with_subqueries(ranked, scalars), step=TaskNumber(0))
+    for projection in reversed(projections):
+        outputs = [*properties.named_outputs(projection), _references(ranked)[-1]]
+        ranked = building.project(ranked, outputs)
+    _, *others, offset = (value for _, value in _references(ranked))
+    ranked = building.project(ranked, zip(shared.schema.names, [offset, *others], strict=True))
+    return replace(shared, input=building.with_subqueries(ranked, scalars))
 
 
-def _rank_in_ranges(plan: Plan, schema_of: SchemaOf) -> Plan | None:
-    if not isinstance(plan, Operator):
-        return None
-    if plan.kind is Kind.PROJECTION:
-        ranked = _rank_in_ranges(plan.inputs[0], schema_of)
-        return None if ranked is None else plan.with_inputs(ranked)
-    if plan.kind is not Kind.WINDOW:
-        return None
-    only_numbers = set(windows.ranks_of(plan).values()) == {"row_number"}
-    _, keys = windows.keys_of(plan)
-    if not keys:  # the rows of each task are a range
-        return plan.with_inputs(_ungathered(plan.inputs[0])) if only_numbers else None
-
-    rows = _unordered(plan.inputs[0])
-    schema = schema_of(rows)
+def _rank_ranges(window: Operator, rows: Plan, schema: pa.Schema) -> Operator | None:
+    """Build a projection with the columns of ``window``, and the offset of the range after them."""
+    _, keys = windows.keys_of(window)
     order = comparable_prefix(_column_order(keys), schema)
-    if not order or has_dictionaries(schema):
+    if (keys and not order) or has_dictionaries(schema):
         return None
-    exchange = Exchange(rows, "range", schema, order=order)
-    can_divide_ties = only_numbers and len(order) == len(keys)
-    ranges = _with_divided_ties(exchange) if can_divide_ties else exchange
-    return plan.with_inputs(building.sort(ranges, keys))
-
-
-def _with_divided_ties(exchange: Exchange) -> Plan:
-    """Add the sending task as a last key of the ranges, so that a hot key spans several."""
-    columns = expressions.identity_projection(exchange.schema.names)
-    zero = literals.literal(0, pa.int64())
-    divided = replace(
-        exchange,
-        input=building.project(exchange.input, [*columns, ("task", zero)]),
-        schema=exchange.schema.append(pa.field("task", pa.int64())),
-        order=(*exchange.order, SortKey(len(columns), is_descending=False, nulls_first=False)),
-        step=TaskNumber(len(columns)),
+    inputs = expressions.identity_projection(schema.names)
+    offset_position = len(inputs)
+    exchange = Exchange(
+        building.project(rows, [*inputs, (_OFFSET, literals.literal(0, pa.int64()))]),
+        "range",
+        schema.append(pa.field(_OFFSET, pa.int64())),
+        order=order,
+        offset_column=offset_position,
     )
-    return building.project(divided, columns)
+    if _only_numbers(window) and len(order) == len(keys):
+        # Until it arrives, the column is a last key, so that a hot key spans several ranges.
+        tie_key = SortKey(offset_position, is_descending=False, nulls_first=False)
+        exchange = replace(exchange, order=(*order, tie_key), step=TieBreaker(offset_position))
+    ranks = window.with_inputs(building.sort(exchange, keys) if keys else exchange)
+
+    outputs = expressions.identity_projection(
+        [*exchange.schema.names, *properties.window_names(window)]
+    )
+    # The operators that read a shared query were planned without its order, and DataFusion draws
+    # wrong conclusions from some orders. It draws none from a CASE.
+    sort_values = (properties.decode_sort_key(key).expression for key in keys)
+    in_keys = {used.position for key in sort_values for used in expressions.columns_in(key).columns}
+    for position in (*in_keys, *range(offset_position + 1, len(outputs))):
+        name, value = outputs[position]
+        outputs[position] = name, expressions.when(expressions.boolean(True), value)
+    offset = outputs.pop(offset_position)
+    return building.project(ranks, [*outputs, offset])
+
+
+def _only_numbers(window: Operator) -> bool:
+    return set(windows.ranks_of(window).values()) == {"row_number"}
+
+
+def _references(projection: Operator) -> list[tuple[str, Expression]]:
+    """Return the name of each column of ``projection``, and a reference to it."""
+    names = [name for name, _ in properties.named_outputs(projection)]
+    return expressions.identity_projection(names)
 
 
 def _ungathered(plan: Plan) -> Plan:

@@ -39,7 +39,7 @@ class RowGroupPruner:
         self._open_engine = open_engine
         self.tables = tables
         """All tables by number, to which the pruned copies are added."""
-        self.shared: list[Estimate] = []
+        self.shared: dict[int, Estimate] = {}
         self._copy_numbers: dict[object, int] = {}
         """The number of each copy, by original table and kept pieces. Equal scans share a copy."""
         self._key_bounds: dict[tuple[int, Expression], list[KeyBounds]] = {}

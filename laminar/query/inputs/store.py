@@ -26,6 +26,9 @@ from laminar.query.script import shared_name
 TABLES_FOLDER: Final = "tables"
 _SHARED_FOLDER: Final = "shared"
 
+WRITE_BUFFER_BYTES: Final = 64 << 10
+"""Arrow writes each buffer of a batch by itself. Larger ones are not copied."""
+
 
 def shared_number(plan: ops.Plan) -> int | None:
     """Return the number of the shared query whose result ``plan`` scans; None for other nodes."""
@@ -58,7 +61,7 @@ def write_arrow(path: Path, schema: pa.Schema, batches: Iterable[pa.RecordBatch]
     """Write a task's input as an Arrow IPC file. Raises :class:`~laminar.errors.SpillError`."""
     with (
         writing_to(path),
-        pa.OSFile(str(path), "wb") as file,
+        pa.BufferedOutputStream(pa.OSFile(str(path), "wb"), WRITE_BUFFER_BYTES) as file,
         pa.ipc.new_file(file, schema) as writer,
     ):
         for batch in batches:

@@ -29,7 +29,7 @@ from laminar.query.plan.fields import (
     UnnestExec,
 )
 from laminar.query.plan.literals import OTHER_TYPE, decode_type
-from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan, Read
+from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan
 from laminar.query.plan.protobuf import Message
 
 T = TypeVar("T")
@@ -138,7 +138,8 @@ def _column_sources(
 ) -> Callable[[Column], Expression]:
     sources: Sequence[Expression]
     if not isinstance(plan, Operator):
-        if isinstance(plan, Read) or not isinstance(plan.step, ops.TaskNumber):
+        is_numbered = isinstance(plan, ops.Exchange) and isinstance(plan.step, ops.TaskNumber)
+        if not is_numbered and plan.offset_column is None:
             return expressions.same_column
         sources = ()
     elif properties.stops_early(plan) or properties.row_limit(plan) is not None:

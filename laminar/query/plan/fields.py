@@ -441,6 +441,7 @@ class AggregateExpr:
 
 class WindowExpr:
     USER_DEFINED_AGGR_FUNCTION = 3
+    ARGS = 4
     PARTITION_BY = 5
     ORDER_BY = 6
     WINDOW_FRAME = 7

@@ -133,7 +133,13 @@ class TaskNumber(NamedTuple):
     position: int
 
 
-OutputStep: TypeAlias = TopRows | TaskNumber
+class TieBreaker(NamedTuple):
+    """Makes a task fill a BIGINT column with evenly spread values, which divide a hot key."""
+
+    position: int
+
+
+OutputStep: TypeAlias = TopRows | TaskNumber | TieBreaker
 """Work that a task does on its output, because DataFusion has no operator for it."""
 
 
@@ -153,6 +159,8 @@ class Exchange:
     """Whether the input has this partitioning already, unless the joins below are changed."""
     order: tuple[SortKey, ...] = ()
     """The sort key of a range exchange."""
+    offset_column: int | None = None
+    """For a range exchange: see :attr:`Read.offset_column`. The values that are sent are lost."""
     step: OutputStep | None = None
     """What the sending tasks do with their rows first."""
     is_single_task: bool = False
@@ -173,12 +181,14 @@ class Read:
     """The file on a worker that holds each partition's rows; set when tasks are created."""
     keys: tuple[Expression, ...] = ()
     """The expressions by which the stage has hashed its output."""
+    offset_column: int | None = None
+    """The BIGINT column that a task fills with the number of rows in the ranges before its own."""
 
     def __reduce__(self) -> tuple[object, ...]:
         # pyarrow's pickle of a fixed-size list loses the name and the nullability of its elements,
         # which DataFusion compares with those in the serialized operators.
-        fields = (self.stage, self.distribution, pack_schema(self.schema), self.files, self.keys)
-        return _unpickle_read, fields
+        others = (self.files, self.keys, self.offset_column)
+        return _unpickle_read, (self.stage, self.distribution, pack_schema(self.schema), *others)
 
 
 def _unpickle_read(stage: int, distribution: Distribution, schema: str, *others: Any) -> Read:

@@ -139,8 +139,7 @@ def needs_order(operator: Operator) -> bool:
     """Whether ``operator`` may rely on an input order that :func:`required_order` cannot state."""
     message = operator.message
     if operator.kind is Kind.AGGREGATE:
-        mode = message.integer(AggregateExec.MODE)
-        if mode in (AggregateMode.FINAL, AggregateMode.FINAL_PARTITIONED):
+        if is_final(operator):
             return False  # partial states can be merged in any order
         functions = aggregate_functions(operator)
         return any(function.has(AggregateExpr.ORDERING_REQ) for function in functions)
@@ -154,7 +153,7 @@ def needs_order(operator: Operator) -> bool:
 def required_order(operator: Operator) -> list[Message]:
     """Return the sort keys that a merge or a window requires of its input."""
     if operator.kind is Kind.SORT_PRESERVING_MERGE:
-        return _sort_keys(operator.message, SortPreservingMergeExec.EXPR)
+        return sort_keys(operator)
     function = window_functions(operator)[0]
     partition_by = function.repeated(WindowExpr.PARTITION_BY)
     # Any order of the partition keys will do, and that of an existing sort costs nothing.
@@ -176,12 +175,14 @@ def _sort_keys_below(window: Operator) -> list[Message]:
     while isinstance(child, Operator) and child.kind is Kind.WINDOW:
         child = child.inputs[0]
     if isinstance(child, Operator) and child.kind is Kind.SORT:
-        return _sort_keys(child.message, SortExec.EXPR)
+        return sort_keys(child)
     return []
 
 
-def _sort_keys(message: Message, field: int) -> list[Message]:
-    return [key.message(Expr.SORT) for key in message.messages(field)]
+def sort_keys(operator: Operator) -> list[Message]:
+    """Return the keys of a sort or a merge."""
+    field = SortExec.EXPR if operator.kind is Kind.SORT else SortPreservingMergeExec.EXPR
+    return [key.message(Expr.SORT) for key in operator.message.messages(field)]
 
 
 # -- limits --------------------------------------------------------------------------------------
@@ -217,7 +218,7 @@ def row_limit(operator: Operator) -> int | None:
 
 def top_k_of(sort: Operator) -> tuple[list[Message], int]:
     """Return the sort keys and the row count of a sort with a limit."""
-    return _sort_keys(sort.message, SortExec.EXPR), sort.message.integer(SortExec.FETCH)
+    return sort_keys(sort), sort.message.integer(SortExec.FETCH)
 
 
 def has_top_k(plan: Plan) -> bool:
@@ -347,6 +348,19 @@ def sole_extreme(aggregation: Operator) -> SortExpression | None:
         return None
     argument = function.repeated(AggregateExpr.EXPR)[0]
     return SortExpression(argument, is_descending=name == "max", nulls_first=False)
+
+
+def is_final(aggregation: Operator) -> bool:
+    """Whether an aggregation merges the states that a partial one has emitted."""
+    mode = aggregation.message.integer(AggregateExec.MODE)
+    return mode in (AggregateMode.FINAL, AggregateMode.FINAL_PARTITIONED)
+
+
+def holds_input(operator: Operator) -> bool:
+    """Whether ``operator`` may keep all of its input, and spills what does not fit its memory."""
+    if operator.kind is Kind.AGGREGATE:
+        return needs_partitioning(operator)
+    return operator.kind is Kind.SORT and not stops_early(operator)
 
 
 def merges_totals(operator: Operator) -> bool:

@@ -141,7 +141,8 @@ def first_field(data: bytes) -> int:
     return _read_varint(data, 0)[0] >> 3 if data else 0
 
 
-_decode_cached = lru_cache(maxsize=512)(Message.decode)
+# A wide table has several messages for each column, which must not evict each other.
+_decode_cached = lru_cache(maxsize=8192)(Message.decode)
 
 
 def _decode_nested(data: bytes) -> Message:

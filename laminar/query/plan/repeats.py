@@ -24,7 +24,13 @@ _Origins: TypeAlias = Sequence[frozenset[str]]
 """For each column of a node, the input columns on whose sizes its own size depends."""
 
 _NO_ORIGIN: Final[frozenset[str]] = frozenset()
+_REPEATING: Final = (*ops.JOINS, Kind.UNNEST, Kind.WINDOW, Kind.SCALAR_SUBQUERIES)
 _RANKS: Final = ("row_number(", "rank(", "dense_rank(", "ntile(", "count(")
+
+
+def may_repeat(plan: Plan) -> bool:
+    """Whether ``plan`` has an operator that copies a value into many rows."""
+    return ops.contains(plan, *_REPEATING)
 
 
 def repeated_columns(
@@ -35,7 +41,7 @@ def repeated_columns(
     ``has_frequent_key`` tells whether many rows of one side of a join may have the same key.
     """
     tracer = _Tracer(frozenset(among), has_frequent_key)
-    if among and ops.contains(plan, *ops.JOINS, Kind.UNNEST, Kind.WINDOW, Kind.SCALAR_SUBQUERIES):
+    if among and may_repeat(plan):
         tracer.origins(plan)
     return tracer.repeated
 
@@ -74,7 +80,7 @@ class _Tracer:
             return [self._computed(value, inputs[0]) for _, value in properties.named_outputs(plan)]
         known = [origins for origins in inputs if origins is not None]
         if len(known) < len(inputs):
-            if plan.kind in (*ops.JOINS, Kind.UNNEST, Kind.WINDOW, Kind.SCALAR_SUBQUERIES):
+            if plan.kind in _REPEATING:
                 self.repeated |= self._names
             return None
         return self._passed(plan, known) if known else None

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly
-from laminar.query.plan.expressions import binary, column, conjuncts, identity_projection
+from laminar.query.plan.expressions import binary, conjuncts, identity_projection
 from laminar.query.plan.fields import (
     EmptyExec,
     Field,
@@ -134,7 +134,12 @@ def _scanned_columns(config: Message) -> list[str]:
         return names
     # A search in the bytes finds a column reference inside any kind of expression.
     projection = b"".join(config.repeated(FileScanExecConf.PROJECTION_EXPRS))
-    return [name for position, name in enumerate(names) if column(name, position) in projection]
+    passed = {value for _, value in _projected_columns(config)}  # spares a wide table the search
+    return [
+        name
+        for name, reference in identity_projection(names)
+        if reference in passed or reference in projection
+    ]
 
 
 def output_columns(scan: Operator) -> list[tuple[str, Expression]]:
@@ -142,6 +147,10 @@ def output_columns(scan: Operator) -> list[tuple[str, Expression]]:
     config = config_of(scan)
     if not config.has(FileScanExecConf.PROJECTION_EXPRS):
         return identity_projection(scanned_columns(scan))
+    return _projected_columns(config)
+
+
+def _projected_columns(config: Message) -> list[tuple[str, Expression]]:
     projection = config.message(FileScanExecConf.PROJECTION_EXPRS)
     columns = []
     for output in projection.messages(ProjectionExprs.PROJECTIONS):

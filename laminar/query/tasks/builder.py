@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import chain, count
 from typing import Final, NamedTuple
 
@@ -33,6 +34,7 @@ from laminar.query.plan import building, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
+from laminar.query.plan.plain_text import with_plain_text
 from laminar.query.tasks.groups import Group, Grouping, OutputSizes, partitioned_reads
 from laminar.query.tasks.slicing import Slice, slice_plan
 from laminar.query.tasks.table_scans import BoundScan, TableScan
@@ -45,6 +47,9 @@ SERIAL_ROWS_MAX: Final = 1 << 20
 SCAN_WAVES: Final = 4
 SCAN_GROWTH_MAX: Final = 4
 """Fewer, larger scan tasks cost less to start, and combine more rows before a shuffle."""
+
+PLAIN_BYTES_MAX: Final = 512 << 20
+"""A larger partition keeps its string views: an array of plain strings is limited to 2 GiB."""
 
 PLAN_TASKS: Final = 64
 """The approximate number of tasks that share one bound plan."""
@@ -80,6 +85,8 @@ class TaskBuilder:
     cores: int
     bytes_min: int
     """A task is not made smaller than this just to occupy more cores."""
+    writes_files: bool
+    """Whether each task writes a file of the query's result."""
     width: Callable[[Plan], int]
     """Counts the output columns of a part of the stage's plan."""
     numbers: Mapping[int, int]
@@ -102,6 +109,9 @@ class TaskBuilder:
         Raises :class:`~laminar.errors.QueryError` if a window's partition cannot fit in memory.
         """
         self._check_window_memory(plan)
+        input_sizes = list(map(self._largest_partition_bytes, ops.reads(plan)))
+        if input_sizes and max(input_sizes) <= PLAIN_BYTES_MAX:
+            plan = with_plain_text(plan)
         self._form_groups(plan)
         plans: list[BoundPlan] = []
         tasks: list[Task] = []
@@ -142,10 +152,16 @@ class TaskBuilder:
             elif partition.group is not _PLACEHOLDER_GROUP:
                 yield Task(plan_number, number, partition.feeds, partition.group.size_bytes)
 
+    def _largest_partition_bytes(self, read: Read) -> int:
+        """The size of the largest part of an input that cannot be divided among tasks."""
+        outputs = self.outputs[read.stage]
+        if read.distribution in ("hash", "range"):
+            return max(OutputSizes(outputs).partition_bytes, default=0)
+        return sum(output.size_bytes for output in outputs)
+
     def _check_window_memory(self, plan: Plan) -> None:
         for read in properties.buffered_reads(plan):
-            sizes = OutputSizes(self.outputs[read.stage]).partition_bytes
-            size = max(sizes, default=0) if read.distribution == "hash" else sum(sizes)
+            size = self._largest_partition_bytes(read)
             # A window copies its partition once, so the partition can take half of the limit.
             if size > self.memory.engine_bytes:
                 raise QueryError(
@@ -190,7 +206,7 @@ class TaskBuilder:
             units=units,
             stored_bytes=self._stored_bytes(stored_scans, len(units)),
             memory=self.memory,
-            is_result=self.stage.output is None,
+            writes_files=self.writes_files,
         )
         self._groups[id(plan)] = grouping.groups(self.cores, self.bytes_min)
 
@@ -258,7 +274,13 @@ class TaskBuilder:
         writer_runs = self._divide_writers(read, output_bytes)
         merged_inputs = len(writer_runs) if read.distribution == "merge" else 1
         batch_bytes = 0 if batch_per_row else self.memory.input_batch_bytes(merged_inputs)
-        schema = pack_schema(read.schema)
+        new_fetch = partial(
+            Fetch,
+            packed_schema=pack_schema(read.schema),
+            batch_bytes=batch_bytes,
+            batch_rows=self.query.batch_rows,
+            offset_column=read.offset_column,
+        )
 
         fetches = []
         partitions = []
@@ -267,13 +289,13 @@ class TaskBuilder:
             for group in groups:
                 name = self._new_file_name("arrow")
                 piece = group.pieces.get(read.stage)
-                fetch = Fetch(name, all_writers, group.partitions, schema, batch_bytes, piece)
+                fetch = new_fetch(name, all_writers, group.partitions, piece=piece)
                 fetches.append(fetch)
                 partitions.append(_Partition((fetch,), group=group))
         else:
             for writers in writer_runs:
                 name = self._new_file_name("arrow")
-                fetch = Fetch(name, Input(stage, writers), None, schema, batch_bytes)
+                fetch = new_fetch(name, Input(stage, writers), None)
                 fetches.append(fetch)
                 size_bytes = sum(output_bytes[writers.start : writers.stop])
                 partitions.append(_Partition((fetch,), size_bytes))

@@ -84,7 +84,7 @@ class Grouping:
     stored_bytes: Sequence[float]
     """For each unit, the size of the inputs that are read from already partitioned files."""
     memory: Memory
-    is_result: bool
+    writes_files: bool
     """Whether each task writes a file of the query's result."""
 
     def groups(self, cores: int, bytes_min: int) -> list[Group]:
@@ -115,12 +115,13 @@ class Grouping:
 
     def _task_bytes_max(self, reads: Sequence[Read]) -> int:
         """Prefer small tasks, unless their fetches or the files of the result would be small."""
-        if any(read.distribution == "range" for read in reads):
-            return self.memory.sort_task_bytes
-        if not reads or self.is_result:
-            return self.memory.task_bytes
+        bytes_max = self.memory.task_bytes
+        if any(map(properties.holds_input, ops.walk_operators(self.plan))):
+            bytes_max = self.memory.sort_task_bytes
+        if not reads or self.writes_files:
+            return bytes_max
         read_bytes_min = sum(self.output_sizes[read.stage].read_bytes_min for read in reads)
-        return min(self.memory.task_bytes, max(CACHED_TASK_BYTES, read_bytes_min))
+        return min(bytes_max, max(CACHED_TASK_BYTES, read_bytes_min))
 
     def _read_bytes(self, read: Read, partitions: range) -> int:
         partition_bytes = self.output_sizes[read.stage].partition_bytes

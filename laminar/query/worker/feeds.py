@@ -11,6 +11,7 @@ files in the plan, and gives each task the feeds that create them:
 
 from __future__ import annotations
 
+import math
 import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -25,27 +26,29 @@ from typing import Final, NamedTuple, Protocol
 import pyarrow as pa
 
 from laminar.arrow.buffer.segments import joined, sized
+from laminar.arrow.codec import size_of
 from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.nested_types import any_type
+from laminar.arrow.unifying import concat
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.scheduling.stages import Input
+from laminar.batch.scheduling.task_sizes import split_evenly
 from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.partitioned_input import verified_keys
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.io.schema import unpack_schema
+from laminar.partition.gather import is_view
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query.engine import Engine, with_types
 from laminar.query.inputs.store import write_arrow
 from laminar.query.inputs.tables import Table
 from laminar.query.memory import split_batch
+from laminar.query.worker.output_steps import filled
 from laminar.query.worker.row_widths import RowWidths
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote
-
-COALESCED_BYTES: Final = 4 << 20
-"""Fetched batches are concatenated up to this size. DataFusion sorts each batch by itself and
-merges them all, so a sort of a large job's small pieces would take several times as long."""
 
 
 @dataclass(slots=True)
@@ -106,22 +109,14 @@ class Feed(Protocol):
         """Make the input ready to be scanned. Raises a :class:`~laminar.errors.LaminarError`."""
 
 
-def _resize_batches(batches: Iterable[pa.RecordBatch], size_bytes: int) -> Iterator[pa.RecordBatch]:
-    """Concatenate small batches, and split those that are much larger than ``size_bytes``."""
-    batches = iter(batches)
-    first = next(batches, None)
-    if first is None:
+def _cut(batch: pa.RecordBatch, rows_max: int, *, copies: bool) -> Iterator[pa.RecordBatch]:
+    """Cut a batch into even parts of at most ``rows_max``."""
+    if len(batch) <= rows_max:
+        yield batch
         return
-    sized_batches = sized(chain([first], batches))
-    coalesced_bytes = min(size_bytes, COALESCED_BYTES)
-    for batch in joined(sized_batches, Concatenator(first.schema), coalesced_bytes):
-        yield from split_batch(batch, size_bytes)
-
-
-def _split_into_rows(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-    for batch in batches:
-        for row in range(len(batch)):
-            yield batch.slice(row, 1)
+    for rows in split_evenly(len(batch), math.ceil(len(batch) / rows_max)):
+        part = batch.slice(rows.start, len(rows))
+        yield concat([part]) if copies else part
 
 
 _unpack_schema: Final = lru_cache(64)(unpack_schema)
@@ -151,6 +146,10 @@ class Fetch:
     """The schema, packed once for all tasks: that takes longer than for the rest of a task."""
     batch_bytes: int
     """The size of the file's batches, or 0 to give each row a batch of its own."""
+    batch_rows: int = 1
+    """DataFusion would slice a longer batch, and charge each slice for all of it."""
+    offset_column: int | None = None
+    """See :attr:`~laminar.query.plan.operators.Read.offset_column`."""
     piece: Piece | None = None
     """The task's share of an oversized partition; None reads all rows."""
 
@@ -172,17 +171,37 @@ class Fetch:
         if self.piece is not None:
             rows = self.piece.of(sum(output.rows for output in outputs))
         for batch in attempt.read(outputs, rows=rows):
-            yield batch.select(columns)
+            read = batch if batch.num_columns == len(columns) else batch.select(columns)
+            if self.offset_column is not None:
+                read = filled(read, self.offset_column, attempt.rows_before(self.portion))
+            yield read
 
     def prepare(self, workspace: Workspace) -> None:
         batches = self.batches(workspace.attempt)
         if self.batch_bytes:
-            batches = workspace.widths.observe(_resize_batches(batches, self.batch_bytes))
-        else:
-            batches = _split_into_rows(batches)
-        typed_batches = (with_types(batch, self.schema) for batch in batches)
+            batches = workspace.widths.observe(self._resized(batches))
+        rows_max = self.batch_rows if self.batch_bytes else 1
+        # The views of a slice would refer to the text of the whole batch.
+        has_views = any(any_type(kind, is_view) for kind in self.schema.types)
+        parts = (part for batch in batches for part in _cut(batch, rows_max, copies=has_views))
         path = workspace.widths.fetched[self.name] = workspace.new_file(self.name)
-        write_arrow(path, self.schema, typed_batches)
+        write_arrow(path, self.schema, (with_types(part, self.schema) for part in parts))
+
+    def _resized(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Concatenate small batches, and split those that are much larger than ``batch_bytes``.
+
+        DataFusion sorts each batch by itself and merges them all, so a sort of a large job's small
+        pieces would take several times as long.
+        """
+        batches = iter(batches)
+        first = next(batches, None)
+        if first is None:
+            return
+        row_bytes = size_of(first) / len(first)
+        joined_bytes = min(self.batch_bytes, int(self.batch_rows * row_bytes))
+        pieces = sized(chain([first], batches))
+        for batch in joined(pieces, Concatenator(first.schema), joined_bytes):
+            yield from split_batch(batch, self.batch_bytes)
 
 
 @dataclass(frozen=True, slots=True)

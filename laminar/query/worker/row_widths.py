@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.arrow.row_sizes import byte_offsets, row_sizes
+from laminar.arrow.row_sizes import byte_offsets, longest_value, row_sizes
 from laminar.io.schema import physical_type
 from laminar.query.memory import BATCH_EXCESS_MAX, WIDE_ROW_BYTES, Memory
 from laminar.query.plan import columns, properties, scans
@@ -39,6 +39,8 @@ class RowWidths:
 
     fetched: dict[str, Path] = field(default_factory=dict)
     """The files with rows of earlier stages, by their names in the plan."""
+    measures_values: bool = True
+    """Whether the plan can repeat a value. Otherwise only the sizes of whole rows matter."""
     unread: list[tuple[Path, range | None, tuple[str, ...]]] = field(default_factory=list)
     """The Parquet files that DataFusion will scan, with the byte range and the columns of each."""
     mean_bytes: float = 0
@@ -55,24 +57,27 @@ class RowWidths:
             rows += len(batch)
             if len(batch) and batch.get_total_buffer_size() >= _OUTLIER_BYTES_MIN:
                 size_bytes += self._measure(batch)
+            if self.measures_values:
+                self._measure_values(batch)
             yield batch
         self.mean_bytes = max(self.mean_bytes, size_bytes / max(1, rows))
 
     def _measure(self, batch: pa.RecordBatch) -> int:
-        bounds = np.append(np.arange(0, len(batch), _STRIDE_ROWS), len(batch))
-        sizes = np.diff(byte_offsets(batch.columns, bounds))
-        if sizes.max() >= _OUTLIER_BYTES_MIN:
-            sizes = row_sizes(batch)
-            self.widest_bytes = max(self.widest_bytes, int(sizes.max()))
-            if outlier_bytes := int(sizes[sizes >= _OUTLIER_BYTES_MIN].sum()):
-                self.outlier_bytes += outlier_bytes
-                self._measure_values(batch)
+        size_bytes = batch.get_total_buffer_size()
+        if size_bytes * _STRIDE_ROWS < _OUTLIER_BYTES_MIN * len(batch):
+            bounds = np.append(np.arange(0, len(batch), _STRIDE_ROWS), len(batch))
+            sizes = np.diff(byte_offsets(batch.columns, bounds))
+            if sizes.max() < _OUTLIER_BYTES_MIN:
+                return int(sizes.sum())
+        sizes = row_sizes(batch)
+        self.widest_bytes = max(self.widest_bytes, int(sizes.max()))
+        self.outlier_bytes += int(sizes[sizes >= _OUTLIER_BYTES_MIN].sum())
         return int(sizes.sum())
 
     def _measure_values(self, batch: pa.RecordBatch) -> None:
-        for position, name in enumerate(batch.schema.names):
-            size = int(row_sizes(batch.select([position]), decoded=True).max(initial=0))
-            if size >= max(WIDE_ROW_BYTES, self._widest_values[name]):
+        for name, column in zip(batch.schema.names, batch.columns, strict=True):
+            size = longest_value(column)
+            if size >= WIDE_ROW_BYTES and size > self._widest_values[name]:
                 self._widest_values[name] = size
 
     def repeated_scans(self, plan: ops.Plan) -> set[str]:
@@ -96,10 +101,11 @@ class RowWidths:
         """Return ``planned_rows``, unless such batches of ``plan`` would be much too large."""
         repeated = repeated_columns(plan, set(self._widest_values), self._has_frequent_key)
         widest_bytes = sum(self._widest_values[name] for name in repeated)
-        if self.outlier_bytes > BATCH_EXCESS_MAX * memory.batch_bytes:
+        batch_bytes_max = BATCH_EXCESS_MAX * memory.batch_bytes
+        if self.outlier_bytes > batch_bytes_max:
             widest_bytes = max(widest_bytes, self.widest_bytes)
-        row_bytes = max(self.mean_bytes, widest_bytes / BATCH_EXCESS_MAX)
-        rows = memory.fit_batch_rows(planned_rows, row_bytes)
+        rows = memory.fit_batch_rows(planned_rows, self.mean_bytes)
+        rows = max(1, min(rows, batch_bytes_max // max(1, widest_bytes)))
         return rows if 2 * rows <= planned_rows else planned_rows
 
     def _has_frequent_key(self, join: ops.Operator, side: int) -> bool:

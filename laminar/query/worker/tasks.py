@@ -32,6 +32,7 @@ from laminar.query.plan import building, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Operator, Plan, Read
+from laminar.query.plan.repeats import may_repeat
 from laminar.query.script import Session
 from laminar.query.user_functions import PackedFunction, function_for
 from laminar.query.worker.downloads import Download
@@ -170,7 +171,7 @@ class StageWork:
             loaded = cleanup.enter_context(state.plans.acquire(request, partition, attempt.check))
 
         def prepare(feeds: tuple[Feed, ...], owner: ExitStack) -> RowWidths:
-            widths = RowWidths(dict(loaded.broadcasts))
+            widths = RowWidths(dict(loaded.broadcasts), may_repeat(bound.plan))
             workspace = Workspace(attempt, engine, state.links, loaded.prefix, owner, widths)
             for feed in feeds:
                 with in_phase("fetching" if isinstance(feed, Fetch) else "reading"):

@@ -11,8 +11,8 @@ from laminar.query.distribution import stages
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
-from laminar.query.plan.operators import TaskNumber
 from tests.query.keyed_tables import family, keyed_table, seeds, write
+from tests.query.mechanisms import with_merged_outputs
 from tests.query.test_ranges import DIRECTIONS
 from tests.query.test_reruns import host_with_kill
 from tests.query.workers import assert_same, duckdb_alone, run, without_memory
@@ -98,8 +98,7 @@ def test_totals_and_ranks_equal_duckdb(seed, tmp_path, monkeypatch):
 
 
 def ranking_stage(outcome):
-    [stage] = [stage for stage in outcome.stages if stage.step == TaskNumber(0)]
-    return stage.number
+    return next(stage.number for stage in outcome.stages if ops.contains(stage.plan, Kind.WINDOW))
 
 
 @pytest.mark.slow
@@ -113,11 +112,31 @@ def test_several_tasks_number_the_rows_of_one_key(order, numbers, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("function", ["row_number", "rank"])
+@pytest.mark.parametrize("reader", ["select * from ({})", "select j, max(n) from ({}) group by j"])
+def test_a_global_rank_stores_each_row_once(function, reader, numbers, monkeypatch):
+    monkeypatch.setattr(large, "is_large", lambda *_: True)
+    monkeypatch.setattr(stages, "SINGLE_SORT_BYTES", 0)
+    text = reader.format(f"select j, v, {function}() over (order by -v) n from t")
+    outcome = run(text, numbers)
+    assert_same(outcome.table, duckdb_alone(text, numbers), ordered=False)
+    assert [stage.output for stage in outcome.stages[:2]] == ["sample", "range"]
+    later_stages = zip(outcome.stages[2:], outcome.sizes[2:], strict=True)
+    assert all(stage.output is None or size.rows < 20 for stage, size in later_stages)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_merged", [False, True])
+@pytest.mark.parametrize("function", ["row_number", "dense_rank"])
 @pytest.mark.parametrize("is_last_stage", [False, True])
-def test_ranks_follow_the_other_rows_of_a_rerun(is_last_stage, numbers, monkeypatch):
+def test_ranks_follow_the_other_rows_of_a_rerun(
+    is_last_stage, function, is_merged, numbers, monkeypatch
+):
     without_memory(monkeypatch)
+    if is_merged:
+        with_merged_outputs(monkeypatch)
     source = "select random() r from t where random() < 0.8"
-    text = f"select r, row_number() over (order by r) n from ({source})"
+    text = f"select r, {function}() over (order by r) n from ({source})"
     first = run(text, numbers, workers=2)
     host, tasks = host_with_kill(first.stages[-1].number if is_last_stage else ranking_stage(first))
     table = run(text, numbers, workers=2, host=host).table

@@ -22,6 +22,7 @@ from laminar.query.corrections.rules.aggregates.min_max import correct_min_max
 from laminar.query.corrections.rules.equality.canonical import canonical
 from laminar.query.corrections.rules.scalars.overflow import check_sum
 from laminar.query.corrections.rules.times.arithmetic import is_duration_sum, sum_durations
+from laminar.query.corrections.rules.windows.fixed_point import is_finite
 from laminar.query.corrections.rules.windows.functions import (
     collect_filtered_values,
     correct_window_call,
@@ -119,11 +120,24 @@ def _correct_grouped_correlation(call: Call, compute: Compute, catalog: Catalog)
     1e9 + 1, 1e9 + 2 and 1e9 + 3 with themselves is null instead of 1::
 
         before: corr(y, x)
-        after:  regr_sxy(y, x) / nullif(sqrt(regr_sxx(y, x)) * sqrt(regr_syy(y, x)), 0)
+        after:  covar_pop(y, x) / nullif(stddev_pop(y) * stddev_pop(x), 0)
+
+    DataFusion updates ``covar_pop`` and ``regr_*`` group by group, and the others in one pass over
+    a batch, so there is only one of the former. Merged deviations of a constant can be slightly
+    above 0, which a comparison of ``min`` and ``max`` corrects.
     """
     catalog.faults.add(Fault.AGGREGATE)
-    sxy = compute(replace(call, name="regr_sxy"))
-    sxx = compute(replace(call, name="regr_sxx"))
-    syy = compute(replace(call, name="regr_syy"))
-    spread = ex.infix("*", ex.call("sqrt", sxx), ex.call("sqrt", syy))
-    return ex.infix("/", sxy, ex.call("nullif", spread, ex.number(0)))
+    covariance = compute(replace(call, name="covar_pop"))
+    are_known = (ex.postfix("IS NOT NULL", argument) for argument in call.args)
+    is_counted = ex.all_of([call.condition, *are_known])
+    factors = []
+    for argument in call.args:
+        of_pairs = Call("stddev_pop", (ex.cast(argument, "Float64"),), condition=is_counted)
+        lowest, highest = (compute(replace(of_pairs, name=name)) for name in ("min", "max"))
+        # A factor, unlike a CASE, keeps the NaN of the other argument.
+        factors += [compute(of_pairs), ex.cast(ex.infix("<>", lowest, highest), "Float64")]
+    ratio = ex.infix("/", covariance, ex.call("nullif", ex.infix("*", *factors), ex.number(0)))
+    # Rounding can exceed 1. In DataFusion, NaN is greater than any number.
+    magnitude = ex.call("abs", ratio)
+    is_above_one = ex.all_of([ex.infix(">", magnitude, ex.number(1)), is_finite(ratio)])
+    return ex.case(is_above_one, ex.call("signum", ratio), ratio)

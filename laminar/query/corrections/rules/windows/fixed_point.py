@@ -22,6 +22,9 @@ from laminar.query.engine_errors import EXTREME_VALUE
 
 INT256: Final = "Decimal256(76, 0)"
 
+_HALF_UNIT: Final = 2**126
+"""A :data:`INT256` is cut here into two parts, each of which fits 38 digits."""
+
 
 class MagnitudeRange(NamedTuple):
     """The absolute values, apart from 0, that a fixed-point format accepts."""
@@ -33,6 +36,26 @@ class MagnitudeRange(NamedTuple):
 def double(value: float) -> Expr:
     """Return a constant of type DOUBLE."""
     return float_literal(repr(value), pa.float64())
+
+
+def int256(value: int) -> str:
+    """Return the SQL of a constant of type :data:`INT256`."""
+    return f"arrow_cast('{value:d}', '{INT256}')"
+
+
+def short_to_int256(value: str) -> str:
+    """Return the SQL that converts a whole double of up to 38 digits."""
+    return f"arrow_cast(arrow_cast({value}, 'Decimal128(38, 0)'), '{INT256}')"
+
+
+def to_int256(value: str) -> str:
+    """Return the SQL that converts a whole double, in half the time of DataFusion's cast."""
+    unit = double(float(_HALF_UNIT)).key
+    high = f"trunc({value} / {unit})"
+    # Spelled differently, or DataFusion would compute it early, and carry it through the sort.
+    high_again = f"trunc({value} * {double(1 / _HALF_UNIT).key})"
+    low = f"{value} - {high_again} * {unit}"
+    return f"{short_to_int256(high)} * {int256(_HALF_UNIT)} + {short_to_int256(low)}"
 
 
 def is_finite(value: Expr) -> Expr:

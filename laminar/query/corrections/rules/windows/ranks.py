@@ -3,16 +3,18 @@
 ::
 
     before: SELECT rank() OVER (ORDER BY x) FROM t
-    after:  SELECT 0 AS range, rank() OVER (ORDER BY x) AS local FROM t;  -- the table "ranked"
+    after:  SELECT 0 AS earlier, rank() OVER (ORDER BY x) AS local FROM t;  -- the table "ranked"
+            SELECT earlier + local FROM ranked
+
+That SQL is correct as it stands, with one range. ``distribution.windows`` then divides its first
+query among tasks, each of which ranks one range and counts the earlier rows in the first column.
+
+Other functions need the total rows, or the distinct keys of the earlier ranges, and ``OVER ()`` has
+no ranges to count. For these, the first column only identifies the range::
+
             SELECT earlier + local FROM ranked JOIN (
                 SELECT range, sum(count(*)) OVER (ORDER BY range) - count(*) AS earlier
                 FROM ranked GROUP BY range) USING (range)
-
-That SQL is correct as it stands, with one range. ``distribution.windows`` then divides its first
-query among tasks, each of which ranks one range and puts its own number in the first column.
-
-The offsets are rows of the query, and not sizes that the driver has measured, so they follow a
-task that runs again with other rows.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, Join, Project, Relation, Window
 
 _RUNNING: Final = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
+_TO_UNSIGNED: Final = "arrow_cast({0}, 'UInt64')"
 
 _BASE_FUNCTIONS: Final = {
     "row_number": "row_number",
@@ -49,9 +52,14 @@ class RankedRanges(rel.Stored):
     """A stored window of ranks. They may restart in each range, which the first column numbers."""
 
 
-def ranked_positions(shared: Sequence[Relation]) -> tuple[int, ...]:
-    """Return the positions of the shared relations that may be ranked in ranges."""
-    return tuple(index for index, rows in enumerate(shared) if isinstance(rows, RankedRanges))
+@dataclass(frozen=True, eq=False)
+class CountedRanges(RankedRanges):
+    """Ranked ranges whose number is the count of the rows in the earlier ranges."""
+
+
+def positions_of(kind: type[RankedRanges], shared: Sequence[Relation]) -> tuple[int, ...]:
+    """Return the positions of the shared relations of one kind."""
+    return tuple(index for index, rows in enumerate(shared) if isinstance(rows, kind))
 
 
 def global_ranks(calls: Calls, catalog: Catalog) -> Calls:
@@ -96,11 +104,18 @@ def _rank_by(rows: Relation, order: tuple[Key, ...], calls: Calls, catalog: Cata
     local_ranks = {call.name: column for column, call in local_calls}
     window = Window(rows, tuple(local_calls))
     number = Column("range", pa.int64())
-    ranked = RankedRanges(window, ((number, ex.number(0)), *rel.passthrough_items(window.columns)))
+    stored_items = ((number, ex.number(0)), *rel.passthrough_items(window.columns))
+    items = list(rel.passthrough_items(rows.columns))
 
+    if order and all(call.name in ("row_number", "rank") for _, call in calls):
+        for output, call in calls:
+            rank = _formula("({0} + {1})", number, ex.signed(local_ranks[call.name]))
+            items.append((output, _formula(_TO_UNSIGNED, rank)))
+        return Project(CountedRanges(window, stored_items), tuple(items))
+
+    ranked = RankedRanges(window, stored_items)
     offsets = _offsets(ranked, local_ranks.get("dense_rank"))
     offset_number, total_rows, earlier_rows, *earlier_keys = offsets.columns
-    items = list(rel.passthrough_items(rows.columns))
     for output, call in calls:
         earlier = earlier_keys[0] if call.name == "dense_rank" else earlier_rows
         rank = _formula("({0} + {1})", earlier, ex.signed(local_ranks[_BASE_FUNCTIONS[call.name]]))
@@ -144,7 +159,7 @@ def _result(call: Call, rank: Expr, total_rows: Expr, catalog: Catalog) -> Expr:
         extra = _formula("({0} % {1})", total_rows, tiles)
         tile = "(1 + greatest(({0} - 1) / ({1} + 1), ({0} - 1 - {2}) / greatest({1}, 1)))"
         rank = _formula(tile, rank, size, extra)
-    return _formula("arrow_cast({0}, 'UInt64')", rank)
+    return _formula(_TO_UNSIGNED, rank)
 
 
 def _formula(template: str, *counts: Expr) -> Expr:

@@ -22,22 +22,25 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.windows.fixed_point import (
-    INT256,
     MagnitudeRange,
     double,
+    int256,
     scale_up,
+    short_to_int256,
+    to_int256,
 )
 
 _SCALE: Final = 2.0**140
 _MAGNITUDES: Final = MagnitudeRange(1e-26, 1e21)
 """Between these magnitudes, a double times :data:`_SCALE` is an integer of at most 210 bits."""
-_TO_INT256: Final = f"arrow_cast({{0}}, '{INT256}')"
+_TO_INT256: Final = to_int256("{0}")
 
 _WIDE_RADIX: Final = 2**32
 _PACKED_RADIX: Final = 2**10
 _PACKED_ROWS_MAX: Final = 1000
 """The longest frame for :func:`_packed_sum`, whose counters must stay below their radix."""
-_PACKED_INFINITY_UNIT: Final = 2.0**231
+_PACKED_COUNT_UNIT: Final = 2**221
+_PACKED_INFINITY_UNIT: Final = float(_PACKED_COUNT_UNIT * _PACKED_RADIX)
 
 
 def exact_sliding_sum(call: Call, frame_rows: float, compute: Compute) -> Expr:
@@ -63,26 +66,29 @@ def _packed_sum(call: Call, compute: Compute) -> Expr:
 
     The summed integer has three fields::
 
-        bits 0 to 9      the number of values
-        bits 10 to 230   the signed sum of the finite values
-        from bit 231     the two counters of infinities
+        bits 0 to 220     the signed sum of the finite values
+        bits 221 to 230   the number of values
+        from bit 231      the two counters of infinities
+
+    The upper fields are read from the integer as a double, because dividing it is slow.
     """
     value = ex.cast(call.args[0], "Float64")
-    scale = _SCALE * _PACKED_RADIX
     infinity_unit = double(_PACKED_INFINITY_UNIT)
     infinity_field = ex.infix("*", _infinity_increment(value, _PACKED_RADIX), infinity_unit)
-    summand = ex.infix("+", scale_up(value, scale, _MAGNITUDES), infinity_field)
-    convert_and_count = f"{_TO_INT256} + arrow_cast(1, '{INT256}')"
+    summand = ex.infix("+", scale_up(value, _SCALE, _MAGNITUDES), infinity_field)
+    count_unit = int256(_PACKED_COUNT_UNIT)
+    convert_and_count = f"{_TO_INT256} + {count_unit}"
     packed = compute(replace(call, name="sum", args=(summand,), conversion=convert_and_count))
 
-    remainder = ex.infix("%", packed, ex.cast(ex.number(_PACKED_RADIX), INT256))
-    # The remainder of a negative sum is negative; the mask turns it into the count too.
-    value_count = ex.infix("&", ex.cast(remainder, "Int64"), ex.number(_PACKED_RADIX - 1))
-    upper_fields = ex.cast(ex.infix("-", packed, ex.cast(value_count, INT256)), "Float64")
-    finite_result = ex.infix("/", upper_fields, double(scale))
+    count_units = ex.infix("/", ex.cast(packed, "Float64"), double(float(_PACKED_COUNT_UNIT)))
+    upper_fields = ex.call("round", count_units)
+    difference = f"({{0}} - {short_to_int256('{1}')} * {count_unit})"
+    finite_sum = ex.cast(Expr("FORMULA", difference, (packed, upper_fields)), "Float64")
+    finite_result = ex.infix("/", finite_sum, double(_SCALE))
     if call.name != "sum":
+        value_count = ex.infix("%", upper_fields, double(_PACKED_RADIX))
         finite_result = ex.infix("/", finite_result, value_count)
-    infinity_counters = ex.call("round", ex.infix("/", upper_fields, infinity_unit))
+    infinity_counters = ex.call("floor", ex.infix("/", upper_fields, double(_PACKED_RADIX)))
     return _add_infinities(finite_result, infinity_counters, _PACKED_RADIX)
 
 
