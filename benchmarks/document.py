@@ -59,6 +59,8 @@ TOPICS = {
         "batch.map_cost": "The cost of a function",
         "batch.sql": "SQL",
         "batch.sql_tpcds": "TPC-DS",
+        "batch.full_shuffles": "Queries that move every row",
+        "batch.wide_tables": "Wide tables",
         "batch.sql_scans": "Selective queries",
         "batch.sql_corrections": "The cost of corrections",
         "batch.sql_clusters": "SQL on many workers",

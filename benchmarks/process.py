@@ -153,6 +153,11 @@ def cpu_seconds(pid: int) -> float:
     return time.clock_gettime(clock.value)
 
 
+def own_cpu_seconds() -> float:
+    """The CPU time of this process and of its running descendants."""
+    return sum(cpu_seconds(process.pid) for process in descendants(os.getpid()))
+
+
 def measured(entry: str, logs: Path, timeout_seconds: float, **parameters: Any) -> dict[str, Any]:
     """Run a :class:`Child` until its first report, and return that."""
     child = Child(entry, logs, **parameters)

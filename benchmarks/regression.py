@@ -1,4 +1,4 @@
-"""``python -m benchmarks.regression RELEASE``: this code against a release. Saves nothing."""
+"""``python -m benchmarks.regression RELEASE...``: this code against releases. Saves nothing."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks import consensus, data, parquet, release, stream
-from benchmarks.batch import join, sql, sql_clusters, sql_tpcds
-from benchmarks.contest import Contest, Contestant, Sample, log, run_contest
+from benchmarks.batch import join, shaped_jobs, sql, sql_clusters, sql_tpcds
+from benchmarks.contest import Contest, Contestant, Measure, Sample, log, run_contest
 from benchmarks.fabric import join as task_join
 from benchmarks.large import share
 from benchmarks.process import PeerMissing, descendants, terminate_all
@@ -26,7 +26,7 @@ from benchmarks.settings import Settings
 from benchmarks.streaming import long
 from benchmarks.streaming.engines import OURS, Engines, Task
 
-CURRENT, RELEASED = "this code", "release"
+CURRENT = "this code"
 TARGET = 0.97
 LOSS_QUERY = 13
 QUERIES = long.EVENTS | {"unique": 40_000_000, "timer": 40_000_000}
@@ -36,13 +36,18 @@ SHARES = dict(zip(("16gib", "1tib", "8tib"), share.SHAPES, strict=True))
 DEFAULT_PARTS = ("connection", "files", "q5", "q8", "unique")
 
 
-def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
-    """The contests of one part; ``root`` contains the package of the release."""
-    contest = partial(_contest, root)
+def contests(part: str, releases: Mapping[str, Path], settings: Settings) -> Iterator[Contest]:
+    """The contests of one part; ``releases`` has the folder that contains each one's package."""
+    contest = partial(_contest, releases)
     if part == "connection":
         for rows in stream.STREAM_MIB:
             title = f"One connection, batches of {rows:,} rows"
             yield contest(title, "MiB/s", partial(_connection, settings, rows))
+    elif part == "shapes":
+        moved = [Measure(note, count=True) for note in (shaped_jobs.FETCHED, shaped_jobs.WRITTEN)]
+        for shape in shaped_jobs.SHAPES:
+            shaped = contest(shape.title, "CPU seconds", partial(_shape, settings, shape))
+            yield replace(shaped, measures=moved, warm_ups=0)
     elif part in SHARES:
         node = partial(_share, settings, SHARES[part])
         yield replace(contest(SHARES[part].title, "CPU seconds", node), warm_ups=0)
@@ -64,14 +69,20 @@ def contests(part: str, root: Path, settings: Settings) -> Iterator[Contest]:
             yield contest(f"Long Nexmark: {part}", "M rows/s", job)
 
 
-def _contest(root: Path, title: str, unit: str, make: Callable[[Path], Contestant]) -> Contest:
+def _contest(
+    releases: Mapping[str, Path], title: str, unit: str, make: Callable[[Path], Contestant]
+) -> Contest:
     group = [
         replace(make(code), name=name, ours=name == CURRENT)
-        for name, code in {CURRENT: release.PROJECT, RELEASED: root}.items()
+        for name, code in {CURRENT: release.PROJECT, **releases}.items()
     ]
-    return Contest(
-        title, unit, not unit.endswith("seconds"), [group], {(CURRENT, RELEASED): TARGET}
-    )
+    targets = {(CURRENT, name): TARGET for name in releases}
+    return Contest(title, unit, not unit.endswith("seconds"), [group], targets)
+
+
+def _shape(settings: Settings, shape: shaped_jobs.Shape, code: Path) -> Contestant:
+    job = shape.job, shape.source(settings), release.importing(code)
+    return Contestant.from_trial(OURS, partial(shaped_jobs.trial, settings, *job))
 
 
 def _connection(settings: Settings, rows: int, code: Path) -> Contestant:
@@ -162,16 +173,16 @@ SIMPLE_PARTS = {
     ),
     "consensus": Part("Replicated log", "writes/s", consensus.writes_of),
 }
-PARTS = ("connection", "workers", *SHARES, *SIMPLE_PARTS, *QUERIES)
+PARTS = ("connection", "shapes", "workers", *SHARES, *SIMPLE_PARTS, *QUERIES)
 
 
 def arguments() -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.regression", description="Compare this code with a release."
+        prog="python -m benchmarks.regression", description="Compare this code with releases."
     )
     add = parser.add_argument
-    add("release", help="a commit or tag")
+    add("releases", nargs="+", metavar="release", help="a commit or tag")
     parts = f"repeatable; default: {', '.join(DEFAULT_PARTS)}"
     add("--only", choices=PARTS, action="append", help=parts)
     add("--repeats", type=int, default=3, help="trials per contestant (default 3)")
@@ -191,14 +202,15 @@ def main() -> int:
     settings = Settings(*folders, options.repeats, options.quick)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, which stops the children
     try:
-        with release.unpacked(options.release) as root:
-            packages = root / "laminar", release.PROJECT / "laminar"
+        with ExitStack() as stack:
+            releases = {it: stack.enter_context(release.unpacked(it)) for it in options.releases}
+            packages = [root / "laminar" for root in (release.PROJECT, *releases.values())]
             subprocess.run([sys.executable, "-m", "compileall", "-q", *packages], check=True)
             for part in options.only or DEFAULT_PARTS:
-                for contest in contests(part, root, settings):
+                for contest in contests(part, releases, settings):
                     outcome = run_contest(contest, options.repeats)
                     print(to_text(outcome), flush=True)
-                    complete &= bool(outcome.comparisons)
+                    complete &= len(outcome.samples) > len(releases)
     except PeerMissing as missing:
         log(str(missing))
         return 1

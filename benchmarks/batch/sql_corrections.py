@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -17,7 +16,7 @@ from benchmarks.batch.sql import OURS, expected_rows, same_rows
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError
 from benchmarks.parquet import scaled
-from benchmarks.process import cpu_seconds, descendants
+from benchmarks.process import own_cpu_seconds
 from benchmarks.settings import Settings
 
 PEER = "DataFusion"
@@ -82,12 +81,9 @@ def _trial(settings: Settings, scale: float, number: int, query: str, engine: st
 
 
 def run_laminar(query: str, tables: dict[str, str]) -> tuple[pa.Table, float]:
-    def spent() -> float:
-        return sum(cpu_seconds(process.pid) for process in descendants(os.getpid()))
-
     with laminar.Context(tables, workers=2) as context:
-        before = spent()
-        return context.sql(query).read_all(), spent() - before
+        before = own_cpu_seconds()
+        return context.sql(query).read_all(), own_cpu_seconds() - before
 
 
 def run_datafusion(query: str, tables: dict[str, str]) -> tuple[pa.Table, float]:

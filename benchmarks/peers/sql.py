@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import pickle
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -13,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.child import Link
-from benchmarks.process import cpu_seconds, descendants
+from benchmarks.process import own_cpu_seconds
 
 CORES = 2
 WORKER_MEMORY_BYTES = 1 << 30
@@ -35,7 +34,7 @@ def run(link: Link, *, engine: str, tables: Tables, scratch: str) -> None:
     queries = json.loads(Path(scratch, QUERIES_FILE).read_text())
     with contextmanager(_ENGINES[engine])(tables, scratch) as execute:
         for number, text in enumerate(queries, 1):
-            cpu_before = _cpu_seconds()
+            cpu_before = own_cpu_seconds()
             started = time.monotonic()
             try:
                 rows = execute(text)
@@ -43,14 +42,10 @@ def run(link: Link, *, engine: str, tables: Tables, scratch: str) -> None:
                 link.report(error=str(error).strip().splitlines()[0][:200])
                 continue
             seconds = time.monotonic() - started
-            cpu_s = _cpu_seconds() - cpu_before
+            cpu_s = own_cpu_seconds() - cpu_before
             Path(scratch, f"{number}.pickle").write_bytes(pickle.dumps(rows))
             link.report(seconds=seconds, cpu_s=cpu_s, worker_bytes=max(_worker_peaks, default=0))
         link.receive()  # the parent reads the peak memory of the workers
-
-
-def _cpu_seconds() -> float:
-    return sum(cpu_seconds(process.pid) for process in descendants(os.getpid()))
 
 
 def rows_of(table: Any) -> list[tuple[Any, ...]]:
