@@ -7,6 +7,7 @@ A *piece* is the smallest part of a file that can be read alone, such as a Parqu
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
@@ -36,7 +37,7 @@ from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
 from laminar.support.redaction import without_secrets
 
-UNPROVEN_DICTIONARY_FILES_MAX: Final = 16
+DISTINCT_FILES_MAX: Final = 16
 """A tiny file has a small dictionary even if no value repeats, but many of them add up."""
 
 SPLIT_BYTES_MAX: Final = 64 << 20
@@ -245,10 +246,20 @@ def _dictionary_columns(spec: JobSpec, files: Sequence[FileFacts]) -> tuple[str,
     for file in files[1:]:
         if file.pieces:
             low_cardinality &= file.low_cardinality
-    if len(files) > UNPROVEN_DICTIONARY_FILES_MAX:
-        low_cardinality &= frozenset().union(*(file.repeating for file in files))
+    if len(files) > DISTINCT_FILES_MAX:
+        low_cardinality -= _distinct_columns(files)
     eligible = low_cardinality - {*spec.by, *spec.sort_columns}
     return tuple(name for name in files[0].schema.names if name in eligible)
+
+
+def _distinct_columns(files: Sequence[FileFacts]) -> set[str]:
+    """The columns that are distinct in the files with most of the rows."""
+    total_rows, distinct_rows = 0, Counter[str]()
+    for file in files:
+        rows = sum(piece.rows or 0 for piece in file.pieces)
+        total_rows += rows
+        distinct_rows.update(dict.fromkeys(file.distinct, rows))
+    return {name for name, rows in distinct_rows.items() if 2 * rows > total_rows}
 
 
 def _short_decimal_columns(

@@ -11,6 +11,7 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.arrow.buffer.row_buffer import COLUMN_OVERHEAD_BYTES, is_flat
+from laminar.arrow.codec import has_dictionaries
 from laminar.arrow.unifying import concat
 from laminar.io.memory_budget import MANY_PARTITIONS
 
@@ -25,8 +26,8 @@ class Collector:
     """Holds at most ``limit_bytes`` of batches of one schema, and keeps the order of rows."""
 
     def __init__(self, partitions: int, limit_bytes: int) -> None:
-        run_rows = RUN_ROWS if partitions >= MANY_PARTITIONS else SHORT_RUN_ROWS
-        self._rows_wanted = partitions * run_rows
+        self._has_many_parts = partitions >= MANY_PARTITIONS
+        self._rows_wanted = partitions * (RUN_ROWS if self._has_many_parts else SHORT_RUN_ROWS)
         self._limit = limit_bytes
         self._held: list[pa.RecordBatch] = []
         self._rows = self._bytes = 0
@@ -34,13 +35,18 @@ class Collector:
     def add(self, batch: pa.RecordBatch) -> list[pa.RecordBatch]:
         """Accept ``batch``, and return the batches that are ready to be split."""
         size = batch.get_total_buffer_size() + COLUMN_OVERHEAD_BYTES * batch.num_columns
-        if len(batch) >= self._rows_wanted or 2 * size > self._limit or not is_flat(batch.schema):
+        if len(batch) >= self._rows_wanted or 2 * size > self._limit or not self._gains(batch):
             return [*self.flush(), batch]
         ready = self.flush() if self._bytes + size > self._limit else []
         self._held.append(batch)
         self._rows += batch.num_rows
         self._bytes += size
         return ready + self.flush() if self._rows >= self._rows_wanted else ready
+
+    def _gains(self, batch: pa.RecordBatch) -> bool:
+        """Each part gets the merged dictionaries, whose values are long in very short batches."""
+        schema = batch.schema
+        return is_flat(schema) and (self._has_many_parts or not has_dictionaries(schema))
 
     def flush(self) -> list[pa.RecordBatch]:
         """Return all held rows, concatenated if possible."""

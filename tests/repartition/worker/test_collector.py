@@ -30,6 +30,8 @@ def test_batches_are_collected_only_for_many_partitions():
 def test_very_short_batches_are_also_collected_for_few_partitions():
     batches = [pa.record_batch({"n": [1, 2]})] * 5
     assert list(map(len, collected(batches, partitions=2))) == [8, 2]
+    encoded = [pa.record_batch({"d": pa.array([text]).dictionary_encode()}) for text in "ab"]
+    assert collected(encoded, partitions=2) == encoded
 
 
 def test_dictionaries_with_nulls_are_kept():
