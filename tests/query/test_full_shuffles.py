@@ -51,6 +51,7 @@ def generated_query(rng):
                 f"select {selected(some(VALUES))}, rank() over (partition by {keys} order by b), "
                 f"lag({rng.choice(VALUES)}) over (partition by {keys} order by v) from t"
             ),
+            f"select {selected(some(VALUES))}, sum(v) over (order by v rows 2 preceding) from t",
         ]
     )
 
@@ -70,10 +71,12 @@ def test_stages_with_plain_text_equal_duckdb(seed, tmp_path, monkeypatch):
     monkeypatch.setattr(stages, "TINY_BYTES", -1)
     if rng.random() < 0.7:
         without_memory(monkeypatch)
+    if seed % 2:
+        monkeypatch.setattr(builder, "STRING_BYTES_MAX", -1)
     found = run(text, inputs, workers=2).table
     is_ordered = text.endswith((", v", "order by 1, 2"))
     assert_same(found, duckdb_alone(text, inputs), ordered=is_ordered)
-    monkeypatch.setattr(builder, "with_plain_text", lambda plan: plan)
+    monkeypatch.setattr(builder, "with_plain_text", lambda plan, text: plan)
     assert found.schema == run(text, inputs, workers=2).table.schema
 
 
@@ -86,13 +89,17 @@ def test_stages_with_plain_text_equal_duckdb(seed, tmp_path, monkeypatch):
         ("select x.a, y.b from t x join t y on x.v = y.v", set()),
         ("select x.a, upper(y.b) from t x join t y on x.v = y.v", {"b"}),
         ("select b, lag(a) over (partition by b order by v) from t", {"a"}),
+        ("select a, lag(v) over (order by v) from t", set()),
     ],
 )
-def test_text_that_a_stage_only_moves_is_not_converted(text, views, tmp_path, monkeypatch):
+@pytest.mark.parametrize("kind", [pa.string(), pa.large_string()], ids=str)
+def test_text_that_a_stage_only_moves_is_not_converted(text, views, kind, tmp_path, monkeypatch):
     fetched = []
+    if kind == pa.large_string():
+        monkeypatch.setattr(builder, "STRING_BYTES_MAX", -1)
 
-    def with_plain_text(plan):
-        plain = original(plan)
+    def with_plain_text(*arguments):
+        plain = original(*arguments)
         fetched.extend(field for read in ops.reads(plain) for field in read.schema)
         return plain
 
@@ -100,7 +107,7 @@ def test_text_that_a_stage_only_moves_is_not_converted(text, views, tmp_path, mo
     monkeypatch.setattr(builder, "with_plain_text", with_plain_text)
     without_memory(monkeypatch)
     run(text, {"t": write(text_table(random.Random(0)), tmp_path / "t")})
-    assert pa.string() in {field.type for field in fetched}
+    assert kind in {field.type for field in fetched}
     assert {field.name for field in fetched if field.type == pa.string_view()} == views
 
 

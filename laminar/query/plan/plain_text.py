@@ -1,8 +1,8 @@
 """Keeps text in its shuffled form through a stage that only moves, sorts, groups or joins it.
 
 Plans have text as string views, and shuffles as plain strings. Converting a column costs two passes
-in each stage, and a sort is charged for all buffers of a view in every batch. Most operators take
-their types from their input, so it is enough to change the type in the reads::
+in each stage. A sort is charged for all buffers of a view in every batch, and a sliding window
+never frees them. Most operators take their types from their input, so only the reads must change::
 
     Projection(upper(a), b)
       Sort(b)
@@ -34,40 +34,40 @@ from laminar.query.plan.fields import (
 from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan, Read
 from laminar.query.plan.protobuf import Message
 
-_PLAIN: Final = Message.of((ArrowType.UTF8, b""))
+_TYPE_FIELDS: Final = {pa.string(): ArrowType.UTF8, pa.large_string(): ArrowType.LARGE_UTF8}
 
 
 class _UnknownUseError(Exception):
     """An expression does not show which columns it uses."""
 
 
-def with_plain_text(plan: Plan) -> Plan:
-    """Return a stage that gives the same rows, with plain strings in place of some views.
+def with_plain_text(plan: Plan, text: pa.DataType) -> Plan:
+    """Return a stage that gives the same rows, with the type ``text`` in place of some views.
 
-    An operator may concatenate a column, so the text of a task must be well below 2 GiB.
+    An operator may concatenate a column, so ``string`` needs a task with well below 2 GiB of text.
     """
     try:
-        return _retyped(plan, views=frozenset())
+        return _retyped(plan, frozenset(), text)
     except _UnknownUseError:
         return plan
 
 
-def _retyped(plan: Plan, views: Set[int]) -> Plan:
+def _retyped(plan: Plan, views: Set[int], text: pa.DataType) -> Plan:
     """Change the reads of ``plan``. Its outputs at the positions ``views`` keep their types."""
     if isinstance(plan, Read):
-        return replace(plan, schema=_plain_schema(plan.schema, views))
+        return replace(plan, schema=_plain_schema(plan.schema, views, text))
     if not isinstance(plan, Operator):
         return plan
     if properties.stops_early(plan) or properties.row_limit(plan) is not None:
         return plan
     if plan.kind is Kind.HASH_JOIN:
-        return _retyped_join(plan, views)
+        return _retyped_join(plan, views, text)
     if plan.kind is Kind.AGGREGATE:
-        return _retyped_aggregation(plan, views)
+        return _retyped_aggregation(plan, views, text)
     input_views = _input_views(plan, views)
     if input_views is None:
         return plan
-    return plan.with_inputs(_retyped(plan.inputs[0], input_views))
+    return plan.with_inputs(_retyped(plan.inputs[0], input_views, text))
 
 
 def _input_views(operator: Operator, views: Set[int]) -> Set[int] | None:
@@ -98,7 +98,7 @@ def _window_views(window: Operator, views: Set[int]) -> Set[int] | None:
     return used
 
 
-def _retyped_join(join: Operator, views: Set[int]) -> Operator:
+def _retyped_join(join: Operator, views: Set[int], text: pa.DataType) -> Operator:
     reads = [side for side in join.inputs if isinstance(side, Read)]
     if len(reads) < len(join.inputs):
         return join
@@ -116,11 +116,11 @@ def _retyped_join(join: Operator, views: Set[int]) -> Operator:
     inputs = []
     for side, read in enumerate(reads):
         positions = {position for position in range(len(read.schema)) if (side, position) in kept}
-        inputs.append(_retyped(read, positions))
+        inputs.append(_retyped(read, positions, text))
     return join.with_inputs(*inputs)
 
 
-def _retyped_aggregation(aggregation: Operator, views: Set[int]) -> Operator:
+def _retyped_aggregation(aggregation: Operator, views: Set[int], text: pa.DataType) -> Operator:
     """Change the keys of a final aggregation, which are the first columns of input and output."""
     [read] = aggregation.inputs
     is_final = properties.is_final(aggregation) and properties.is_plain_aggregation(aggregation)
@@ -131,9 +131,10 @@ def _retyped_aggregation(aggregation: Operator, views: Set[int]) -> Operator:
     if message.has(AggregateExec.SCHEMA):
         schema = message.message(AggregateExec.SCHEMA)
         results = range(key_count, len(schema.repeated(Schema.COLUMNS)))
-        message = message.replace(AggregateExec.SCHEMA, _plain_message(schema, {*views, *results}))
+        plain = _plain_message(schema, {*views, *results}, text)
+        message = message.replace(AggregateExec.SCHEMA, plain)
     states = range(key_count, len(read.schema))
-    return replace(aggregation, message=message, inputs=(_retyped(read, {*views, *states}),))
+    return replace(aggregation, message=message, inputs=(_retyped(read, {*views, *states}, text),))
 
 
 def _sources(outputs: Iterable[tuple[str, Expression]], views: Set[int]) -> set[int]:
@@ -163,18 +164,19 @@ def _sort_values(keys: Iterable[Message]) -> list[Expression]:
     return [properties.decode_sort_key(key).expression for key in keys]
 
 
-def _plain_schema(schema: pa.Schema, views: Set[int]) -> pa.Schema:
+def _plain_schema(schema: pa.Schema, views: Set[int], text: pa.DataType) -> pa.Schema:
     fields = list(schema)
     for position, field in enumerate(fields):
         if position not in views and pa.types.is_string_view(field.type):
-            fields[position] = field.with_type(pa.string())
+            fields[position] = field.with_type(text)
     return pa.schema(fields)
 
 
-def _plain_message(schema: Message, views: Set[int]) -> Message:
+def _plain_message(schema: Message, views: Set[int], text: pa.DataType) -> Message:
     """Like :func:`_plain_schema`, for a serialized schema."""
     fields = schema.messages(Schema.COLUMNS)
+    plain = Message.of((_TYPE_FIELDS[text], b""))
     for position, field in enumerate(fields):
         if position not in views and field.message(Field.ARROW_TYPE).has(ArrowType.UTF8_VIEW):
-            fields[position] = field.replace(Field.ARROW_TYPE, _PLAIN)
+            fields[position] = field.replace(Field.ARROW_TYPE, plain)
     return schema.replace(Schema.COLUMNS, *fields)

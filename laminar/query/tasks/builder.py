@@ -18,6 +18,8 @@ from functools import partial
 from itertools import chain, count
 from typing import Final, NamedTuple
 
+import pyarrow as pa
+
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input
@@ -48,8 +50,8 @@ SCAN_WAVES: Final = 4
 SCAN_GROWTH_MAX: Final = 4
 """Fewer, larger scan tasks cost less to start, and combine more rows before a shuffle."""
 
-PLAIN_BYTES_MAX: Final = 512 << 20
-"""A larger partition keeps its string views: an array of plain strings is limited to 2 GiB."""
+STRING_BYTES_MAX: Final = 512 << 20
+"""A larger partition has ``large_string``, because an array of ``string`` is limited to 2 GiB."""
 
 PLAN_TASKS: Final = 64
 """The approximate number of tasks that share one bound plan."""
@@ -110,8 +112,9 @@ class TaskBuilder:
         """
         self._check_window_memory(plan)
         input_sizes = list(map(self._largest_partition_bytes, ops.reads(plan)))
-        if input_sizes and max(input_sizes) <= PLAIN_BYTES_MAX:
-            plan = with_plain_text(plan)
+        if input_sizes:
+            text = pa.string() if max(input_sizes) <= STRING_BYTES_MAX else pa.large_string()
+            plan = with_plain_text(plan, text)
         self._form_groups(plan)
         plans: list[BoundPlan] = []
         tasks: list[Task] = []
