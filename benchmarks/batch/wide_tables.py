@@ -19,7 +19,8 @@ METHOD = f"""\
 A Parquet file has a unique key, and columns of {DISTINCT_VALUES} distinct numbers, half of them as
 text. The file shuffle writes {PARTITIONS} partitions, and the sort is a query that orders all rows
 by one column. The value is the CPU time of all processes, with their start, on {CORES} workers or
-threads. The first output of each contestant is compared with the input, value by value."""
+threads. Only Laminar has a memory limit. The first output of each contestant is compared with the
+input, value by value."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:

@@ -27,13 +27,23 @@ def run(
             cpu_before, started = own_cpu_seconds(), time.monotonic()
             result = execute(text)
             seconds, cpu_s = time.monotonic() - started, own_cpu_seconds() - cpu_before
-            with pa.ipc.new_file(f"{scratch}/result.arrow", result.schema) as file:
-                file.write_table(result)
+            _write(result, f"{scratch}/result.arrow")
             del result
             caller, *workers = descendants(os.getpid())
             worker_bytes = max(peak_rss_bytes(process.pid) for process in workers or [caller])
             link.report(seconds=seconds, cpu_s=cpu_s, worker_bytes=worker_bytes)
             link.receive()
+
+
+def _write(rows: pa.Table, path: str) -> None:
+    """Views are converted, because each batch would store all buffers that it refers to."""
+    schema = pa.schema(
+        field.with_type(pa.string()) if field.type == pa.string_view() else field
+        for field in rows.schema
+    )
+    with pa.ipc.new_file(path, schema) as file:
+        for batch in rows.to_batches():
+            file.write_batch(batch.cast(schema))
 
 
 def _laminar(tables: Tables, _: str) -> Started:

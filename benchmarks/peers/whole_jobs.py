@@ -98,7 +98,7 @@ def _duckdb_sort(source: str, output: str) -> Moved:
     import duckdb
 
     os.makedirs(output)
-    config: Any = {"threads": CORES, "memory_limit": "2GiB", "temp_directory": f"{output}.spill"}
+    config: Any = {"threads": CORES}  # within 2 GiB, the largest table takes many minutes
     with duckdb.connect(config=config) as connection:
         rows = connection.read_parquet(f"{source}/*.parquet").order(SORT_KEY)
         rows.write_parquet(f"{output}/rows.parquet")
