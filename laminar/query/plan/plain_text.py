@@ -34,7 +34,10 @@ from laminar.query.plan.fields import (
 from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan, Read
 from laminar.query.plan.protobuf import Message
 
-_TYPE_FIELDS: Final = {pa.string(): ArrowType.UTF8, pa.large_string(): ArrowType.LARGE_UTF8}
+_TYPE_FIELDS: Final[dict[pa.DataType, int]] = {
+    pa.string(): ArrowType.UTF8,
+    pa.large_string(): ArrowType.LARGE_UTF8,
+}
 
 
 class _UnknownUseError(Exception):
