@@ -28,7 +28,7 @@ class Script:
     ranked: tuple[int, ...] = ()
     """The shared queries whose last window may rank each range of its key separately."""
     counted: tuple[int, ...] = ()
-    """Those of ``ranked`` whose first column must then count the rows of the earlier ranges."""
+    """The ``ranked`` queries whose first column must count the rows of the earlier ranges."""
 
     def reads(self, table: str) -> bool:
         """Whether the main query, as the corrections have written it, may read a table."""

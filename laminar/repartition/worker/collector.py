@@ -19,7 +19,7 @@ RUN_ROWS: Final = 1024
 """With this many rows per partition, the fixed cost no longer justifies a copy."""
 
 SHORT_RUN_ROWS: Final = 4
-"""The same with few partitions. Batches are shorter than this if their values may be very long."""
+"""Replaces :data:`RUN_ROWS` with few partitions. Very long values are read in shorter batches."""
 
 
 class Collector:
@@ -35,7 +35,7 @@ class Collector:
     def add(self, batch: pa.RecordBatch) -> list[pa.RecordBatch]:
         """Accept ``batch``, and return the batches that are ready to be split."""
         size = batch.get_total_buffer_size() + COLUMN_OVERHEAD_BYTES * batch.num_columns
-        if len(batch) >= self._rows_wanted or 2 * size > self._limit or not self._gains(batch):
+        if len(batch) >= self._rows_wanted or 2 * size > self._limit or not self._may_hold(batch):
             return [*self.flush(), batch]
         ready = self.flush() if self._bytes + size > self._limit else []
         self._held.append(batch)
@@ -43,8 +43,8 @@ class Collector:
         self._bytes += size
         return ready + self.flush() if self._rows >= self._rows_wanted else ready
 
-    def _gains(self, batch: pa.RecordBatch) -> bool:
-        """Each part gets the merged dictionaries, whose values are long in very short batches."""
+    def _may_hold(self, batch: pa.RecordBatch) -> bool:
+        """With few partitions, dictionaries are excluded: each part would get all long values."""
         schema = batch.schema
         return is_flat(schema) and (self._has_many_parts or not has_dictionaries(schema))
 

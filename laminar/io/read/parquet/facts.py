@@ -44,8 +44,10 @@ TINY_GROUP_ROWS: Final = 1024
 """A row group with fewer rows may have a small dictionary although no value repeats."""
 
 DISTINCT_ENTRIES_MIN: Final = 16
+"""A dictionary with fewer entries does not show that a column's values are distinct."""
+
 DISTINCT_SHARE_MIN: Final = 0.9
-"""Its values count as distinct if the dictionary has this many, and this share of them."""
+"""A column chunk counts as distinct from this ratio of dictionary entries to values."""
 
 INDEX_BYTES_MAX: Final = 4
 """Upper bound on the size of a dictionary index."""
@@ -272,7 +274,7 @@ def _repeated_bytes(dictionaries: Sequence[_Dictionary]) -> float:
 
     A long dictionary value takes a few bits per row in the file, but its full length in memory.
     """
-    return sum(it.size_bytes / max(1, it.entries) for it in dictionaries)
+    return sum(dictionary.size_bytes / max(1, dictionary.entries) for dictionary in dictionaries)
 
 
 def _is_all_indices(chunk: Any) -> bool:
