@@ -29,7 +29,12 @@ from laminar.query.plan import building
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan
 from laminar.query.single_parts import shared_fetches
-from laminar.query.tasks.batch_sizes import long_batch_rows, may_have_wide_rows
+from laminar.query.tasks.batch_sizes import (
+    COLUMN_SLICE_BYTES,
+    long_batch_rows,
+    many_columns_batch_rows,
+    may_have_wide_rows,
+)
 from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.emission import Emission
@@ -44,9 +49,6 @@ RANGES_PER_TASK: Final = 4
 
 CACHED_STEP_BYTES: Final = 8 * MIB
 """Rows that fit the CPU's cache are partitioned faster, by more than an extra copy costs."""
-
-COLUMN_SLICE_BYTES: Final = 8 << 10
-"""A shorter slice of a column costs more in calls than in copying."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,8 +70,8 @@ class StageBuilder:
         name = f"stage {stage.number} ({description})"
         functions = called_functions(self.query, stage.plan)
         calls_functions = bool(functions)
-        batch_rows = self._batch_rows(stage, calls_functions)
-        task_plan = replace(round_plan, batch_rows=batch_rows)
+        narrow_batch_rows = self._narrow_batch_rows(stage, calls_functions)
+        task_plan = replace(round_plan, batch_rows=narrow_batch_rows)
         plans, tasks = self._divide_into_tasks(stage, task_plan, calls_functions)
 
         emission = self._emission(stage)
@@ -87,16 +89,21 @@ class StageBuilder:
             observed=tuple(stage.observed.values()),
             values_max=min(VALUES_MAX, STAGE_VALUES_MAX // len(tasks)),
         )
+        row_bytes = self._row_bytes(stage, calls_functions)
+        batch_rows = self.query.memory.fit_batch_rows(narrow_batch_rows, row_bytes)
+        if stage.plan is not None and not calls_functions and row_bytes >= WIDE_ROW_BYTES:
+            batch_rows = many_columns_batch_rows(stage.plan, batch_rows, self.query.memory)
         work = StageWork(
             name,
             emission,
             self.query.memory,
+            self.plan.batch_rows,
             batch_rows,
             self.plan.session.time_zone,
             whole=_plan_for_worker(self.plan.part_for(stage)) if stage.plan is None else None,
             calls_functions=calls_functions,
             step=stage.step,
-            row_bytes=self._row_bytes(stage, calls_functions),
+            row_bytes=row_bytes,
             functions=tuple(
                 packed for packed in self.query.packed_functions if packed.name in functions
             ),
@@ -128,7 +135,7 @@ class StageBuilder:
             skipped=round_plan.describe_skipped(stage),
         )
 
-    def _batch_rows(self, stage: Stage, calls_functions: bool) -> int:
+    def _narrow_batch_rows(self, stage: Stage, calls_functions: bool) -> int:
         if stage.plan is None or calls_functions:
             return self.plan.batch_rows
         inputs = [self.outputs[read.stage] for read in ops.reads(stage.plan)]

@@ -132,6 +132,69 @@ def test_no_fetched_batch_is_longer_than_datafusions(tmp_path, monkeypatch):
     assert 256 < max(lengths) <= 4 * 128
 
 
+@pytest.fixture
+def first_batch_rows(monkeypatch):
+    """The batch size of each task that scans a table, except for a sample."""
+    sizes = []
+
+    def run_task(work, attempt, task):
+        if work.emission.keeps_rows and not tasks._fetches(task.feeds):
+            sizes.append(work.batch_rows)
+        return original(work, attempt, task)
+
+    original = tasks.StageWork.run
+    monkeypatch.setattr(tasks.StageWork, "run", run_task)
+    return sizes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("call", "condition", "factor"),
+    [
+        ("corr(v, v % 7)", "true", 4),
+        ("regr_slope(v % 7, v)", "v % 3 > 0", 4),
+        ("last_value(v order by v)", "v % 3 > 0", 4),
+        ("sum(v), avg(v), min(v), max(v), count(*), stddev(v)", "true", 1),
+        ("length(last_value(repeat('x', k) order by v))", "true", 1),
+        (f"length(last_value('{'x' * 1100}' || k order by v))", "true", 1),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_a_function_that_is_called_for_each_group_gets_long_batches(
+    call, condition, factor, first_batch_rows, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(Memory, "batch_rows", lambda *_: 128)
+    table = pa.table({"v": np.arange(5000), "k": np.arange(5000) % 50})
+    inputs = {"t": write(table, tmp_path / "t")}
+    text = f"select k, {call} from t where {condition} group by k"
+    expected = duckdb_alone(text.replace("last_value", "last"), inputs)
+    assert_same(run(text, inputs, workers=2).table, expected, ordered=False)
+    assert set(first_batch_rows) == {factor * 128}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "columns", "factor"),
+    [
+        ("select * from t order by c0", 128, 1),
+        ("select * from t order by c0", 256, 2),
+        ("select * from t where c0 % 3 > 0 order by c0", 600, 4),
+        ("select distinct * from t", 600, 1),
+    ],
+)
+def test_the_batches_of_a_scan_grow_with_its_columns(
+    text, columns, factor, first_batch_rows, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(Memory, "batch_bytes", 1 << 20)
+    rng = np.random.default_rng(0)
+    table = pa.table({f"c{number}": rng.permutation(1000) for number in range(columns)})
+    inputs = {"t": write(table, tmp_path / "t")}
+    found = run(text, inputs, workers=2).table
+    assert_same(found, duckdb_alone(text, inputs), ordered="order by" in text)
+    [batch_rows] = set(first_batch_rows)
+    assert batch_rows * columns * 8 == pytest.approx(factor << 20, rel=0.1)
+
+
 @pytest.mark.slow
 def test_a_large_sort_and_a_large_grouping_do_not_spill(tmp_path):
     rng = np.random.default_rng(0)

@@ -184,7 +184,7 @@ class Table:
             column_bytes = float(sum(widths[name] for name in columns))
         else:
             # A single column of variable width may hold all the text of the row.
-            other_bytes = sum(width for name, width in widths.items() if name not in columns)
+            other_bytes = sum(widths[name] for name in widths.keys() - columns)
             column_bytes = max(0.0, row_bytes - other_bytes)
         return min(1.0, column_bytes / max(1.0, row_bytes))
 

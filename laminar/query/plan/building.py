@@ -110,7 +110,7 @@ def copy_batches(plan: Plan, column_count: int, batch_rows: int) -> Operator:
 
 
 def with_batch_rows(plan: Plan, planned_rows: int, rows: int) -> Plan:
-    """Adapt the operators that were planned for batches of ``planned_rows`` to smaller ones."""
+    """Adapt the operators that were planned for batches of ``planned_rows`` to ``rows``."""
     if rows == planned_rows or not isinstance(plan, Operator):
         return plan
     plan = plan.with_inputs(*(with_batch_rows(child, planned_rows, rows) for child in plan.inputs))

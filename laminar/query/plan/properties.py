@@ -334,6 +334,17 @@ def aggregate_functions(aggregation: Operator) -> list[Message]:
     return [expression.message(Expr.AGGREGATE_EXPR) for expression in expressions]
 
 
+def aggregated_values(aggregation: Operator) -> list[bytes]:
+    """Return the keys, conditions, arguments and sort keys that are evaluated for each row."""
+    message = aggregation.message
+    values = [*message.repeated(AggregateExec.GROUP_EXPR)]
+    values += message.repeated(AggregateExec.FILTER_EXPR)
+    for function in aggregate_functions(aggregation):
+        values += function.repeated(AggregateExpr.EXPR)
+        values += function.repeated(AggregateExpr.ORDERING_REQ)
+    return values
+
+
 def sole_extreme(aggregation: Operator) -> SortExpression | None:
     """If an aggregation is just one ``min`` or ``max``, return the order that puts it first."""
     message = aggregation.message

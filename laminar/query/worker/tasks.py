@@ -84,7 +84,9 @@ class StageWork:
     emission: Emission
     memory: Memory
     planned_batch_rows: int
-    """The batch size in the serialized operators, which is too large if the rows are wide."""
+    """The batch size in the serialized operators."""
+    batch_rows: int
+    """The batch size of a task, unless its input files have wider rows than expected."""
     time_zone: str | None
     whole: QueryPlan | None = None
     """The whole query, or a shared one, if one task must plan and run it."""
@@ -93,11 +95,6 @@ class StageWork:
     functions: tuple[PackedFunction, ...] = ()
     row_bytes: float = 0
     """The estimated size of the stage's widest rows; 0 if they are narrow."""
-
-    @property
-    def batch_rows(self) -> int:
-        """The batch size of a task, unless its input files have wider rows than expected."""
-        return self.memory.fit_batch_rows(self.planned_batch_rows, self.row_bytes)
 
     def prefetch(self, attempt: Attempt, task: Task) -> None:
         """Start the first download of a queued task. There is memory for only one at a time."""
