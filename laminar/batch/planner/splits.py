@@ -7,7 +7,6 @@ A *piece* is the smallest part of a file that can be read alone, such as a Parqu
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
@@ -36,9 +35,6 @@ from laminar.io.write.column_names import name_notes
 from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
 from laminar.support.redaction import without_secrets
-
-DISTINCT_FILES_MAX: Final = 16
-"""A tiny file has a small dictionary even if no value repeats, but many of them add up."""
 
 SPLIT_BYTES_MAX: Final = 64 << 20
 SPLITS_TOGETHER: Final = 8
@@ -246,20 +242,8 @@ def _dictionary_columns(spec: JobSpec, files: Sequence[FileFacts]) -> tuple[str,
     for file in files[1:]:
         if file.pieces:
             low_cardinality &= file.low_cardinality
-    if len(files) > DISTINCT_FILES_MAX:
-        low_cardinality -= _distinct_columns(files)
     eligible = low_cardinality - {*spec.by, *spec.sort_columns}
     return tuple(name for name in files[0].schema.names if name in eligible)
-
-
-def _distinct_columns(files: Sequence[FileFacts]) -> set[str]:
-    """The columns that are distinct in the files with most of the rows."""
-    total_rows, distinct_rows = 0, Counter[str]()
-    for file in files:
-        rows = sum(piece.rows or 0 for piece in file.pieces)
-        total_rows += rows
-        distinct_rows.update(dict.fromkeys(file.distinct, rows))
-    return {name for name, rows in distinct_rows.items() if 2 * rows > total_rows}
 
 
 def _short_decimal_columns(

@@ -97,8 +97,6 @@ class FileFacts:
     """The stored columns whose minimum and maximum must be ignored."""
     has_trusted_indexes: bool = False
     has_long_delta_blocks: bool = False
-    distinct: frozenset[str] = frozenset()
-    """The text columns of a tiny file whose dictionaries show that their values rarely repeat."""
     row_groups: int = 0
     footer: bytes = b""
     """The footer of a remote Parquet file, if requested; see ``footer.for_sparse_copy``."""

@@ -11,13 +11,7 @@ from hypothesis import strategies as st
 from laminar.batch.planner.input_schema import ExistingOutput, resolve_schema
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.planner.splits import (
-    DISTINCT_FILES_MAX,
-    SPLIT_BYTES_MAX,
-    SPLITS_TOGETHER,
-    build_plan,
-    make_splits,
-)
+from laminar.batch.planner.splits import SPLIT_BYTES_MAX, SPLITS_TOGETHER, build_plan, make_splits
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, OutputError, UnsupportedKeyError
 from laminar.io.input_options import InputOptions
@@ -90,32 +84,6 @@ def test_only_non_key_columns_of_low_cardinality_in_all_files_are_dictionaries()
     assert divide(spec(), files).layout.dictionary_columns == ("text",)
     assert divide(spec(by=("text",)), files).layout.dictionary_columns == ()
     assert divide(spec(), [*files, facts([1], "c")]).layout.dictionary_columns == ()
-
-
-def dictionary_columns_of_many_files(folder, row_groups):
-    """Each file has the row groups that ``row_groups`` returns for its number."""
-    (folder / "in").mkdir()
-    for number in range(DISTINCT_FILES_MAX + 1):
-        tables = [pa.table(columns) for columns in row_groups(number)]
-        with pq.ParquetWriter(folder / "in" / f"{number}.parquet", tables[0].schema) as writer:
-            for table in tables:
-                writer.write(table)
-    return make_plan(spec(str(folder / "in"), out=folder / "out")).layout.dictionary_columns
-
-
-def test_only_repeating_text_in_many_tiny_files_is_held_as_a_dictionary(tmp_path):
-    def row_groups(number):
-        ids = range(100 * number, 100 * (number + 1))
-        status = [f"{n % 20} is a status with a long name" for n in ids]
-        return [{"id": ids, "unique": list(map(str, ids)), "status": status}]
-
-    assert dictionary_columns_of_many_files(tmp_path, row_groups) == ("status",)
-
-
-@pytest.mark.parametrize("sizes", [(20, 2000), (1,), (200,)])
-def test_short_row_groups_do_not_make_repeating_text_plain(tmp_path, sizes):
-    groups = [{"id": range(n), "status": [str(i % 20) for i in range(n)]} for n in sizes]
-    assert dictionary_columns_of_many_files(tmp_path, lambda number: groups) == ("status",)
 
 
 def test_invalid_keys_and_conflicting_schemas_are_refused():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -40,15 +40,6 @@ DICTIONARY_BYTES_MAX: Final = 16 << 10
 DICTIONARY_SHARE_MAX: Final = 0.25
 """Nor is one whose dictionary is more than this share of its data."""
 
-TINY_GROUP_ROWS: Final = 1024
-"""A row group with fewer rows may have a small dictionary although no value repeats."""
-
-DISTINCT_ENTRIES_MIN: Final = 16
-"""A dictionary with fewer entries does not show that a column's values are distinct."""
-
-DISTINCT_SHARE_MIN: Final = 0.9
-"""A column chunk counts as distinct from this ratio of dictionary entries to values."""
-
 INDEX_BYTES_MAX: Final = 4
 """Upper bound on the size of a dictionary index."""
 
@@ -56,15 +47,6 @@ PAGE_HEADER_BYTES_MAX: Final = 16 << 10
 """Page headers can be this large because they hold minimum and maximum values."""
 
 INSPECTION_BUFFER_BYTES: Final = 1 << 20
-
-
-class _Dictionary(NamedTuple):
-    """The dictionary page of a column chunk, and the number of values that refer to it."""
-
-    column: str
-    entries: int
-    size_bytes: int
-    indices: int
 
 
 def inspect_parquet(
@@ -95,15 +77,13 @@ def inspect_parquet(
             read = {stored[name] for name in stored if name.lower() in lower}
         logical = file.legacy_schema() if legacy else file.schema(read, sample=sample)
         read_schema = pa.schema([field for field in schema if field.name in read])
-        dictionaries = _first_dictionaries(opened, groups, read)
         return FileFacts(
             source,
             logical,
             pieces,
-            _parquet_row_bytes(read_schema, groups) + _repeated_bytes(dictionaries),
+            _parquet_row_bytes(read_schema, groups) + _repeated_bytes(opened, groups, read),
             _low_cardinality(schema, groups).difference(scan.renames if scan else ()),
             _largest_page(opened, metadata, read),
-            distinct=_distinct(groups, dictionaries),
             categories={} if legacy else file.categories(read),
             as_folders=_as_folders(source, schema, metadata),
             sampled_units=frozenset(file.precise_columns if sample and not source.schema else ()),
@@ -214,17 +194,6 @@ def _low_cardinality(schema: pa.Schema, groups: list[Any]) -> frozenset[str]:
     return frozenset(text & seen)
 
 
-def _distinct(groups: list[Any], dictionaries: Sequence[_Dictionary]) -> frozenset[str]:
-    """See :attr:`FileFacts.distinct`."""
-    if any(group.num_rows >= TINY_GROUP_ROWS for group in groups):
-        return frozenset()
-    return frozenset(
-        dictionary.column
-        for dictionary in dictionaries
-        if dictionary.entries >= max(DISTINCT_ENTRIES_MIN, DISTINCT_SHARE_MIN * dictionary.indices)
-    )
-
-
 def _is_small_dictionary(chunk: Any) -> bool:
     if chunk.physical_type != "BYTE_ARRAY" or not chunk.has_dictionary_page:
         return False
@@ -249,32 +218,24 @@ def _parquet_row_bytes(schema: pa.Schema, groups: list[Any]) -> float:
     return float(fixed + variable / rows)
 
 
-def _first_dictionaries(
-    opened: InputFile, groups: list[Any], read: Collection[str]
-) -> list[_Dictionary]:
-    """The dictionaries of the dictionary-encoded text columns in the first row group."""
-    chunks = chunks_of(groups[0]) if groups else ()
-    encoded = [chunk for chunk in chunks if _is_all_indices(chunk) and _is_of(chunk, read)]
-    if not encoded:
-        return []
-    if opened.remote:
-        offsets = (chunk.dictionary_page_offset for chunk in encoded)
-        opened.remote.prefetch(range(offset, offset + HEADER_BYTES) for offset in offsets)
-    dictionaries = []
-    with opened.open() as file:
-        for chunk in encoded:
-            header = page_header(file, chunk.dictionary_page_offset)
-            column, indices = chunk.path_in_schema, chunk.num_values
-            dictionaries.append(_Dictionary(column, header.values, header.size_bytes, indices))
-    return dictionaries
-
-
-def _repeated_bytes(dictionaries: Sequence[_Dictionary]) -> float:
+def _repeated_bytes(opened: InputFile, groups: list[Any], read: Collection[str]) -> float:
     """Estimate the decoded bytes per row of dictionary-encoded text columns.
 
-    A long dictionary value takes a few bits per row in the file, but its full length in memory.
+    A long dictionary value takes a few bits per row in the file, but its full length in memory. The
+    lengths are taken from the first row group's dictionaries.
     """
-    return sum(dictionary.size_bytes / max(1, dictionary.entries) for dictionary in dictionaries)
+    chunks = chunks_of(groups[0]) if groups else ()
+    repeated = [chunk for chunk in chunks if _is_all_indices(chunk) and _is_of(chunk, read)]
+    size = 0.0
+    if repeated:
+        if opened.remote:
+            offsets = (chunk.dictionary_page_offset for chunk in repeated)
+            opened.remote.prefetch(range(offset, offset + HEADER_BYTES) for offset in offsets)
+        with opened.open() as file:
+            for chunk in repeated:
+                header = page_header(file, chunk.dictionary_page_offset)
+                size += header.size_bytes / max(1, header.values)
+    return size
 
 
 def _is_all_indices(chunk: Any) -> bool:
