@@ -32,8 +32,8 @@ from laminar.query.single_parts import shared_fetches
 from laminar.query.tasks.batch_sizes import (
     COLUMN_SLICE_BYTES,
     long_batch_rows,
-    many_columns_batch_rows,
     may_have_wide_rows,
+    scan_batch_factor,
 )
 from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
@@ -90,20 +90,21 @@ class StageBuilder:
             values_max=min(VALUES_MAX, STAGE_VALUES_MAX // len(tasks)),
         )
         row_bytes = self._row_bytes(stage, calls_functions)
-        batch_rows = self.query.memory.fit_batch_rows(narrow_batch_rows, row_bytes)
+        scan_factor = 1.0
         if stage.plan is not None and not calls_functions and row_bytes >= WIDE_ROW_BYTES:
-            batch_rows = many_columns_batch_rows(stage.plan, batch_rows, self.query.memory)
+            scan_factor = scan_batch_factor(stage.plan, self.query.memory)
         work = StageWork(
             name,
             emission,
             self.query.memory,
             self.plan.batch_rows,
-            batch_rows,
+            self.query.memory.fit_batch_rows(narrow_batch_rows, row_bytes),
             self.plan.session.time_zone,
             whole=_plan_for_worker(self.plan.part_for(stage)) if stage.plan is None else None,
             calls_functions=calls_functions,
             step=stage.step,
             row_bytes=row_bytes,
+            scan_batch_factor=scan_factor,
             functions=tuple(
                 packed for packed in self.query.packed_functions if packed.name in functions
             ),

@@ -133,65 +133,77 @@ def test_no_fetched_batch_is_longer_than_datafusions(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def first_batch_rows(monkeypatch):
-    """The batch size of each task that scans a table, except for a sample."""
+def scan_batch_rows(monkeypatch):
+    """The batch size of each task that scans a Parquet file, except for a sample."""
     sizes = []
 
-    def run_task(work, attempt, task):
+    def execute_partition(work, attempt, task, *arguments):
+        batches = original(work, attempt, task, *arguments)
         if work.emission.keeps_rows and not tasks._fetches(task.feeds):
-            sizes.append(work.batch_rows)
-        return original(work, attempt, task)
+            sizes.append(attempt.worker.singleton(tasks._WorkerState, None)._engine.batch_rows)
+        return batches
 
-    original = tasks.StageWork.run
-    monkeypatch.setattr(tasks.StageWork, "run", run_task)
+    original = tasks.StageWork._execute_partition
+    monkeypatch.setattr(tasks.StageWork, "_execute_partition", execute_partition)
+    monkeypatch.setattr(Memory, "has_room_for_views", True)
     return sizes
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("call", "condition", "factor"),
+    ("key", "call", "condition", "factor"),
     [
-        ("corr(v, v % 7)", "true", 4),
-        ("regr_slope(v % 7, v)", "v % 3 > 0", 4),
-        ("last_value(v order by v)", "v % 3 > 0", 4),
-        ("sum(v), avg(v), min(v), max(v), count(*), stddev(v)", "true", 1),
-        ("length(last_value(repeat('x', k) order by v))", "true", 1),
-        (f"length(last_value('{'x' * 1100}' || k order by v))", "true", 1),
+        ("k", "corr(v, v % 7)", "true", 4),
+        ("s", "regr_slope(v % 7, v)", "v % 3 > 0", 4),
+        ("k", "last_value(s order by v) filter (where v > 9)", "v % 3 > 0", 4),
+        ("k", "sum(v), avg(v), min(v), max(v), count(*), stddev(v)", "true", 1),
+        ("k", "length(last_value(repeat('x', k) order by v))", "true", 1),
+        ("k", f"length(last_value('{'x' * 1100}' || k order by v))", "true", 1),
+        ("upper(s)", "median(v::double)", "true", 1),
+        ("k", "median(v::double)", "upper(s) like '%1%'", 1),
+        ("k", "median(v::double) filter (where upper(s) like '%1%')", "true", 1),
+        ("k", "last_value(upper(s) order by v)", "true", 1),
+        ("k", "last_value(v order by upper(s), v)", "true", 1),
+        ("k", "last_value(b order by v)", "true", 1),
     ],
     ids=lambda value: str(value)[:30],
 )
-def test_a_function_that_is_called_for_each_group_gets_long_batches(
-    call, condition, factor, first_batch_rows, tmp_path, monkeypatch
+def test_a_function_that_is_called_for_each_group_gets_long_batches_unless_text_is_copied(
+    key, call, condition, factor, scan_batch_rows, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(Memory, "batch_rows", lambda *_: 128)
-    table = pa.table({"v": np.arange(5000), "k": np.arange(5000) % 50})
+    numbers = np.arange(5000)
+    texts = pa.array(numbers % 30).cast(pa.string())
+    table = pa.table({"v": numbers, "k": numbers % 50, "s": texts, "b": texts.cast(pa.binary())})
     inputs = {"t": write(table, tmp_path / "t")}
-    text = f"select k, {call} from t where {condition} group by k"
+    text = f"select {key}, {call} from t where {condition} group by 1"
     expected = duckdb_alone(text.replace("last_value", "last"), inputs)
     assert_same(run(text, inputs, workers=2).table, expected, ordered=False)
-    assert set(first_batch_rows) == {factor * 128}
+    assert set(scan_batch_rows) == {factor * 128}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("text", "columns", "factor"),
+    ("text", "columns", "longest_value", "factor"),
     [
-        ("select * from t order by c0", 128, 1),
-        ("select * from t order by c0", 256, 2),
-        ("select * from t where c0 % 3 > 0 order by c0", 600, 4),
-        ("select distinct * from t", 600, 1),
+        ("select * from t order by c0", 127, 1, 1),
+        ("select * from t order by c0", 256, 1, 2),
+        ("select * from t where c0 % 3 > 0 order by c0", 600, 1, 4),
+        ("select * from t order by c0", 600, 50_000, 1),
+        ("select distinct * from t", 600, 1, 1),
     ],
 )
-def test_the_batches_of_a_scan_grow_with_its_columns(
-    text, columns, factor, first_batch_rows, tmp_path, monkeypatch
+def test_the_batches_of_a_scan_grow_with_its_columns_unless_a_value_may_be_long(
+    text, columns, longest_value, factor, scan_batch_rows, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(Memory, "batch_bytes", 1 << 20)
     rng = np.random.default_rng(0)
-    table = pa.table({f"c{number}": rng.permutation(1000) for number in range(columns)})
-    inputs = {"t": write(table, tmp_path / "t")}
+    numbers = {f"c{number}": rng.permutation(1000) for number in range(columns)}
+    table = pa.table(numbers | {"s": ["x" * longest_value, *map(str, range(999))]})
+    inputs = {"t": write(table, tmp_path / "t", files=1)}
     found = run(text, inputs, workers=2).table
     assert_same(found, duckdb_alone(text, inputs), ordered="order by" in text)
-    [batch_rows] = set(first_batch_rows)
+    [batch_rows] = set(scan_batch_rows)
     assert batch_rows * columns * 8 == pytest.approx(factor << 20, rel=0.1)
 
 

@@ -431,6 +431,10 @@ class SortExpr:
     NULLS_FIRST = 3
 
 
+class MaybeFilter:
+    EXPR = 1
+
+
 class AggregateExpr:
     EXPR = 2
     DISTINCT = 3

@@ -26,6 +26,7 @@ from laminar.query.plan.fields import (
     JoinType,
     Kind,
     LocalLimitExec,
+    MaybeFilter,
     NestedLoopJoinExec,
     Partitioning,
     PartitionMode,
@@ -334,14 +335,15 @@ def aggregate_functions(aggregation: Operator) -> list[Message]:
     return [expression.message(Expr.AGGREGATE_EXPR) for expression in expressions]
 
 
-def aggregated_values(aggregation: Operator) -> list[bytes]:
+def aggregated_values(aggregation: Operator) -> list[Expression]:
     """Return the keys, conditions, arguments and sort keys that are evaluated for each row."""
-    message = aggregation.message
-    values = [*message.repeated(AggregateExec.GROUP_EXPR)]
-    values += message.repeated(AggregateExec.FILTER_EXPR)
+    values = [key for _, key in group_keys(aggregation)]
+    for condition in aggregation.message.messages(AggregateExec.FILTER_EXPR):
+        values += condition.repeated(MaybeFilter.EXPR)
     for function in aggregate_functions(aggregation):
         values += function.repeated(AggregateExpr.EXPR)
-        values += function.repeated(AggregateExpr.ORDERING_REQ)
+        order = map(decode_sort_key, function.messages(AggregateExpr.ORDERING_REQ))
+        values += (key.expression for key in order)
     return values
 
 

@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+import pyarrow as pa
+
 from laminar.batch.protocol import Output
 from laminar.query.corrections.rules.wide_rows import GROWING_FUNCTIONS
 from laminar.query.inputs.profiles import widest_values
 from laminar.query.job import QueryPlan
 from laminar.query.memory import WIDE_ROW_BYTES, Memory
+from laminar.query.plan import columns, properties, scans
 from laminar.query.plan import operators as ops
-from laminar.query.plan import properties, scans
+from laminar.query.plan.expressions import as_column, columns_in
 from laminar.query.plan.fields import AggregateExpr, Kind
+from laminar.query.plan.repeats import may_be_wide
 
 LONG_BATCH_BYTES: Final = 2 << 20
 LONG_BATCH_FACTOR_MAX: Final = 4
@@ -21,7 +25,7 @@ COLUMN_SLICE_BYTES: Final = 8 << 10
 """A shorter slice of a column costs more in calls than in copying."""
 
 _PASSING: Final = {Kind.PROJECTION, Kind.SORT, Kind.WINDOW, Kind.HASH_JOIN, Kind.AGGREGATE}
-_SCANNING: Final = {*ops.FILE_SCANS, Kind.FILTER}
+_SCANNING: Final = {*ops.FILE_SCANS, Kind.FILTER, Kind.PROJECTION}
 _VECTORIZED_AGGREGATES: Final = {"avg", "count", "max", "min", "stddev", "sum", "var"}
 
 
@@ -32,11 +36,13 @@ def long_batch_rows(
 
     A stage that passes on narrow rows of earlier stages pays more for each batch in Python than
     longer batches lose in the CPU's cache. ``inputs`` has the outputs of each of those stages.
-    A stage that scans or filters gains only if it pays for each group in each batch.
+    A stage that scans gains only if it pays for each group in each batch. Unlike fetched rows, its
+    rows are not measured before they are read, so it must copy no value of variable size.
     """
     operators = list(ops.walk_operators(stage_plan))
-    kinds = _PASSING | _SCANNING if any(map(_may_update_each_group, operators)) else _PASSING
-    if not all(operator.kind in kinds for operator in operators):
+    only_passes = all(operator.kind in _PASSING for operator in operators)
+    updates_groups = any(map(_may_update_each_group, operators))
+    if not (only_passes or (updates_groups and all(map(_copies_only_fixed_sizes, operators)))):
         return query.batch_rows
     if query.row_bytes >= WIDE_ROW_BYTES or any(map(_may_widen_rows, operators)):
         return query.batch_rows
@@ -48,19 +54,18 @@ def long_batch_rows(
     return max(query.batch_rows, min(rows, LONG_BATCH_FACTOR_MAX * query.batch_rows))
 
 
-def many_columns_batch_rows(stage_plan: ops.Plan, fitting_rows: int, memory: Memory) -> int:
-    """Lengthen batches of ``fitting_rows`` wide rows, if they have too few bytes in each column.
+def scan_batch_factor(stage_plan: ops.Plan, memory: Memory) -> float:
+    """Return by how much to lengthen batches that have too few bytes in each of their columns.
 
     Only a stage that just scans has the memory, because it holds a single batch at a time.
     """
     operators = list(ops.walk_operators(stage_plan))
-    only_scans = all(operator.kind in (*_SCANNING, Kind.PROJECTION) for operator in operators)
-    if not only_scans or fitting_rows == 1:  # a single row may be of any size
-        return fitting_rows
+    if not all(operator.kind in _SCANNING for operator in operators):
+        return 1
     file_scans = (operator for operator in operators if operator.kind in ops.FILE_SCANS)
-    columns = sum(len(scans.scanned_columns(scan)) for scan in file_scans)
-    factor = min(LONG_BATCH_FACTOR_MAX, COLUMN_SLICE_BYTES * columns / memory.batch_bytes)
-    return max(fitting_rows, int(factor * fitting_rows))
+    column_count = sum(len(scans.scanned_columns(scan)) for scan in file_scans)
+    wanted_bytes = COLUMN_SLICE_BYTES * column_count
+    return max(1, min(LONG_BATCH_FACTOR_MAX, wanted_bytes / memory.batch_bytes))
 
 
 def may_have_wide_rows(query: QueryPlan, stage_plan: ops.Plan, inputs: Iterable[Output]) -> bool:
@@ -73,9 +78,9 @@ def may_have_wide_rows(query: QueryPlan, stage_plan: ops.Plan, inputs: Iterable[
 
 
 def _scanned_row_bytes(query: QueryPlan, stage_plan: ops.Plan) -> Iterator[float]:
-    for table, columns in query.table_scans(stage_plan):
+    for table, names in query.table_scans(stage_plan):
         sizes = widest_values(table)
-        yield sum(sizes.get(name, 0) for name in columns)
+        yield sum(sizes.get(name, 0) for name in names)
 
 
 def _may_update_each_group(operator: ops.Operator) -> bool:
@@ -85,6 +90,35 @@ def _may_update_each_group(operator: ops.Operator) -> bool:
     functions = properties.aggregate_functions(operator)
     names = {function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION) for function in functions}
     return not names <= _VECTORIZED_AGGREGATES
+
+
+def _copies_only_fixed_sizes(operator: ops.Operator) -> bool:
+    """Whether each scanned value of variable size is a string view that is just passed on."""
+    if operator.kind in ops.FILE_SCANS:
+        types = [column.type for column in columns.file_columns(operator)]
+        values = [value for _, value in scans.output_columns(operator)]
+        scanned = {types[used.position] for value in values for used in columns_in(value).columns}
+        if any(map(may_be_wide, scanned - {pa.string_view()})):
+            return False
+        return _only_passes_views(values, types)
+    if operator.kind is Kind.AGGREGATE:
+        values = properties.aggregated_values(operator)
+    elif operator.kind is Kind.PROJECTION:
+        values = [value for _, value in properties.named_outputs(operator)]
+    elif operator.kind is Kind.FILTER:
+        values = [properties.filter_condition(operator)]
+    else:
+        return False
+    return _only_passes_views(values, columns.output_types(operator.inputs[0]))
+
+
+def _only_passes_views(values: Iterable[ops.Expression], types: Sequence[pa.DataType]) -> bool:
+    views = {position for position, kind in enumerate(types) if kind == pa.string_view()}
+    uses = (columns_in(value) for value in values if as_column(value) is None)
+    return all(
+        use.determines_value and views.isdisjoint(used.position for used in use.columns)
+        for use in uses
+    )
 
 
 def _may_widen_rows(operator: ops.Operator) -> bool:
