@@ -29,12 +29,7 @@ from laminar.query.plan import building
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan
 from laminar.query.single_parts import shared_fetches
-from laminar.query.tasks.batch_sizes import (
-    COLUMN_SLICE_BYTES,
-    long_batch_rows,
-    may_have_wide_rows,
-    scan_batch_factor,
-)
+from laminar.query.tasks.batch_sizes import long_batch_rows, may_have_wide_rows
 from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
 from laminar.query.worker.emission import Emission
@@ -49,6 +44,9 @@ RANGES_PER_TASK: Final = 4
 
 CACHED_STEP_BYTES: Final = 8 * MIB
 """Rows that fit the CPU's cache are partitioned faster, by more than an extra copy costs."""
+
+COLUMN_SLICE_BYTES: Final = 8 << 10
+"""A shorter slice of a column costs more in calls than in copying."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,9 +88,6 @@ class StageBuilder:
             values_max=min(VALUES_MAX, STAGE_VALUES_MAX // len(tasks)),
         )
         row_bytes = self._row_bytes(stage, calls_functions)
-        scan_factor = 1.0
-        if stage.plan is not None and not calls_functions and row_bytes >= WIDE_ROW_BYTES:
-            scan_factor = scan_batch_factor(stage.plan, self.query.memory)
         work = StageWork(
             name,
             emission,
@@ -104,7 +99,6 @@ class StageBuilder:
             calls_functions=calls_functions,
             step=stage.step,
             row_bytes=row_bytes,
-            scan_batch_factor=scan_factor,
             functions=tuple(
                 packed for packed in self.query.packed_functions if packed.name in functions
             ),

@@ -134,17 +134,16 @@ def test_no_fetched_batch_is_longer_than_datafusions(tmp_path, monkeypatch):
 
 @pytest.fixture
 def scan_batch_rows(monkeypatch):
-    """The batch size of each task that scans a Parquet file, except for a sample."""
+    """The batch size of each task that scans a Parquet file."""
     sizes = []
 
-    def execute_partition(work, attempt, task, *arguments):
-        batches = original(work, attempt, task, *arguments)
-        if work.emission.keeps_rows and not tasks._fetches(task.feeds):
-            sizes.append(attempt.worker.singleton(tasks._WorkerState, None)._engine.batch_rows)
-        return batches
+    def run_task(work, attempt, task):
+        if not tasks._fetches(task.feeds):
+            sizes.append(work.batch_rows)
+        return original(work, attempt, task)
 
-    original = tasks.StageWork._execute_partition
-    monkeypatch.setattr(tasks.StageWork, "_execute_partition", execute_partition)
+    original = tasks.StageWork.run
+    monkeypatch.setattr(tasks.StageWork, "run", run_task)
     monkeypatch.setattr(Memory, "has_room_for_views", True)
     return sizes
 
@@ -155,8 +154,10 @@ def scan_batch_rows(monkeypatch):
     [
         ("k", "corr(v, v % 7)", "true", 4),
         ("s", "regr_slope(v % 7, v)", "v % 3 > 0", 4),
-        ("k", "last_value(s order by v) filter (where v > 9)", "v % 3 > 0", 4),
-        ("k", "sum(v), avg(v), min(v), max(v), count(*), stddev(v)", "true", 1),
+        ("s", "last_value(k order by v) filter (where v > 99)", "v % 3 > 0", 4),
+        ("cube(k, s)", "median(v::double)", "true", 1),
+        ("k", "last_value(s order by v)", "true", 1),
+        ("k", "sum(v), avg(v), max(v), count(*), stddev(v)", "true", 1),
         ("k", "length(last_value(repeat('x', k) order by v))", "true", 1),
         ("k", f"length(last_value('{'x' * 1100}' || k order by v))", "true", 1),
         ("upper(s)", "median(v::double)", "true", 1),
@@ -176,35 +177,10 @@ def test_a_function_that_is_called_for_each_group_gets_long_batches_unless_text_
     texts = pa.array(numbers % 30).cast(pa.string())
     table = pa.table({"v": numbers, "k": numbers % 50, "s": texts, "b": texts.cast(pa.binary())})
     inputs = {"t": write(table, tmp_path / "t")}
-    text = f"select {key}, {call} from t where {condition} group by 1"
+    text = f"select min(v) first_row, {call} from t where {condition} group by {key}"
     expected = duckdb_alone(text.replace("last_value", "last"), inputs)
     assert_same(run(text, inputs, workers=2).table, expected, ordered=False)
     assert set(scan_batch_rows) == {factor * 128}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("text", "columns", "longest_value", "factor"),
-    [
-        ("select * from t order by c0", 127, 1, 1),
-        ("select * from t order by c0", 256, 1, 2),
-        ("select * from t where c0 % 3 > 0 order by c0", 600, 1, 4),
-        ("select * from t order by c0", 600, 50_000, 1),
-        ("select distinct * from t", 600, 1, 1),
-    ],
-)
-def test_the_batches_of_a_scan_grow_with_its_columns_unless_a_value_may_be_long(
-    text, columns, longest_value, factor, scan_batch_rows, tmp_path, monkeypatch
-):
-    monkeypatch.setattr(Memory, "batch_bytes", 1 << 20)
-    rng = np.random.default_rng(0)
-    numbers = {f"c{number}": rng.permutation(1000) for number in range(columns)}
-    table = pa.table(numbers | {"s": ["x" * longest_value, *map(str, range(999))]})
-    inputs = {"t": write(table, tmp_path / "t", files=1)}
-    found = run(text, inputs, workers=2).table
-    assert_same(found, duckdb_alone(text, inputs), ordered="order by" in text)
-    [batch_rows] = set(scan_batch_rows)
-    assert batch_rows * columns * 8 == pytest.approx(factor << 20, rel=0.1)
 
 
 @pytest.mark.slow

@@ -335,9 +335,9 @@ def aggregate_functions(aggregation: Operator) -> list[Message]:
     return [expression.message(Expr.AGGREGATE_EXPR) for expression in expressions]
 
 
-def aggregated_values(aggregation: Operator) -> list[Expression]:
-    """Return the keys, conditions, arguments and sort keys that are evaluated for each row."""
-    values = [key for _, key in group_keys(aggregation)]
+def call_operands(aggregation: Operator) -> list[Expression]:
+    """Return the conditions, arguments and sort keys of an aggregation's functions."""
+    values = []
     for condition in aggregation.message.messages(AggregateExec.FILTER_EXPR):
         values += condition.repeated(MaybeFilter.EXPR)
     for function in aggregate_functions(aggregation):

@@ -21,11 +21,7 @@ from laminar.query.plan.repeats import may_be_wide
 LONG_BATCH_BYTES: Final = 2 << 20
 LONG_BATCH_FACTOR_MAX: Final = 4
 
-COLUMN_SLICE_BYTES: Final = 8 << 10
-"""A shorter slice of a column costs more in calls than in copying."""
-
 _PASSING: Final = {Kind.PROJECTION, Kind.SORT, Kind.WINDOW, Kind.HASH_JOIN, Kind.AGGREGATE}
-_SCANNING: Final = {*ops.FILE_SCANS, Kind.FILTER, Kind.PROJECTION}
 _VECTORIZED_AGGREGATES: Final = {"avg", "count", "max", "min", "stddev", "sum", "var"}
 
 
@@ -37,12 +33,12 @@ def long_batch_rows(
     A stage that passes on narrow rows of earlier stages pays more for each batch in Python than
     longer batches lose in the CPU's cache. ``inputs`` has the outputs of each of those stages.
     A stage that scans gains only if it pays for each group in each batch. Unlike fetched rows, its
-    rows are not measured before they are read, so it must copy no value of variable size.
+    rows are not measured before they are read, so it must not copy the text of each row.
     """
     operators = list(ops.walk_operators(stage_plan))
     only_passes = all(operator.kind in _PASSING for operator in operators)
     updates_groups = any(map(_may_update_each_group, operators))
-    if not (only_passes or (updates_groups and all(map(_copies_only_fixed_sizes, operators)))):
+    if not (only_passes or (updates_groups and all(map(_uses_text_only_as_keys, operators)))):
         return query.batch_rows
     if query.row_bytes >= WIDE_ROW_BYTES or any(map(_may_widen_rows, operators)):
         return query.batch_rows
@@ -52,20 +48,6 @@ def long_batch_rows(
         row_bytes += sum(output.size_bytes for output in outputs) / max(1, rows)
     rows = int(min(LONG_BATCH_BYTES, memory.batch_bytes // 4) / row_bytes)
     return max(query.batch_rows, min(rows, LONG_BATCH_FACTOR_MAX * query.batch_rows))
-
-
-def scan_batch_factor(stage_plan: ops.Plan, memory: Memory) -> float:
-    """Return by how much to lengthen batches that have too few bytes in each of their columns.
-
-    Only a stage that just scans has the memory, because it holds a single batch at a time.
-    """
-    operators = list(ops.walk_operators(stage_plan))
-    if not all(operator.kind in _SCANNING for operator in operators):
-        return 1
-    file_scans = (operator for operator in operators if operator.kind in ops.FILE_SCANS)
-    column_count = sum(len(scans.scanned_columns(scan)) for scan in file_scans)
-    wanted_bytes = COLUMN_SLICE_BYTES * column_count
-    return max(1, min(LONG_BATCH_FACTOR_MAX, wanted_bytes / memory.batch_bytes))
 
 
 def may_have_wide_rows(query: QueryPlan, stage_plan: ops.Plan, inputs: Iterable[Output]) -> bool:
@@ -92,32 +74,36 @@ def _may_update_each_group(operator: ops.Operator) -> bool:
     return not names <= _VECTORIZED_AGGREGATES
 
 
-def _copies_only_fixed_sizes(operator: ops.Operator) -> bool:
-    """Whether each scanned value of variable size is a string view that is just passed on."""
+def _uses_text_only_as_keys(operator: ops.Operator) -> bool:
+    """Whether each value of variable size is a string view that is just passed on or grouped by."""
     if operator.kind in ops.FILE_SCANS:
-        types = [column.type for column in columns.file_columns(operator)]
-        values = [value for _, value in scans.output_columns(operator)]
-        scanned = {types[used.position] for value in values for used in columns_in(value).columns}
-        if any(map(may_be_wide, scanned - {pa.string_view()})):
+        stored = columns.file_columns(operator)
+        names = set(scans.scanned_columns(operator))
+        scanned_types = {column.type for column in stored if column.name in names}
+        if any(map(may_be_wide, scanned_types - {pa.string_view()})):
             return False
-        return _only_passes_views(values, types)
-    if operator.kind is Kind.AGGREGATE:
-        values = properties.aggregated_values(operator)
-    elif operator.kind is Kind.PROJECTION:
-        values = [value for _, value in properties.named_outputs(operator)]
+        values = _computed(scans.output_columns(operator))
+        return _uses_no_view(values, [column.type for column in stored])
+    if operator.kind is Kind.PROJECTION:
+        values = _computed(properties.named_outputs(operator))
     elif operator.kind is Kind.FILTER:
         values = [properties.filter_condition(operator)]
+    elif properties.is_plain_aggregation(operator):  # grouping sets would multiply the rows
+        values = _computed(properties.group_keys(operator)) + properties.call_operands(operator)
     else:
         return False
-    return _only_passes_views(values, columns.output_types(operator.inputs[0]))
+    return _uses_no_view(values, columns.output_types(operator.inputs[0]))
 
 
-def _only_passes_views(values: Iterable[ops.Expression], types: Sequence[pa.DataType]) -> bool:
+def _computed(outputs: Iterable[tuple[str, ops.Expression]]) -> list[ops.Expression]:
+    return [value for _, value in outputs if as_column(value) is None]
+
+
+def _uses_no_view(values: Iterable[ops.Expression], types: Sequence[pa.DataType]) -> bool:
     views = {position for position, kind in enumerate(types) if kind == pa.string_view()}
-    uses = (columns_in(value) for value in values if as_column(value) is None)
     return all(
         use.determines_value and views.isdisjoint(used.position for used in use.columns)
-        for use in uses
+        for use in map(columns_in, values)
     )
 
 
@@ -125,7 +111,8 @@ def _may_widen_rows(operator: ops.Operator) -> bool:
     if operator.kind in ops.FILE_SCANS:
         encoded = b"".join(value for _, value in scans.output_columns(operator))
     elif operator.kind is Kind.AGGREGATE:  # most of its message is names and types
-        encoded = b"".join(properties.aggregated_values(operator))
+        keys = _computed(properties.group_keys(operator))
+        encoded = b"".join(keys + properties.call_operands(operator))
     else:
         encoded = operator.message.encode()
     may_have_long_constant = len(encoded) >= WIDE_ROW_BYTES

@@ -9,7 +9,6 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import starmap
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,7 +24,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import as_column
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.repeats import may_be_wide, repeated_columns
-from laminar.query.worker.scanned_widths import has_even_pages, uneven_batches
+from laminar.query.worker.scanned_widths import uneven_batches
 
 _STRIDE_ROWS: Final = 32
 """Single rows are measured only if a run of this many could hold a wide one."""
@@ -97,11 +96,6 @@ class RowWidths:
             if wanted := names.intersection(scanned):
                 for batch in uneven_batches(path, offsets, wanted):
                     self._measure_values(batch)
-
-    def has_only_even_scans(self) -> bool:
-        """Whether all rows come from Parquet files whose page headers rule out a wide value."""
-        has_measured_rows = bool(self.fetched or self.mean_bytes)
-        return not has_measured_rows and all(starmap(has_even_pages, self.unread))
 
     def batch_rows(self, planned_rows: int, plan: ops.Plan, memory: Memory) -> int:
         """Return ``planned_rows``, unless such batches of ``plan`` would be much too large."""

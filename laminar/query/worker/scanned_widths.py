@@ -31,34 +31,20 @@ def uneven_batches(
     # DataFusion reports a damaged page, if the query needs it.
     with suppress(*READ_ERRORS), pa.OSFile(str(path), "rb") as raw:
         file: Any = pq.ParquetFile(raw, pre_buffer=False, buffer_size=MIB)
-        sizer = BatchSizer(raw, file.metadata, file.schema_arrow, 4 * MIB)
-        for number, uneven in _uneven_columns(raw, file, offsets, columns):
-            yield from sized_batches(file, number, list(uneven), sizer.sizes(number, uneven))
-
-
-def has_even_pages(path: Path, offsets: range | None, columns: Collection[str]) -> bool:
-    """Whether :func:`uneven_batches` would find nothing. This reads only page headers."""
-    with suppress(*READ_ERRORS), pa.OSFile(str(path), "rb") as raw:
-        return not any(_uneven_columns(raw, pq.ParquetFile(raw), offsets, set(columns)))
-    return False
-
-
-def _uneven_columns(
-    raw: Any, file: Any, offsets: range | None, columns: Collection[str]
-) -> Iterator[tuple[int, set[str]]]:
-    """Yield the number of each row group that has uneven ``columns``, and their names."""
-    owners = [field for field in file.schema_arrow for _ in leaves([field])]
-    names = {
-        leaf: field.name
-        for leaf, field in enumerate(owners)
-        if field.name in columns and not has_fixed_size(field.type)
-    }
-    for number in range(file.num_row_groups):
-        group = file.metadata.row_group(number)
-        if offsets is not None and chunk_start(group.column(0)) not in offsets:
-            continue
-        if uneven := {name for leaf, name in names.items() if _is_uneven(raw, group, leaf)}:
-            yield number, uneven
+        schema = file.schema_arrow
+        owners = [field for field in schema for _ in leaves([field])]
+        names = {
+            leaf: field.name
+            for leaf, field in enumerate(owners)
+            if field.name in columns and not has_fixed_size(field.type)
+        }
+        sizer = BatchSizer(raw, file.metadata, schema, 4 * MIB)
+        for number in range(file.num_row_groups):
+            group = file.metadata.row_group(number)
+            if offsets is not None and chunk_start(group.column(0)) not in offsets:
+                continue
+            if uneven := {name for leaf, name in names.items() if _is_uneven(raw, group, leaf)}:
+                yield from sized_batches(file, number, list(uneven), sizer.sizes(number, uneven))
 
 
 def _is_uneven(raw: Any, group: Any, leaf: int) -> bool:

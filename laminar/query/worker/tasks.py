@@ -95,8 +95,6 @@ class StageWork:
     functions: tuple[PackedFunction, ...] = ()
     row_bytes: float = 0
     """The estimated size of the stage's widest rows; 0 if they are narrow."""
-    scan_batch_factor: float = 1
-    """Lengthens the batches of a task whose Parquet files have no room for a wide value."""
 
     def prefetch(self, attempt: Attempt, task: Task) -> None:
         """Start the first download of a queued task. There is memory for only one at a time."""
@@ -192,8 +190,6 @@ class StageWork:
         copies_bytes = bound.broadcast_bytes * (self.memory.threads + 1)
         if batch_rows < loaded.batch_rows and copies_bytes <= self.memory.broadcast_bytes:
             loaded = LoadedPlan(request, loaded.prefix, load(batch_rows))
-        if self.scan_batch_factor > 1 and batch_rows > 1 and widths.has_only_even_scans():
-            batch_rows = int(self.scan_batch_factor * batch_rows)
         has_huge_rows = max(self.row_bytes, widths.widest_bytes) > self.memory.merged_row_bytes_max
         if has_huge_rows and ops.contains(bound.plan, Kind.SORT, Kind.AGGREGATE):
             cleanup.enter_context(engine.larger_share(attempt.check))
