@@ -133,54 +133,65 @@ def test_no_fetched_batch_is_longer_than_datafusions(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def scan_batch_rows(monkeypatch):
-    """The batch size of each task that scans a Parquet file."""
-    sizes = []
+def batch_rows(monkeypatch):
+    """The batch sizes of the tasks that scan, and of those that fetch. Plans have 128 rows."""
+    scanning, fetching = set(), set()
 
     def run_task(work, attempt, task):
-        if not tasks._fetches(task.feeds):
-            sizes.append(work.batch_rows)
+        (fetching if tasks._fetches(task.feeds) else scanning).add(work.batch_rows)
         return original(work, attempt, task)
 
     original = tasks.StageWork.run
     monkeypatch.setattr(tasks.StageWork, "run", run_task)
     monkeypatch.setattr(Memory, "has_room_for_views", True)
-    return sizes
+    monkeypatch.setattr(Memory, "batch_rows", lambda *_: 128)
+    return scanning, fetching
+
+
+COVARIANCE = "covar_pop(v, v % 7)"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("key", "call", "condition", "factor"),
+    ("key", "call", "condition", "scan_factor", "final_factor"),
     [
-        ("k", "corr(v, v % 7)", "true", 4),
-        ("s", "regr_slope(v % 7, v)", "v % 3 > 0", 4),
-        ("s", "last_value(k order by v) filter (where v > 99)", "v % 3 > 0", 4),
-        ("cube(k, s)", "median(v::double)", "true", 1),
-        ("k", "last_value(s order by v)", "true", 1),
-        ("k", "sum(v), avg(v), max(v), count(*), stddev(v)", "true", 1),
-        ("k", "length(last_value(repeat('x', k) order by v))", "true", 1),
-        ("k", f"length(last_value('{'x' * 1100}' || k order by v))", "true", 1),
-        ("upper(s)", "median(v::double)", "true", 1),
-        ("k", "median(v::double)", "upper(s) like '%1%'", 1),
-        ("k", "median(v::double) filter (where upper(s) like '%1%')", "true", 1),
-        ("k", "last_value(upper(s) order by v)", "true", 1),
-        ("k", "last_value(v order by upper(s), v)", "true", 1),
-        ("k", "last_value(b order by v)", "true", 1),
+        ("k", "corr(v, v % 7)", "true", 4, 4),
+        ("s", "regr_slope(v % 7, v)", "v % 3 > 0", 4, 4),
+        ("s", f"{COVARIANCE} filter (where v > 99)", "v % 3 > 0", 4, 4),
+        ("k", "avg(v), max(v), count(*), stddev(v)", "true", 1, 4),
+        ("k", f"{COVARIANCE}, approx_distinct((k % 1)::smallint)", "true", 1, 1),
+        ("k", f"{COVARIANCE}, median(v::double)", "true", 1, 1),
+        ("cube(k, s)", COVARIANCE, "true", 1, 4),
+        ("upper(s)", COVARIANCE, "true", 1, 4),
+        ("b", COVARIANCE, "true", 1, 4),
+        ("k", COVARIANCE, "upper(s) like '%1%'", 1, 4),
+        ("k", f"{COVARIANCE} filter (where upper(s) like '%1%')", "true", 1, 4),
+        ("k", f"{COVARIANCE}, max(s)", "true", 1, 4),
+        ("k", f"{COVARIANCE}, max(repeat('x', k))", "true", 1, 1),
+        ("k", f"{COVARIANCE}, max('{'x' * 1100}' || k)", "true", 1, 1),
     ],
-    ids=lambda value: str(value)[:30],
+    ids=lambda value: str(value)[-30:],
 )
-def test_a_function_that_is_called_for_each_group_gets_long_batches_unless_text_is_copied(
-    key, call, condition, factor, scan_batch_rows, tmp_path, monkeypatch
+def test_a_grouping_gets_long_batches_only_if_they_take_little_memory(
+    key, call, condition, scan_factor, final_factor, batch_rows, tmp_path
 ):
-    monkeypatch.setattr(Memory, "batch_rows", lambda *_: 128)
     numbers = np.arange(5000)
     texts = pa.array(numbers % 30).cast(pa.string())
     table = pa.table({"v": numbers, "k": numbers % 50, "s": texts, "b": texts.cast(pa.binary())})
     inputs = {"t": write(table, tmp_path / "t")}
     text = f"select min(v) first_row, {call} from t where {condition} group by {key}"
-    expected = duckdb_alone(text.replace("last_value", "last"), inputs)
+    expected = duckdb_alone(text.replace("approx_distinct", "approx_count_distinct"), inputs)
     assert_same(run(text, inputs, workers=2).table, expected, ordered=False)
-    assert set(scan_batch_rows) == {factor * 128}
+    assert batch_rows == ({scan_factor * 128}, {final_factor * 128})
+
+
+@pytest.mark.slow
+def test_a_window_keeps_the_planned_batch_size(batch_rows, tmp_path):
+    """DataFusion holds an accumulator for each partition of a batch."""
+    inputs = {"t": write(pa.table({"v": range(1000)}), tmp_path / "t")}
+    found = run("select approx_distinct(v) over (partition by v order by v) n from t", inputs).table
+    assert found["n"].to_pylist() == [1] * 1000
+    assert batch_rows == ({128}, {128})
 
 
 @pytest.mark.slow

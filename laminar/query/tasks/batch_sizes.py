@@ -21,8 +21,11 @@ from laminar.query.plan.repeats import may_be_wide
 LONG_BATCH_BYTES: Final = 2 << 20
 LONG_BATCH_FACTOR_MAX: Final = 4
 
-_PASSING: Final = {Kind.PROJECTION, Kind.SORT, Kind.WINDOW, Kind.HASH_JOIN, Kind.AGGREGATE}
-_VECTORIZED_AGGREGATES: Final = {"avg", "count", "max", "min", "stddev", "sum", "var"}
+_PASSING: Final = {Kind.PROJECTION, Kind.SORT, Kind.HASH_JOIN, Kind.AGGREGATE}
+_CALLED_PER_GROUP: Final = ("covar", "regr_")
+"""Prefixes of functions that DataFusion calls once for each group of each batch."""
+_SMALL_STATES: Final = ("avg", "count", "max", "min", "stddev", "sum", "var", *_CALLED_PER_GROUP)
+"""Other functions may allocate kilobytes for each new group of a batch, before any can spill."""
 
 
 def long_batch_rows(
@@ -36,9 +39,12 @@ def long_batch_rows(
     rows are not measured before they are read, so it must not copy the text of each row.
     """
     operators = list(ops.walk_operators(stage_plan))
+    functions = [name for operator in operators for name in _grouped_functions(operator)]
+    if not all(name.startswith(_SMALL_STATES) for name in functions):
+        return query.batch_rows
     only_passes = all(operator.kind in _PASSING for operator in operators)
-    updates_groups = any(map(_may_update_each_group, operators))
-    if not (only_passes or (updates_groups and all(map(_uses_text_only_as_keys, operators)))):
+    pays_per_group = any(name.startswith(_CALLED_PER_GROUP) for name in functions)
+    if not (only_passes or (pays_per_group and all(map(_uses_text_only_as_keys, operators)))):
         return query.batch_rows
     if query.row_bytes >= WIDE_ROW_BYTES or any(map(_may_widen_rows, operators)):
         return query.batch_rows
@@ -65,13 +71,11 @@ def _scanned_row_bytes(query: QueryPlan, stage_plan: ops.Plan) -> Iterator[float
         yield sum(sizes.get(name, 0) for name in names)
 
 
-def _may_update_each_group(operator: ops.Operator) -> bool:
-    """Whether DataFusion may call an aggregate function once for each group of each batch."""
+def _grouped_functions(operator: ops.Operator) -> list[str]:
     if operator.kind is not Kind.AGGREGATE or not properties.group_keys(operator):
-        return False
+        return []
     functions = properties.aggregate_functions(operator)
-    names = {function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION) for function in functions}
-    return not names <= _VECTORIZED_AGGREGATES
+    return [function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION) for function in functions]
 
 
 def _uses_text_only_as_keys(operator: ops.Operator) -> bool:
