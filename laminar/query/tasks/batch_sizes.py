@@ -35,8 +35,8 @@ def long_batch_rows(
 
     A stage that passes on narrow rows of earlier stages pays more for each batch in Python than
     longer batches lose in the CPU's cache. ``inputs`` has the outputs of each of those stages.
-    A stage that scans gains only if it pays for each group in each batch. Unlike fetched rows, its
-    rows are not measured before they are read, so it must not copy the text of each row.
+    A stage that scans gains only from fewer calls of a function that is called for each group.
+    Scanned rows are not measured in advance, so such a stage must not copy the text of each row.
     """
     operators = list(ops.walk_operators(stage_plan))
     functions = [name for operator in operators for name in _grouped_functions(operator)]
