@@ -161,6 +161,7 @@ COVARIANCE = "covar_pop(v, v % 7)"
         ("k", "avg(v), max(v), count(*), stddev(v)", "true", 1, 4),
         ("k", f"{COVARIANCE}, approx_distinct((k % 1)::smallint)", "true", 1, 1),
         ("k", f"{COVARIANCE}, median(v::double)", "true", 1, 1),
+        ("k", ", ".join(f"covar_pop(v, v % {n})" for n in range(2, 11)), "true", 1, 4),
         ("cube(k, s)", COVARIANCE, "true", 1, 4),
         ("upper(s)", COVARIANCE, "true", 1, 4),
         ("b", COVARIANCE, "true", 1, 4),

@@ -20,6 +20,8 @@ from laminar.query.plan.repeats import may_be_wide
 
 LONG_BATCH_BYTES: Final = 2 << 20
 LONG_BATCH_FACTOR_MAX: Final = 4
+PER_GROUP_CALLS_MAX: Final = 8
+"""With more calls, the states of a long batch's new groups take too much memory."""
 
 _PASSING: Final = {Kind.PROJECTION, Kind.SORT, Kind.HASH_JOIN, Kind.AGGREGATE}
 _CALLED_PER_GROUP: Final = ("covar", "regr_")
@@ -43,7 +45,8 @@ def long_batch_rows(
     if not all(name.startswith(_SMALL_STATES) for name in functions):
         return query.batch_rows
     only_passes = all(operator.kind in _PASSING for operator in operators)
-    pays_per_group = any(name.startswith(_CALLED_PER_GROUP) for name in functions)
+    per_group_calls = sum(name.startswith(_CALLED_PER_GROUP) for name in functions)
+    pays_per_group = 0 < per_group_calls <= PER_GROUP_CALLS_MAX
     if not (only_passes or (pays_per_group and all(map(_uses_text_only_as_keys, operators)))):
         return query.batch_rows
     if query.row_bytes >= WIDE_ROW_BYTES or any(map(_may_widen_rows, operators)):
