@@ -5,7 +5,9 @@ is cancelled at each of its waits in turn, on the nodes of a cluster that must s
 """
 
 import asyncio
+import gc
 import threading
+from collections import Counter
 from functools import partial
 from itertools import count
 
@@ -201,17 +203,20 @@ async def use_endpoints():
 @pytest.mark.parametrize("times", TIMES)
 @pytest.mark.parametrize("use", [use_node, use_endpoints])
 def test_a_cancelled_block_leaves_no_task_thread_or_socket(use, times, run):
-    earlier_threads = set(threading.enumerate())  # those of other tests can end at any time
-
-    def resources():
-        threads = {thread for thread in threading.enumerate() if thread.daemon} - earlier_threads
-        return asyncio.all_tasks(), threads, descriptors()
-
     async def sweep():
-        before = resources()
+        gc.collect()  # closes what earlier tests have dropped
+        # The threads and descriptors of other tests can still end at any time.
+        earlier_threads, earlier_descriptors = set(threading.enumerate()), Counter(descriptors())
+        earlier_tasks = asyncio.all_tasks()
+
+        def new_resources():
+            daemons = {thread for thread in threading.enumerate() if thread.daemon}
+            opened = Counter(descriptors()) - earlier_descriptors
+            return [*asyncio.all_tasks() - earlier_tasks, *daemons - earlier_threads, *opened]
+
         for first_wait in count(1):
             was_cancelled = await run_cancelled(use(), first_wait, times)
-            await eventually(resources, before, first_wait)
+            await eventually(new_resources, [], first_wait)
             if not was_cancelled:
                 break
         return first_wait
