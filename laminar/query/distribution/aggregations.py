@@ -78,7 +78,7 @@ def group_before_sets(
     names = [field.text(Field.NAME) for field in fields]
     functions = [
         (name, combiner)
-        for name in map(_function_name, properties.aggregate_functions(aggregation))
+        for name in map(properties.aggregate_name, properties.aggregate_functions(aggregation))
         for combiner in _STATE_COMBINERS[name]
     ]
     calls = []
@@ -109,10 +109,6 @@ def key_columns(aggregation: Operator) -> tuple[Expression, ...]:
     return tuple(column for _, column in expressions.identity_projection(names))
 
 
-def _function_name(function: Message) -> str:
-    return function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION)
-
-
 def _with_keys(message: Message, keys: Keys) -> Message:
     message = message.replace(AggregateExec.GROUP_EXPR_NAME, *(name for name, _ in keys))
     return message.replace(AggregateExec.GROUP_EXPR, *(value for _, value in keys))
@@ -135,7 +131,7 @@ def _reduces_rows(aggregation: Operator, estimate: Estimator) -> bool:
         is_usual = not function.integer(AggregateExpr.DISTINCT) and not function.has(
             AggregateExpr.FUN_DEFINITION
         )
-        if not is_usual or _function_name(function) not in _STATE_COMBINERS:
+        if not is_usual or properties.aggregate_name(function) not in _STATE_COMBINERS:
             return False
     rows = estimate(aggregation.inputs[0])
     keys = [estimate_value(key, rows) for _, key in properties.group_keys(aggregation)]

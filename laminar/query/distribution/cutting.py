@@ -33,7 +33,7 @@ from laminar.query.distribution.partitioning import find_outputs
 from laminar.query.plan import building, expressions, properties, scans, windows
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column
-from laminar.query.plan.fields import AggregateExpr, Kind
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.join_types import (
     BY_BUILD_ROW,
     BY_PROBE_ROW,
@@ -424,7 +424,7 @@ def _has_one_partition(plan: Plan) -> bool:
 def _collects_values(plan: Plan) -> bool:
     """Whether a stage has values of any size, which must be measured before a join repeats them."""
     return any(
-        function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION) in ("array_agg", "string_agg")
+        properties.aggregate_name(function) in ("array_agg", "string_agg")
         for operator in ops.walk_operators(plan)
         if operator.kind is Kind.AGGREGATE
         for function in properties.aggregate_functions(operator)

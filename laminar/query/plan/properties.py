@@ -335,6 +335,11 @@ def aggregate_functions(aggregation: Operator) -> list[Message]:
     return [expression.message(Expr.AGGREGATE_EXPR) for expression in expressions]
 
 
+def aggregate_name(function: Message) -> str:
+    """Return the name of one of :func:`aggregate_functions`, such as ``sum``."""
+    return function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION)
+
+
 def call_operands(aggregation: Operator) -> list[Expression]:
     """Return the conditions, arguments and sort keys of an aggregation's functions."""
     values = []
@@ -356,7 +361,7 @@ def sole_extreme(aggregation: Operator) -> SortExpression | None:
     if merges_totals(aggregation) or any(message.repeated(AggregateExec.FILTER_EXPR)):
         return None
     [function] = functions
-    name = function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION)
+    name = aggregate_name(function)
     if name not in ("min", "max") or function.has(AggregateExpr.FUN_DEFINITION):
         return None
     argument = function.repeated(AggregateExpr.EXPR)[0]

@@ -15,7 +15,7 @@ from laminar.query.memory import WIDE_ROW_BYTES, Memory
 from laminar.query.plan import columns, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import as_column, columns_in
-from laminar.query.plan.fields import AggregateExpr, Kind
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.repeats import may_be_wide
 
 LONG_BATCH_BYTES: Final = 2 << 20
@@ -77,12 +77,11 @@ def _scanned_row_bytes(query: QueryPlan, stage_plan: ops.Plan) -> Iterator[float
 def _grouped_functions(operator: ops.Operator) -> list[str]:
     if operator.kind is not Kind.AGGREGATE or not properties.group_keys(operator):
         return []
-    functions = properties.aggregate_functions(operator)
-    return [function.text(AggregateExpr.USER_DEFINED_AGGR_FUNCTION) for function in functions]
+    return list(map(properties.aggregate_name, properties.aggregate_functions(operator)))
 
 
 def _uses_text_only_as_keys(operator: ops.Operator) -> bool:
-    """Whether each value of variable size is a string view that is just passed on or grouped by."""
+    """Whether all variable-length inputs are string views: pass-through columns or group keys."""
     if operator.kind in ops.FILE_SCANS:
         stored = columns.file_columns(operator)
         names = set(scans.scanned_columns(operator))
