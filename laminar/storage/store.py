@@ -87,7 +87,8 @@ def parts_of(data: Data | Sequence[Data]) -> Sequence[Data]:
 
 def check_same(name: str, there: pa.Buffer, data: Data | Sequence[Data]) -> None:
     """Raise :class:`~laminar.errors.AlreadyExistsError` unless ``name`` holds just ``data``."""
-    if memoryview(there) != b"".join(parts_of(data)):
+    # Arrow's bytes are signed, so those above 127 would compare as different.
+    if memoryview(there).cast("B") != b"".join(parts_of(data)):
         raise AlreadyExistsError(f"{name} already exists with different content")
 
 

@@ -35,6 +35,13 @@ def test_an_object_is_an_ordinary_file_and_nothing_else_is_left(tmp_path):
     assert (tmp_path / "job/log/1").read_bytes() == b"one"
 
 
+def test_a_repeated_create_succeeds_for_any_bytes(tmp_path):
+    store, content = FolderStore(tmp_path), bytes(range(256))
+    store.create("a", content)
+    store.create("a", content)
+    assert store.read("a").to_pybytes() == content
+
+
 def test_foreign_files_are_not_listed(tmp_path):
     store = FolderStore(tmp_path)
     store.create("a", b"")
